@@ -3,9 +3,9 @@
 use bytes::{Bytes, BytesMut};
 use quorate_member::{SessionToken, fence_text, parse_fence, parse_request_id};
 
-use crate::snapshot::RunReader;
+use crate::config::{consistency, settings, synchronous};
+use crate::storage::checkpoints::RunReader;
 use crate::transport::{self, Frame};
-use crate::{consistency, settings, synchronous};
 
 /// A frame's body: what can be read is read the same again from its own encoding.
 pub fn frame(data: &[u8]) {

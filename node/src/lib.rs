@@ -3,55 +3,29 @@
 //! `driver` is the only loop over the core; see its header for who talks to whom.
 
 pub mod api;
-mod apply;
-pub mod args;
-mod auditor;
-mod bootstrap;
-mod channels;
-mod checkpoint;
-pub mod cli;
-mod clock;
-pub mod compaction;
-mod connections;
-mod consistency;
+pub mod config;
 pub mod dial;
-mod disk;
-mod driver;
-mod durable_file;
+pub mod features;
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod handle;
-mod inbox;
-mod leases;
-mod listen;
-mod log_thread;
-pub mod memory;
-mod notify;
-mod publish;
-mod registers;
-mod repair;
-mod settings;
-mod snapshot;
-mod startup;
-mod synchronous;
-mod threads;
+mod mailbox;
+pub mod replica;
+pub mod startup;
+mod storage;
+pub mod system;
 pub mod tls;
-mod transactions;
 mod transport;
-mod versions;
-mod vote_promise;
-pub mod watch;
 
 use anyhow::{Context, Result};
 use ring::rand::{SecureRandom, SystemRandom};
 
-pub use args::Args;
-pub use bootstrap::hash;
+pub use config::args::Args;
+pub use startup::bootstrap::hash;
 
 /// Runs a member until it is told to stop, or until it may not speak any more (an error).
 pub fn run(args: Args) -> Result<()> {
     args.validate()?;
-    memory::give_back_early();
+    system::memory::give_back_early();
     let services = runtime("services", service_threads(std::thread::available_parallelism().map_or(1, usize::from)))?;
     // Peers have a thread of their own: heartbeats never queue behind clients.
     let peers = runtime("peers", 1)?;

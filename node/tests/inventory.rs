@@ -2,6 +2,7 @@
 //! without it more than once.
 
 #[allow(dead_code, reason = "each file of tests uses some of what they share")]
+#[path = "integration/common/mod.rs"]
 mod common;
 #[path = "../examples/inventory/main.rs"]
 mod inventory;

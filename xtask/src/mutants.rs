@@ -231,13 +231,13 @@ pub fn mutants() -> Result<()> {
         command
     };
     let tests: [(&str, &str, &[&str]); 7] = [
-        ("core", "quorate-raft", &["--test", "mutants"]),
-        ("member", "quorate-member", &["--test", "requests", "--test", "replication"]),
+        ("core", "quorate-raft", &["--test", "integration"]),
+        ("member", "quorate-member", &["--test", "integration"]),
         ("log", "quorate-log", &[]),
-        ("patterns", "quorate-patterns", &["--test", "exhaustive"]),
-        ("registers", "quorate-register", &["--test", "histories"]),
-        ("auditor", "quorate-node", &["--test", "auditor"]),
-        ("planner", "quorate-plan", &["--test", "mutants"]),
+        ("patterns", "quorate-patterns", &["--test", "integration"]),
+        ("registers", "quorate-register", &["--test", "integration"]),
+        ("auditor", "quorate-node", &["--test", "integration"]),
+        ("planner", "quorate-plan", &["--test", "integration"]),
     ];
     for (who, package, more) in tests {
         eprintln!("\n=== planted bugs, {who}");

@@ -3,35 +3,11 @@
 //! Requests are checked here before anything is proposed; consensus and data are behind [`Handle`]. Must not know
 //! about peers, logs or how the core works.
 
-mod admin;
-mod authority;
-mod backup;
-mod calls;
-mod cluster;
-mod convert;
-mod election;
-mod fault_admin;
-mod gate;
-mod gateway;
-mod gathered;
-mod guards;
-mod headers;
-mod health;
-mod http;
-mod kv;
-mod lease;
-mod lock;
-mod maintenance;
-mod metrics;
-mod reads;
-mod register;
-mod replication;
-mod status;
-mod transaction_watch;
-mod transactions;
-mod turns;
-mod unimplemented;
-mod watch;
+mod etcd;
+pub(crate) mod middleware;
+mod monitoring;
+mod quorate;
+mod request;
 
 use std::io;
 use std::sync::Arc;
@@ -64,26 +40,29 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::Args;
-use crate::connections::Connections;
-use crate::handle::{Handle, NodeStatus};
-use crate::leases::LeaseService;
-use crate::registers::Registers;
+use crate::features::leases::LeaseService;
+use crate::features::registers::Registers;
+use crate::features::transactions::Transactions;
+use crate::features::watch::Hub;
+use crate::replica::handle::{Handle, NodeStatus};
+use crate::system::connections::Connections;
 use crate::tls::{self, AcceptGate, AcceptedConnections, Mode, Tls};
-use crate::transactions::Transactions;
-use crate::watch::Hub;
 
-use authority::Tolerant;
-use calls::CallCounts;
-pub(crate) use fault_admin::FaultAdmin;
-use gate::Gated;
-use health::Readiness;
+use etcd::cluster;
+use middleware::authority::Tolerant;
+use middleware::calls::CallCounts;
+use middleware::gate::Gated;
+use monitoring::health::{self, Readiness};
+use monitoring::http;
+pub(crate) use quorate::fault_admin::FaultAdmin;
+use request::status;
 
 /// What we tell clients that we are: they switch features on and off by it.
 pub const ETCD_VERSION: &str = "3.7.3";
 /// The version all members of such a cluster agree on, and that of its storage.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 /// Ours.
-pub const VERSION: &str = if cfg!(feature = "previous") { "0.0.9" } else { env!("CARGO_PKG_VERSION") };
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Room for what surrounds a request on the wire, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
@@ -351,7 +330,7 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
     tokio::select! { () = serves => {}, () = tokio::time::sleep(OPENS_WITHIN) => {}, () = api.handle().shared.left() => {} }
     door.send_replace(true);
     if let Some(socket) = &api.options().notify_socket
-        && let Err(error) = crate::notify::ready(socket)
+        && let Err(error) = crate::system::notify::ready(socket)
     {
         tracing::warn!("whoever waits at NOTIFY_SOCKET={socket} is not told that this member serves: {error}");
     }

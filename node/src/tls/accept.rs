@@ -14,7 +14,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Mode, Plane, Served, Stream};
-use crate::connections::{Seat, Seats};
+use crate::system::connections::{Seat, Seats};
 
 /// From the first byte to the last of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

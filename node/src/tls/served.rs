@@ -10,7 +10,7 @@ use tokio::time::{Instant, Sleep};
 use tonic::transport::server::Connected;
 
 use super::{CallRights, Stream};
-use crate::connections::Seat;
+use crate::system::connections::Seat;
 
 /// A client that lives is heard of at least every minute, for it answers pings. Beyond this it is gone, or never began to speak.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
@@ -95,7 +95,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::connections::Seats;
+    use crate::system::connections::Seats;
 
     #[tokio::test]
     async fn who_says_nothing_any_more_gives_its_seat_back() {

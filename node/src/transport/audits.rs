@@ -8,7 +8,7 @@ use quorate_raft::types::MemberId;
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
-use crate::auditor::{AuditAnswer, AuditQuestion};
+use crate::features::auditor::{AuditAnswer, AuditQuestion};
 use crate::tls::Stream;
 
 pub(crate) async fn ask_auditor(local: &Arc<Local>, to: MemberId, question: AuditQuestion) -> Result<AuditAnswer> {

@@ -14,9 +14,9 @@ use quorate_register::{Asked, Reply};
 use quorate_state::{AuditMark, ClusterVersion, RunEnd};
 
 use super::Refused;
-use crate::auditor::{AuditAnswer, AuditQuestion};
-use crate::leases::{LeaseAnswer, LeaseQuestion};
-use crate::snapshot::{RUNS_MAX, RunFile, RunKind};
+use crate::features::auditor::{AuditAnswer, AuditQuestion};
+use crate::features::leases::{LeaseAnswer, LeaseQuestion};
+use crate::storage::checkpoints::{RUNS_MAX, RunFile, RunKind};
 
 /// Largest frame. Above the largest append, which one entry of the largest size may exceed its byte budget by.
 pub const FRAME_BYTES_MAX: usize = 48 << 20;

@@ -15,7 +15,7 @@ use quorate_member::{IdentityError, check_identity};
 use quorate_raft::types::MemberId;
 
 use super::Hello;
-use crate::durable_file;
+use crate::system::durable_file;
 
 /// Why a peer is not welcome.
 #[derive(Clone, PartialEq, Eq, Debug)]

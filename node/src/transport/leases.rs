@@ -9,7 +9,7 @@ use quorate_raft::types::MemberId;
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame};
 use super::questions::{self, Inquiry, QuestionLink};
-use crate::leases::{LeaseAnswer, LeaseQuestion};
+use crate::features::leases::{LeaseAnswer, LeaseQuestion};
 use crate::tls::Stream;
 
 #[derive(Debug)]

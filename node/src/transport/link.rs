@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello};
 use super::shared::SharedSocket;
 use super::{ConnectionLine, FrameWriter, Local, Queued, Refused};
-use crate::channels::DriverInput;
+use crate::mailbox::channels::DriverInput;
 use crate::tls::{Mode, Plane, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,8 +15,8 @@ use tokio::sync::{Semaphore, oneshot};
 use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello};
 use super::link::{read_frame, tune, write_frame};
 use super::{Local, NO_TOKEN, Refused, audits, leases, registers, repairs, snapshots};
-use crate::channels::{DriverInput, PeerInput};
-use crate::connections::Seats;
+use crate::mailbox::channels::{DriverInput, PeerInput};
+use crate::system::connections::Seats;
 use crate::tls::{Stream, is_silence};
 
 /// A stranger has this long to say who it is.

@@ -47,13 +47,13 @@ pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
-use crate::auditor::WitnessSlot;
-use crate::inbox::Inbox;
-use crate::leases::LeaseKeeper;
-use crate::registers::RegisterDesk;
-use crate::snapshot::Snapshots;
+use crate::features::auditor::WitnessSlot;
+use crate::features::leases::LeaseKeeper;
+use crate::features::registers::RegisterDesk;
+use crate::mailbox::inbox::Inbox;
+use crate::storage::checkpoints::Snapshots;
+use crate::storage::versions::ConnectedVersions;
 use crate::tls::Plane;
-use crate::versions::ConnectedVersions;
 
 /// Bytes queued for one connection; beyond, messages are dropped as a network would.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -242,7 +242,7 @@ impl Peers {
             control_msgs: Vec::new(),
             appends: Vec::new(),
             forwards: Vec::new(),
-            used: crate::clock::now(),
+            used: crate::system::clock::now(),
             snapshot: None,
         })
     }
@@ -265,7 +265,7 @@ impl Peers {
             if peer.appends.is_empty() && peer.control_msgs.is_empty() && peer.forwards.is_empty() {
                 continue;
             }
-            peer.used = crate::clock::now();
+            peer.used = crate::system::clock::now();
             if !peer.appends.is_empty() && !peer.bulk.push(Frame::of_msgs(std::mem::take(&mut peer.appends))) {
                 unsent.push(MemberInput::Dropped { to });
             }
@@ -372,7 +372,7 @@ pub(crate) const NO_SNAPSHOT: Index = 0;
 #[cfg(test)]
 pub(crate) mod testing {
     use super::*;
-    use crate::snapshot::testing::Member;
+    use crate::storage::checkpoints::testing::Member;
     use crate::tls::Role;
 
     /// What connections of a member need that knows nobody yet.
@@ -403,7 +403,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::snapshot::testing::{Member, small_member};
+    use crate::storage::checkpoints::testing::{Member, small_member};
 
     /// What became of a connection of some purpose, by its number.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -446,7 +446,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let (seen, told) = mpsc::unbounded_channel();
         tokio::spawn(slow_peer(listener, purpose, seen));
-        let (inbox, _inputs) = crate::inbox::channel();
+        let (inbox, _inputs) = crate::mailbox::inbox::channel();
         let local = testing::local(member, inbox);
         local.learn_urls(TO, &[url]);
         (Arc::new(local), told)
@@ -521,7 +521,7 @@ mod tests {
         let mut peers = Peers::new(local.clone(), tokio::runtime::Handle::current());
         peers.tell(TO, PeerMessage::DiskSpace { is_low: false, is_full: false });
         assert_eq!(next(&mut told).await, ConnectionTurn::Began(0));
-        peers.forget_strangers(crate::clock::now().after(STRANGER_KEPT_US), &Membership::default());
+        peers.forget_strangers(crate::system::clock::now().after(STRANGER_KEPT_US), &Membership::default());
         assert_eq!(next(&mut told).await, ConnectionTurn::Ended(0));
         drop(peers);
         let ended = async {

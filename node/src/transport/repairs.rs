@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::Local;
 use super::frame::{Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
-use crate::channels::DriverInput;
+use crate::mailbox::channels::DriverInput;
 use crate::tls::{Plane, Stream};
 
 /// Entries of one answer, in bytes; an entry alone may be larger.

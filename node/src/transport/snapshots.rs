@@ -21,9 +21,9 @@ use tokio::task::spawn_blocking;
 use super::frame::{ConnectionPurpose, Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
 use super::{Local, NO_SNAPSHOT};
-use crate::channels::DriverInput;
-use crate::inbox::Inbox;
-use crate::snapshot::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots};
+use crate::mailbox::channels::DriverInput;
+use crate::mailbox::inbox::Inbox;
+use crate::storage::checkpoints::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots};
 
 /// No progress for this long ends a stream. The receiver needs some seconds to look at what it has, and to load it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -157,7 +157,7 @@ impl ChainReader {
                     self.at += 1;
                     continue;
                 };
-                snapshot::check(&chunk).with_context(|| format!("chunk {} in {}", self.number, path.display()))?;
+                checkpoints::check(&chunk).with_context(|| format!("chunk {} in {}", self.number, path.display()))?;
                 let number = self.number;
                 self.number += 1;
                 return Ok((self, Some((number, chunk.into()))));
@@ -229,9 +229,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
-    use crate::inbox;
-    use crate::snapshot::Staged;
-    use crate::snapshot::testing::{Member, small_member};
+    use crate::mailbox::inbox;
+    use crate::storage::checkpoints::Staged;
+    use crate::storage::checkpoints::testing::{Member, small_member};
 
     const PIPE_BYTES: usize = 64;
 

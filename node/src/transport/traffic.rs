@@ -10,8 +10,8 @@ use quorate_raft::wire::Msg;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 
-use crate::clock;
-use crate::handle::Durations;
+use crate::replica::handle::Durations;
+use crate::system::clock;
 
 /// Of every other member.
 #[derive(Debug, Default)]

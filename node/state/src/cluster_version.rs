@@ -20,8 +20,7 @@ impl ClusterVersion {
     }
 
     /// What this program understands. A test holds it equal to the package's version.
-    pub const SPOKEN: ClusterVersion =
-        if cfg!(feature = "previous") { ClusterVersion::new(0, 0) } else { ClusterVersion::new(0, 1) };
+    pub const SPOKEN: ClusterVersion = ClusterVersion::new(0, 1);
 }
 
 impl fmt::Display for ClusterVersion {
@@ -78,7 +77,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[cfg(not(feature = "previous"))]
     fn the_version_spoken_is_that_of_the_package() {
         let package = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR")].join(".");
         assert_eq!(ClusterVersion::SPOKEN.to_string(), package, "set SPOKEN when the package's version moves");

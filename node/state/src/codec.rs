@@ -146,7 +146,6 @@ impl Command {
             4 => Command::Compact { revision: get_i64(input, "compact revision")? },
             5 => Command::ClusterVersion(ClusterVersion::new(get_u16(input, "major")?, get_u16(input, "minor")?)),
             // What follows is not known to the release before this one.
-            got if cfg!(feature = "previous") => return Err(DecodeError::Tag { field: "command", got }),
             6 => {
                 let member = get_u64(input, "alarm member")?;
                 let [is_raised] = get_flags(input, "alarm flags")?;

@@ -1,0 +1,7 @@
+//! The integration tests of this crate, linked as one binary.
+
+mod acks;
+mod anomalies;
+mod program;
+mod random;
+mod watches;

@@ -1,0 +1,86 @@
+//! Every order in which messages, takeovers, victims and restores can meet, for one transaction over three participants.
+//!
+//! Whatever was sent or proposed stays possible for ever: a message may arrive at any time, again and again, or never. So lost,
+//! delayed and doubled messages, partitions, and crashes of any number of leaders are all covered without a bound, and the search
+//! is complete. Only restores from a backup are counted, and with three phases the takeovers.
+//!
+//! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-patterns --test integration exhaustive -- --nocapture` goes on where this one stops.
+//! `cargo test -p quorate-patterns --features mutants --test integration exhaustive` also takes each rule out and shows what breaks.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
+
+use crate::world::{Scope, search};
+use quorate_patterns::Protocol;
+
+const TWO_PHASES: Scope = Scope {
+    name: "two phases, three participants",
+    protocol: Protocol::TwoPhase,
+    participants: 3,
+    takeovers: 0,
+    restores_of_participants: 0,
+    restores_of_coordinator: 0,
+    writes: true,
+    has_voted: false,
+    states_max: 30_000,
+};
+
+const THREE_PHASES: Scope = Scope { protocol: Protocol::ThreePhase, takeovers: 1, writes: false, ..TWO_PHASES };
+
+const SCOPES: [Scope; 6] = [
+    TWO_PHASES,
+    Scope { name: "two phases, a participant is restored", participants: 2, restores_of_participants: 1, ..TWO_PHASES },
+    Scope {
+        name: "two phases, the coordinator is restored",
+        participants: 2,
+        restores_of_coordinator: 1,
+        ..TWO_PHASES
+    },
+    Scope { name: "three phases, one takes over", ..THREE_PHASES },
+    Scope { name: "three phases, all have voted, one takes over", has_voted: true, ..THREE_PHASES },
+    Scope { name: "three phases, all have voted, two take over", has_voted: true, takeovers: 2, ..THREE_PHASES },
+];
+
+#[test]
+fn a_transaction_is_committed_everywhere_or_nowhere() {
+    let more = std::env::var("QUORATE_SEARCH_STATES").map(|states| states.parse().expect("a number"));
+    for scope in SCOPES {
+        let scope = Scope { states_max: more.clone().unwrap_or(scope.states_max), ..scope };
+        match search(&scope) {
+            Ok(found) => {
+                println!(
+                    "{:8} states, complete: {}, {} ends: {}",
+                    found.states, found.is_complete, found.ends, scope.name
+                );
+                let reaches_both = found.committed > 0 && found.aborted > 0;
+                assert!(reaches_both || !found.is_complete, "both decisions are reached: {found:?}");
+                assert!(
+                    found.is_complete || scope.protocol == Protocol::ThreePhase,
+                    "two phases are searched to the end"
+                );
+            }
+            Err(broken) => panic!("{}: {}\n{}", scope.name, broken.why, broken.schedule.join("\n")),
+        }
+    }
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn every_planted_bug_breaks_a_promise() {
+    use quorate_patterns::mutant::{Mutant, plant};
+
+    let mut survivors = Vec::new();
+    for mutant in Mutant::ALL {
+        plant(Some(*mutant));
+        let began = std::time::Instant::now();
+        let killed = SCOPES.iter().find_map(|scope| search(scope).err());
+        let (name, ms) = (mutant.name(), began.elapsed().as_millis());
+        match killed {
+            Some(broken) => println!("killed {name} {ms} ms {} steps: {}", broken.schedule.len(), broken.why),
+            None => {
+                println!("SURVIVED {name}");
+                survivors.push(name);
+            }
+        }
+    }
+    plant(None);
+    assert!(survivors.is_empty(), "{survivors:?}");
+}

@@ -1,0 +1,95 @@
+//! `v3electionpb.Election`.
+
+use std::pin::Pin;
+
+use futures::Stream;
+use quorate_proto::v3electionpb as pb;
+use quorate_proto::v3electionpb::election_server::Election;
+use quorate_state::{KeyRange, KeyValue};
+use tonic::{Request, Response, Status};
+
+use crate::api::etcd::lock_queue;
+use crate::api::request::{convert, status};
+use crate::api::{Api, ForLearner};
+use crate::features::watch::Filters;
+
+type Leaders = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
+
+/// What a call on behalf of a leader must name.
+fn leader_key(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
+    leader.ok_or_else(|| Status::invalid_argument("\"leader\" field must be provided"))
+}
+
+impl Api {
+    /// The next state of an election that differs from the last one told: its create and mod revision.
+    async fn next_leader(&self, name: &[u8], told: (i64, i64)) -> Result<(pb::LeaderResponse, (i64, i64)), Status> {
+        loop {
+            let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+            let leader = lock_queue::first_in_line(&view, name)?;
+            if let Some(leader) = &leader
+                && (leader.create_revision, leader.mod_revision) != told
+            {
+                let told = (leader.create_revision, leader.mod_revision);
+                return Ok((self.leader_response(view.revision(), leader), told));
+            }
+            let range = leader.map_or_else(|| lock_queue::line_of(name), |leader| KeyRange::one(leader.key.clone()));
+            // Not held while it waits, which may take days.
+            let revision = view.revision();
+            drop(view);
+            self.await_event(revision, &[range], Filters::default()).await?;
+        }
+    }
+
+    fn leader_response(&self, revision: i64, leader: &KeyValue) -> pb::LeaderResponse {
+        pb::LeaderResponse { header: Some(self.header(revision)), kv: Some(convert::kv(leader)) }
+    }
+}
+
+#[tonic::async_trait]
+impl Election for Api {
+    async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::CampaignRequest { name, lease, value } = request.into_inner();
+        let (elected, revision) = self.await_turn(&name, lease, value).await?;
+        let fence = elected.fence();
+        let leader = pb::LeaderKey { name, key: elected.key, rev: elected.revision, lease: elected.lease };
+        let answer = pb::CampaignResponse { header: Some(self.header(revision)), leader: Some(leader) };
+        Ok(self.with_fence(answer, &fence))
+    }
+
+    async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> Result<Response<pb::ProclaimResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::ProclaimRequest { leader, value } = request.into_inner();
+        let pb::LeaderKey { key, rev, .. } = leader_key(leader)?;
+        let revision = self.proclaim_as(&key, rev, value).await?.ok_or_else(status::not_elected)?;
+        Ok(Response::new(pb::ProclaimResponse { header: Some(self.header(revision)) }))
+    }
+
+    async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        let leader =
+            lock_queue::first_in_line(&view, &request.into_inner().name)?.ok_or_else(status::nobody_elected)?;
+        Ok(Response::new(self.leader_response(view.revision(), &leader)))
+    }
+
+    type ObserveStream = Leaders;
+
+    /// Tells the present leader and each later one, with what it proclaims. Who is slow to read is told the newest.
+    async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let (api, name) = (self.clone(), request.into_inner().name);
+        let leaders = futures::stream::try_unfold((0, 0), move |told| {
+            let (api, name) = (api.clone(), name.clone());
+            async move { api.next_leader(&name, told).await.map(Some) }
+        });
+        Ok(Response::new(Box::pin(leaders)))
+    }
+
+    async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::LeaderKey { key, rev, .. } = leader_key(request.into_inner().leader)?;
+        let resigned = self.propose(&lock_queue::deletion(&key, rev)).await?;
+        Ok(Response::new(pb::ResignResponse { header: Some(self.header(resigned.revision())) }))
+    }
+}

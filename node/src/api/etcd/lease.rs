@@ -1,0 +1,165 @@
+//! `etcdserverpb.Lease`.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures::{Stream, StreamExt};
+use quorate_member::LeaseTime;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::lease_server::Lease;
+use quorate_state::{Command, Feature, StateError};
+use tokio::time::{sleep, timeout};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::api::request::status;
+use crate::api::{Api, ForLearner};
+use crate::features::leases::LeaseQuestion;
+
+/// Keep-alives of one stream that are answered together: one proof of leadership serves all of them.
+const KEPT_ALIVE_AT_ONCE: usize = 512;
+/// What is told of a lease that is not there.
+const TTL_OF_NONE: i64 = -1;
+const AGREED_POLL: Duration = Duration::from_millis(20);
+
+type KeptAlive = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
+
+/// A lease as it was granted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Granted {
+    pub id: i64,
+    pub ttl: i64,
+    pub revision: i64,
+}
+
+impl Api {
+    /// An id of 0 lets this member choose. A time shorter than an election is raised to that, or every change of leaders would
+    /// end the lease.
+    pub(crate) async fn grant(&self, id: i64, ttl: i64) -> Result<Granted, Status> {
+        self.await_leases().await?;
+        let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
+        loop {
+            let id = if id == 0 { random_id()? } else { id };
+            let command = Command::LeaseGrant { id, ttl };
+            command.validate(self.options().limits).map_err(status::of_state)?;
+            let applied = self.handle().propose(&command).await.map_err(status::of_call)?;
+            match applied.outcome {
+                Ok(_) => return Ok(Granted { id, ttl, revision: applied.revision }),
+                Err(StateError::LeaseExists) if id == 0 => {}
+                Err(refused) => return Err(status::of_state(refused)),
+            }
+        }
+    }
+
+    /// A cluster that was founded just now knows within about a second that all its members can.
+    async fn await_leases(&self) -> Result<(), Status> {
+        let agreed = async {
+            while self.handle().overview().require(Feature::Leases).is_err() {
+                sleep(AGREED_POLL).await;
+            }
+        };
+        timeout(self.handle().request_timeout(), agreed).await.map_err(|_| {
+            status::not_all_members_can("a lease", Feature::Leases, self.handle().overview().cluster_version())
+        })
+    }
+
+    async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        // Taken before: the lease was there at that revision.
+        let header = Some(self.header(self.handle().overview().revision()));
+        let renewed = self.leases().ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
+        Ok(pb::LeaseKeepAliveResponse { header, id, ttl: renewed.map_or(0, |time| time.remaining) })
+    }
+}
+
+/// One and a half election timeouts in whole seconds, as in etcd.
+fn shortest_ttl(election: Duration) -> i64 {
+    let ms = (election * 3 / 2).as_millis();
+    i64::try_from(ms.div_ceil(1_000)).unwrap_or(i64::MAX).max(1)
+}
+
+fn random_id() -> Result<i64, Status> {
+    let random = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
+    Ok((random >> 1).max(1).cast_signed())
+}
+
+#[tonic::async_trait]
+impl Lease for Api {
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
+        let Granted { id, ttl, revision } = self.grant(id, ttl).await?;
+        let header = Some(self.header(revision));
+        Ok(Response::new(pb::LeaseGrantResponse { header, id, ttl, error: String::new() }))
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<pb::LeaseRevokeRequest>,
+    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        if self.current_overview().await?.require(Feature::Leases).is_err() {
+            return Err(status::of_state(StateError::LeaseNotFound));
+        }
+        let revoked = self.propose(&Command::LeaseRevoke { id: request.into_inner().id }).await?;
+        Ok(Response::new(pb::LeaseRevokeResponse { header: Some(self.header(revoked.revision())) }))
+    }
+
+    type LeaseKeepAliveStream = KeptAlive;
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<Response<KeptAlive>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let api = self.clone();
+        let answers = request.into_inner().map(move |request| {
+            let api = api.clone();
+            async move { api.keep_alive(request?.id).await }
+        });
+        Ok(Response::new(Box::pin(answers.buffered(KEPT_ALIVE_AT_ONCE))))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let time = self.leases().ask(LeaseQuestion::TimeToLive(id)).await.map_err(status::of_call)?;
+        let overview = if keys && time.is_some() {
+            self.handle().linearizable_overview().await.map_err(status::of_call)?
+        } else {
+            self.handle().overview()
+        };
+        let LeaseTime { remaining, granted } = time.unwrap_or(LeaseTime { remaining: TTL_OF_NONE, granted: 0 });
+        Ok(Response::new(pb::LeaseTimeToLiveResponse {
+            header: Some(self.header(overview.revision())),
+            id,
+            ttl: remaining,
+            granted_ttl: granted,
+            keys: if keys { overview.leases().keys(id).cloned().collect() } else { Vec::new() },
+        }))
+    }
+
+    async fn lease_leases(
+        &self,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
+        let leases = overview.leases().iter().map(|(id, _)| pb::LeaseStatus { id }).collect();
+        Ok(Response::new(pb::LeaseLeasesResponse { header: Some(self.header(overview.revision())), leases }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_lease_is_shorter_than_an_election_takes() {
+        assert_eq!([150, 600, 1_000, 1_400].map(|ms| shortest_ttl(Duration::from_millis(ms))), [1, 1, 2, 3]);
+    }
+}

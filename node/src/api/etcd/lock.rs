@@ -1,0 +1,28 @@
+//! `v3lockpb.Lock`.
+
+use bytes::Bytes;
+use quorate_proto::v3lockpb::lock_server::Lock;
+use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use quorate_state::{Command, DeleteRange, KeyRange};
+use tonic::{Request, Response, Status};
+
+use crate::api::{Api, ForLearner};
+
+#[tonic::async_trait]
+impl Lock for Api {
+    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let LockRequest { name, lease } = request.into_inner();
+        let (holder, revision) = self.await_turn(&name, lease, Bytes::new()).await?;
+        let fence = holder.fence();
+        Ok(self.with_fence(LockResponse { header: Some(self.header(revision)), key: holder.key }, &fence))
+    }
+
+    /// Whoever waited next has the lock then. A key that is not there is no error, as in etcd.
+    async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let range = KeyRange::one(request.into_inner().key);
+        let unlocked = self.propose(&Command::DeleteRange(DeleteRange { range, prev_kv: false })).await?;
+        Ok(Response::new(UnlockResponse { header: Some(self.header(unlocked.revision())) }))
+    }
+}

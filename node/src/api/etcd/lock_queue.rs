@@ -1,0 +1,250 @@
+//! Keys that stand in line: how locks and elections decide whose turn it is.
+//!
+//! Each contender has a key `name/LEASE` that ends with its lease; the lowest create revision has the turn. Client libraries of
+//! etcd do the same with the same keys, so both kinds of contenders may stand in one line.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_state::{
+    Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, KeyRange, KeyValue, Put, Range, Response,
+    SortOrder, SortTarget, Txn, TxnOp, View,
+};
+use tokio::time::sleep;
+use tonic::Status;
+
+use crate::api::Api;
+use crate::api::request::status;
+use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
+use crate::replica::handle::CallError;
+
+/// How long a contender that names no lease keeps its turn, as in etcd.
+const TTL_WITHOUT_LEASE: i64 = 60;
+/// Between two tries to take a key out of the line, while nobody leads.
+const LEAVE_PAUSE: Duration = Duration::from_secs(1);
+
+/// A key in line.
+#[derive(Clone, Debug)]
+pub(crate) struct Contender {
+    pub key: Bytes,
+    /// Its create revision: the place in line, and what tells this key from a later one of the same name.
+    pub revision: i64,
+    pub lease: i64,
+    prefix: Bytes,
+    value: Bytes,
+}
+
+impl Contender {
+    /// What its writes are to be fenced with once it has the turn.
+    pub(crate) fn fence(&self) -> Fence {
+        Fence { lock_key: self.key.clone(), token: self.revision }
+    }
+}
+
+/// Every key in line for `name`.
+fn prefix_of(name: &[u8]) -> Bytes {
+    [name, b"/"].concat().into()
+}
+
+/// The range of all of them.
+pub(crate) fn line_of(name: &[u8]) -> KeyRange {
+    KeyRange::prefix(prefix_of(name))
+}
+
+/// Holds while the key is the one that was created at `revision`; 0: while there is none.
+pub(crate) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
+    let target = CompareTarget::CreateRevision(revision);
+    Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target }
+}
+
+fn is_changed_last_at(key: &Bytes, revision: i64) -> Compare {
+    let target = CompareTarget::ModRevision(revision);
+    Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target }
+}
+
+/// Deletes the key that was created at `revision`, and no later one of the same name.
+pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
+    let delete = DeleteRange { range: KeyRange::one(key.clone()), prev_kv: false };
+    let (compares, success) = (vec![is_created_at(key, revision)], vec![TxnOp::DeleteRange(delete)]);
+    Txn { compares, success, failure: Vec::new() }.into()
+}
+
+/// Who stands first in a line, or last below a create revision.
+fn in_line(view: &View, prefix: &Bytes, below: Option<i64>) -> Result<Option<Arc<KeyValue>>, Status> {
+    let range = Range {
+        range: KeyRange::prefix(prefix.clone()),
+        limit: 1,
+        sort_target: SortTarget::CreateRevision,
+        sort_order: if below.is_some() { SortOrder::Descend } else { SortOrder::Ascend },
+        max_create_revision: below.map_or(0, |below| below - 1),
+        ..Range::default()
+    };
+    Ok(view.range(&range).map_err(status::of_state)?.kvs.pop())
+}
+
+/// Who has the turn.
+pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<Arc<KeyValue>>, Status> {
+    in_line(view, &prefix_of(name), None)
+}
+
+/// The key as one call stands in line with it. A call that ends before its turn came takes the key out of the line: whoever gave up
+/// must not block those behind it.
+///
+/// Two calls of one lease share a key, as when a client asks another member because the first one does not answer. So the key is that
+/// call's which wrote it last, and nobody is granted a turn with a key that another call could still take away.
+#[derive(Debug)]
+struct Place {
+    api: Api,
+    contender: Contender,
+    /// The revision at which this call wrote the key. None: it found the key there, and its lease may have had the turn before.
+    written: Option<i64>,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let Some(written) = self.written else { return };
+        let (handle, key) = (self.api.handle().clone(), self.contender.key.clone());
+        tokio::spawn(async move {
+            let compares = vec![is_changed_last_at(&key, written)];
+            let delete = TxnOp::DeleteRange(DeleteRange { range: KeyRange::one(key), prev_kv: false });
+            let deletion = Txn { compares, success: vec![delete], failure: Vec::new() }.into();
+            while let Err(error) = handle.propose(&deletion).await {
+                if matches!(error, CallError::Stopped) {
+                    return;
+                }
+                sleep(LEAVE_PAUSE).await;
+            }
+        });
+    }
+}
+
+impl Api {
+    /// Stands in line for `name` until it is this contender's turn.
+    pub(crate) async fn await_turn(&self, name: &[u8], lease: i64, value: Bytes) -> Result<(Contender, i64), Status> {
+        let lease = if lease == 0 { self.grant(0, TTL_WITHOUT_LEASE).await?.id } else { lease };
+        loop {
+            // In a task of its own, which ends also when nobody waits for it any more: what it wrote is then taken back.
+            let (api, name, value) = (self.clone(), name.to_vec(), value.clone());
+            let entering = tokio::spawn(async move { api.enter(&name, lease, value).await });
+            let mut place = entering.await.map_err(|_| status::of_call(CallError::Stopped))??;
+            if let Some(revision) = self.wait_in_line(&mut place).await? {
+                place.written = None;
+                return Ok((place.contender.clone(), revision));
+            }
+        }
+    }
+
+    async fn enter(self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
+        let prefix = prefix_of(name);
+        let key = Bytes::from([&prefix[..], format!("{lease:x}").as_bytes()].concat());
+        let put = Put { key: key.clone(), value: value.clone(), lease, ..Put::default() };
+        let get = Range { range: KeyRange::one(key.clone()), ..Range::default() };
+        let txn = Txn {
+            compares: vec![is_created_at(&key, 0)],
+            success: vec![TxnOp::Put(put)],
+            failure: vec![TxnOp::Range(get)],
+        };
+        let Response::Txn(result) = self.propose(&txn.into()).await? else {
+            return Err(crate::api::etcd::kv::mismatch());
+        };
+        let found = match result.responses.first() {
+            Some(Response::Range(range)) => range.kvs.first().cloned(),
+            _ => None,
+        };
+        let revision = found.as_ref().map_or(result.revision, |found| found.create_revision);
+        let contender = Contender { key, revision, lease, prefix, value };
+        if found.as_ref().is_some_and(|found| found.value != contender.value) {
+            self.proclaim_as(&contender.key, contender.revision, contender.value.clone()).await?;
+        }
+        Ok(Place { api: self, contender, written: found.is_none().then_some(revision) })
+    }
+
+    /// Gives the key another value, if it still is the one that was created at `revision`.
+    pub(crate) async fn proclaim_as(&self, key: &Bytes, revision: i64, value: Bytes) -> Result<Option<i64>, Status> {
+        let put = Put { key: key.clone(), value, ignore_lease: true, ..Put::default() };
+        self.put_if(vec![is_created_at(key, revision)], put).await
+    }
+
+    /// Writes a key again as it is, unless somebody else has written it since, or `before` has left the line. Gives the revision.
+    async fn take_over(&self, own: &KeyValue, before: Option<&KeyValue>) -> Result<Option<i64>, Status> {
+        let put = Put { key: own.key.clone(), ignore_value: true, ignore_lease: true, ..Put::default() };
+        let is_there = before.map(|before| is_created_at(&before.key, before.create_revision));
+        let compares = [is_changed_last_at(&own.key, own.mod_revision)].into_iter().chain(is_there).collect();
+        self.put_if(compares, put).await
+    }
+
+    async fn put_if(&self, compares: Vec<Compare>, put: Put) -> Result<Option<i64>, Status> {
+        let txn = Txn { compares, success: vec![TxnOp::Put(put)], failure: Vec::new() };
+        match self.propose(&txn.into()).await? {
+            Response::Txn(result) => Ok(result.succeeded.then_some(result.revision)),
+            _ => Err(crate::api::etcd::kv::mismatch()),
+        }
+    }
+
+    /// The revision at which it was this contender's turn. None: the call that had put its key there took it out of the line, and the
+    /// lease lives on.
+    async fn wait_in_line(&self, place: &mut Place) -> Result<Option<i64>, Status> {
+        let contender = place.contender.clone();
+        loop {
+            // One view tells both that nobody stands before this key and that the key is still there: a contender whose lease has
+            // ended never gets the turn.
+            let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+            let Some(own) = view.get(&contender.key).filter(|own| own.create_revision == contender.revision) else {
+                let may_enter_again = place.written.is_none() && view.leases().get(contender.lease).is_some();
+                return if may_enter_again { Ok(None) } else { Err(status::session_expired()) };
+            };
+            let Some(before) = in_line(&view, &contender.prefix, Some(contender.revision))? else {
+                if place.written == Some(own.mod_revision) {
+                    return Ok(Some(view.revision()));
+                }
+                // From here on its lease has the turn, whatever becomes of this call.
+                place.written = None;
+                match self.take_over(&own, None).await? {
+                    Some(revision) => return Ok(Some(revision)),
+                    None => continue,
+                }
+            };
+            if place.written.is_none() {
+                // It had no turn before, so it is this call's from now on. Once nobody stands before it, another call may have the turn.
+                place.written = self.take_over(&own, Some(&before)).await?;
+                continue;
+            }
+            let keys = [before.key.clone(), contender.key.clone()].map(KeyRange::one);
+            let deletes = Filters { no_puts: true, no_deletes: false };
+            // Not held while it waits, which may take days.
+            let revision = view.revision();
+            drop(view);
+            self.await_event(revision, &keys, deletes).await?;
+        }
+    }
+
+    /// Returns once something of these ranges may have changed after `revision`.
+    pub(crate) async fn await_event(&self, revision: i64, ranges: &[KeyRange], filters: Filters) -> Result<(), Status> {
+        let mut watch = OpenWatch { hub: self.hub(), watched: Vec::new() };
+        let sink = Arc::new(Sink::default());
+        for range in ranges {
+            let begun = self.hub().begin(range.clone(), filters, revision + 1, sink.clone());
+            watch.watched.push((begun.key, range));
+            if begun.behind_from.is_some() {
+                return Ok(());
+            }
+        }
+        tokio::select! {
+            () = sink.pushed() => Ok(()),
+            () = self.handle().shared.left() => Err(status::of_call(CallError::Stopped)),
+        }
+    }
+}
+
+/// Watchers that end with this.
+struct OpenWatch<'a> {
+    hub: &'a Hub,
+    watched: Vec<(WatcherKey, &'a KeyRange)>,
+}
+
+impl Drop for OpenWatch<'_> {
+    fn drop(&mut self) {
+        self.watched.iter().for_each(|(key, range)| self.hub.end(*key, range));
+    }
+}

@@ -1,0 +1,12 @@
+//! The services of etcd's v3 API.
+
+pub(crate) mod backup;
+pub(crate) mod cluster;
+pub(crate) mod election;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod lock;
+pub(crate) mod lock_queue;
+pub(crate) mod maintenance;
+pub(crate) mod unimplemented;
+pub(crate) mod watch;

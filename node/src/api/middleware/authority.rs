@@ -1,0 +1,357 @@
+//! Clients whose `:authority` is none.
+//!
+//! Go's client 3.5.0, which many programs still hold, sends `#initially=[http://…]`. etcd does not look at it; `h2` ends the request
+//! before anybody else sees it. Nothing here needs an authority, so one that `h2` would refuse is written over on its way in, by as
+//! many other letters: both sides' tables of headers stay the same. A connection whose first request is in order is not looked at
+//! any further.
+
+use std::io;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+
+use axum::http::uri::Authority;
+use bytes::{Buf, BufMut, BytesMut};
+use httlib_huffman::DecoderSpeed;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::server::Connected;
+
+use crate::api::middleware::calls::CallCounts;
+use crate::api::middleware::write_coalescing::Gathered;
+use crate::tls::Served;
+
+/// How HTTP/2 begins.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEADER_BYTES: usize = 9;
+/// What a client may send in one frame, since we ask for no more.
+const FRAME_BYTES_MAX: usize = 16 << 10;
+const HEADERS: u8 = 1;
+const PADDED: u8 = 0x8;
+const WITH_PRIORITY: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
+/// Where `:authority` stands in the table that all sides know.
+const AUTHORITY: usize = 1;
+const READ_BYTES: usize = 4 << 10;
+
+/// Reads a block of headers (RFC 7541).
+struct HeaderBlock<'a> {
+    block: &'a [u8],
+    at: usize,
+}
+
+impl HeaderBlock<'_> {
+    fn byte(&mut self) -> Option<u8> {
+        let byte = *self.block.get(self.at)?;
+        self.at += 1;
+        Some(byte)
+    }
+
+    fn number(&mut self, prefix_bits: u32) -> Option<usize> {
+        let most = (1 << prefix_bits) - 1;
+        let mut number = usize::from(self.byte()?) & most;
+        if number < most {
+            return Some(number);
+        }
+        for shift in [0, 7, 14, 21] {
+            let byte = self.byte()?;
+            number += usize::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Some(number);
+            }
+        }
+        None
+    }
+
+    fn text(&mut self) -> Option<Vec<u8>> {
+        let is_coded = self.block.get(self.at)? & 0x80 != 0;
+        let length = self.number(7)?;
+        let text = self.block.get(self.at..self.at + length)?;
+        self.at += length;
+        if !is_coded {
+            return Some(text.to_vec());
+        }
+        let mut plain = Vec::with_capacity(2 * length);
+        httlib_huffman::decode(text, &mut plain, DecoderSpeed::OneBit).ok()?;
+        Some(plain)
+    }
+}
+
+/// Where a block of headers holds an authority that is none, and how long that is in plain letters.
+fn odd_authority(block: &[u8]) -> Option<(Range<usize>, usize)> {
+    let mut fields = HeaderBlock { block, at: 0 };
+    while let Some(first) = block.get(fields.at) {
+        let (prefix_bits, is_literal) = match first {
+            0x80.. => (7, false),
+            0x40.. => (6, true),
+            0x20.. => (5, false),
+            _ => (4, true),
+        };
+        let index = fields.number(prefix_bits)?;
+        if !is_literal {
+            continue;
+        }
+        let is_authority = if index == 0 { fields.text()? == b":authority" } else { index == AUTHORITY };
+        let begin = fields.at;
+        let value = fields.text()?;
+        if is_authority {
+            let is_odd = !value.is_empty() && Authority::try_from(&value[..]).is_err();
+            return is_odd.then_some((begin..fields.at, value.len()));
+        }
+    }
+    None
+}
+
+/// A frame of headers with another authority, where the one it has is none.
+fn amended(frame: &[u8]) -> Option<Vec<u8>> {
+    let (header, payload) = frame.split_at(FRAME_HEADER_BYTES);
+    let flags = header[4];
+    let before = usize::from(flags & PADDED != 0) + if flags & WITH_PRIORITY != 0 { PRIORITY_BYTES } else { 0 };
+    let padding = if flags & PADDED != 0 { usize::from(*payload.first()?) } else { 0 };
+    let block = payload.get(before..payload.len().checked_sub(padding)?)?;
+    let (place, length) = odd_authority(block)?;
+    let mut new = frame[..FRAME_HEADER_BYTES + before + place.start].to_vec();
+    match length.checked_sub(0x7f) {
+        None => new.push(u8::try_from(length).ok()?),
+        Some(mut rest) => {
+            new.push(0x7f);
+            while rest > 0x7f {
+                new.push(u8::try_from(rest & 0x7f).ok()? | 0x80);
+                rest >>= 7;
+            }
+            new.push(u8::try_from(rest).ok()?);
+        }
+    }
+    new.resize(new.len() + length, b'x');
+    new.extend_from_slice(&frame[FRAME_HEADER_BYTES + before + place.end..]);
+    let length =
+        u32::try_from(new.len() - FRAME_HEADER_BYTES).ok().filter(|length| *length as usize <= FRAME_BYTES_MAX)?;
+    new[..3].copy_from_slice(&length.to_be_bytes()[1..]);
+    Some(new)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Stage {
+    #[default]
+    Preface,
+    /// So many bytes are not looked at, then comes a frame.
+    Frames { passing: usize },
+    /// Nothing is looked at any more.
+    Through,
+}
+
+/// What comes in on one connection.
+#[derive(Default, Debug)]
+struct Inbound {
+    stage: Stage,
+    is_odd: bool,
+    held: BytesMut,
+    /// To be read by whoever serves.
+    out: BytesMut,
+}
+
+impl Inbound {
+    fn take(&mut self, bytes: &[u8]) {
+        self.held.extend_from_slice(bytes);
+        while self.step() {}
+    }
+
+    /// Whether there may be more to do.
+    fn step(&mut self) -> bool {
+        match self.stage {
+            Stage::Through => {
+                let all = self.held.split();
+                self.out.unsplit(all);
+                false
+            }
+            Stage::Preface => {
+                let seen = self.held.len().min(PREFACE.len());
+                if self.held[..seen] != PREFACE[..seen] {
+                    self.stage = Stage::Through;
+                } else if seen == PREFACE.len() {
+                    self.stage = Stage::Frames { passing: seen };
+                } else {
+                    return false;
+                }
+                true
+            }
+            Stage::Frames { passing: 0 } => self.frame(),
+            Stage::Frames { passing } => {
+                let part = self.held.split_to(passing.min(self.held.len()));
+                self.stage = Stage::Frames { passing: passing - part.len() };
+                self.out.unsplit(part);
+                !self.held.is_empty()
+            }
+        }
+    }
+
+    fn frame(&mut self) -> bool {
+        let Some(header) = self.held.get(..FRAME_HEADER_BYTES) else { return false };
+        let length = usize::from(header[0]) << 16 | usize::from(header[1]) << 8 | usize::from(header[2]);
+        let whole = FRAME_HEADER_BYTES + length;
+        if header[3] != HEADERS || length > FRAME_BYTES_MAX {
+            self.stage = Stage::Frames { passing: whole };
+            return true;
+        }
+        if self.held.len() < whole {
+            return false;
+        }
+        let frame = self.held.split_to(whole);
+        match amended(&frame) {
+            Some(new) => {
+                if !std::mem::replace(&mut self.is_odd, true) {
+                    tracing::debug!(
+                        "a client sends an :authority that is none, as Go's client 3.5.0 does; it is served all the same"
+                    );
+                }
+                self.out.put_slice(&new);
+            }
+            None => self.out.unsplit(frame),
+        }
+        if !self.is_odd {
+            self.stage = Stage::Through;
+        }
+        true
+    }
+}
+
+/// A client's connection, with what is odd about it set right, and counted.
+#[derive(Debug)]
+pub(crate) struct Tolerant {
+    stream: Gathered<Served>,
+    inbound: Inbound,
+    calls: Arc<CallCounts>,
+}
+
+impl Tolerant {
+    pub(crate) fn new(stream: Served, calls: Arc<CallCounts>) -> Tolerant {
+        Tolerant { stream: Gathered::new(stream), inbound: Inbound::default(), calls }
+    }
+}
+
+impl AsyncRead for Tolerant {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Tolerant { stream, inbound, calls } = self.get_mut();
+        let count = |bytes: usize| calls.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        while inbound.out.is_empty() {
+            if inbound.stage == Stage::Through {
+                let before = buffer.filled().len();
+                ready!(Pin::new(stream).poll_read(context, buffer))?;
+                count(buffer.filled().len() - before);
+                return Poll::Ready(Ok(()));
+            }
+            let mut bytes = [0; READ_BYTES];
+            let mut read = ReadBuf::new(&mut bytes);
+            ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
+            count(read.filled().len());
+            if read.filled().is_empty() {
+                // It ends here, in the middle of something or not.
+                inbound.stage = Stage::Through;
+                inbound.take(&[]);
+                break;
+            }
+            inbound.take(read.filled());
+        }
+        let length = inbound.out.len().min(buffer.remaining());
+        buffer.put_slice(&inbound.out[..length]);
+        inbound.out.advance(length);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Tolerant {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        let written = ready!(Pin::new(&mut this.stream).poll_write(context, bytes))?;
+        this.calls.sent_bytes.fetch_add(written as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(written))
+    }
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_flush(context)
+    }
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.get_mut().stream).poll_shutdown(context)
+    }
+}
+
+impl Connected for Tolerant {
+    type ConnectInfo = <Served as Connected>::ConnectInfo;
+
+    fn connect_info(&self) -> Self::ConnectInfo {
+        self.stream.stream().connect_info()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ODD: &str = "#initially=[http://127.0.0.1:2379;http://127.0.0.1:3379;http://127.0.0.1:4379;http://127.0.0.1:5379;http://127.0.0.1:6379;http://127.0.0.1:7379]";
+
+    fn literal(name: u8, value: &str, is_coded: bool) -> Vec<u8> {
+        let mut text = value.as_bytes().to_vec();
+        if is_coded {
+            text.clear();
+            httlib_huffman::encode(value.as_bytes(), &mut text).expect("codes");
+        }
+        let coded = if is_coded { 0x80 } else { 0 };
+        let mut out = vec![0x40 | name];
+        match u8::try_from(text.len()) {
+            Ok(length) if length < 0x7f => out.push(coded | length),
+            _ => out.extend([coded | 0x7f, u8::try_from(text.len() - 0x7f).expect("short enough")]),
+        }
+        out.extend(text);
+        out
+    }
+
+    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
+        let length = u8::try_from(payload.len()).expect("a small frame");
+        [&[0, 0, length, kind, flags, 0, 0, 0, 1][..], payload].concat()
+    }
+
+    /// `:method POST`, `:scheme http`, `:path /x`, and the authority in question.
+    fn request(authority: &str, is_coded: bool) -> Vec<u8> {
+        [vec![0x83, 0x86], literal(4, "/x", true), literal(1, authority, is_coded), literal(58, "go", true)].concat()
+    }
+
+    /// What is served when bytes come in by so many at once.
+    fn served(bytes: &[u8], at_once: usize) -> Vec<u8> {
+        let mut inbound = Inbound::default();
+        bytes.chunks(at_once).for_each(|part| inbound.take(part));
+        inbound.out.to_vec()
+    }
+
+    #[test]
+    fn an_authority_that_is_none_becomes_one_of_the_same_length() {
+        let settings = frame(4, 0, &[0; 6]);
+        for is_coded in [false, true] {
+            for (flags, before, after) in
+                [(4, &[][..], &[][..]), (4 | PADDED | WITH_PRIORITY, &[2, 0, 0, 0, 0, 9], &[0, 0])]
+            {
+                let headers = |authority: &str, is_coded| {
+                    frame(HEADERS, flags, &[before, &request(authority, is_coded), after].concat())
+                };
+                let all = |headers: Vec<u8>| [PREFACE, &settings, &headers, &settings, &headers].concat();
+                let (sent, expected) = (all(headers(ODD, is_coded)), all(headers(&"x".repeat(ODD.len()), false)));
+                for at_once in [1, 7, sent.len()] {
+                    assert_eq!(served(&sent, at_once), expected, "{is_coded} {flags} {at_once}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn everything_else_passes_as_it_came() {
+        let fine = frame(HEADERS, 4, &request("127.0.0.1:2379", true));
+        // After a first request in order, nothing is looked at.
+        let all = [PREFACE, &fine, &frame(HEADERS, 4, &request(ODD, true))].concat();
+        let cut = frame(HEADERS, 4, &request(ODD, false)[..30]);
+        let rubbish = [PREFACE, &frame(HEADERS, PADDED, &[200, 1, 2]), &cut, &[0xff; 40]].concat();
+        for bytes in [&all[..], &rubbish, b"GET / HTTP/1.1\r\n\r\n", b"PUT / HTTP/1.1\r\n\r\n"] {
+            for at_once in [1, 5, bytes.len()] {
+                assert_eq!(served(bytes, at_once), bytes, "{at_once}");
+            }
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! Calls by method, as clients of etcd's metrics expect them: begun, ended by code, and how long they took.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+const UNARY: &str = "unary";
+const FROM_SERVER: &str = "server_stream";
+const BOTH_WAYS: &str = "bidi_stream";
+
+/// Only what is listed is counted: a label that a stranger chooses would have no bound.
+const METHODS: [(&str, &[&str], &str); 19] = [
+    ("etcdserverpb.KV", &["Range", "Put", "DeleteRange", "Txn", "Compact"], UNARY),
+    ("etcdserverpb.KV", &["RangeStream"], FROM_SERVER),
+    ("etcdserverpb.Watch", &["Watch"], BOTH_WAYS),
+    ("etcdserverpb.Lease", &["LeaseGrant", "LeaseRevoke", "LeaseTimeToLive", "LeaseLeases"], UNARY),
+    ("etcdserverpb.Lease", &["LeaseKeepAlive"], BOTH_WAYS),
+    ("etcdserverpb.Cluster", &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberList", "MemberPromote"], UNARY),
+    (
+        "etcdserverpb.Maintenance",
+        &["Alarm", "Status", "Defragment", "Hash", "HashKV", "MoveLeader", "Downgrade"],
+        UNARY,
+    ),
+    ("etcdserverpb.Maintenance", &["Snapshot"], FROM_SERVER),
+    (
+        "etcdserverpb.Auth",
+        &[
+            "AuthEnable",
+            "AuthDisable",
+            "AuthStatus",
+            "Authenticate",
+            "UserAdd",
+            "UserGet",
+            "UserList",
+            "UserDelete",
+            "UserChangePassword",
+            "UserGrantRole",
+            "UserRevokeRole",
+            "RoleAdd",
+            "RoleGet",
+            "RoleList",
+            "RoleDelete",
+            "RoleGrantPermission",
+            "RoleRevokePermission",
+        ],
+        UNARY,
+    ),
+    ("v3lockpb.Lock", &["Lock", "Unlock"], UNARY),
+    ("v3electionpb.Election", &["Campaign", "Proclaim", "Leader", "Resign"], UNARY),
+    ("v3electionpb.Election", &["Observe"], FROM_SERVER),
+    ("quorate.v1.Transactions", &["Execute", "Get", "List", "Resolve"], UNARY),
+    ("quorate.v1.Transactions", &["Watch"], FROM_SERVER),
+    ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate"], UNARY),
+    ("quorate.v1.Register", &["Read", "Write"], UNARY),
+    ("quorate.v1.Restore", &["BumpRevision"], UNARY),
+    ("grpc.health.v1.Health", &["Check"], UNARY),
+    ("grpc.health.v1.Health", &["Watch"], FROM_SERVER),
+];
+
+/// By number, in the spelling that metrics have.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// Upper bounds in milliseconds: those that dashboards of gRPC servers know.
+const BUCKETS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+
+#[derive(Debug)]
+struct Method {
+    service: &'static str,
+    name: &'static str,
+    kind: &'static str,
+    began: AtomicU64,
+    ended: [AtomicU64; CODES.len()],
+    took: [AtomicU64; BUCKETS_MS.len()],
+    took_us: AtomicU64,
+}
+
+#[derive(Debug)]
+pub(crate) struct CallCounts {
+    methods: BTreeMap<String, Arc<Method>>,
+    /// On connections of clients, whatever they spoke.
+    pub received_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
+}
+
+impl Default for CallCounts {
+    fn default() -> CallCounts {
+        let each =
+            METHODS.iter().flat_map(|(service, names, kind)| names.iter().map(move |name| (*service, *name, *kind)));
+        let methods = each.map(|(service, name, kind)| {
+            let method = Method {
+                service,
+                name,
+                kind,
+                began: AtomicU64::default(),
+                ended: Default::default(),
+                took: Default::default(),
+                took_us: AtomicU64::default(),
+            };
+            (format!("/{service}/{name}"), Arc::new(method))
+        });
+        CallCounts {
+            methods: methods.collect(),
+            received_bytes: AtomicU64::default(),
+            sent_bytes: AtomicU64::default(),
+        }
+    }
+}
+
+impl CallCounts {
+    pub(crate) fn begin(&self, path: &str) -> Option<CountedCall> {
+        let method = self.methods.get(path)?.clone();
+        method.began.fetch_add(1, Ordering::Relaxed);
+        Some(CountedCall { method, since: Instant::now(), is_over: false })
+    }
+
+    /// In Prometheus' text format.
+    pub(crate) fn page(&self, write: &mut dyn FnMut(std::fmt::Arguments<'_>)) {
+        let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let labels = |method: &Method| {
+            let Method { service, name, kind, .. } = method;
+            format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
+        };
+        write(format_args!(
+            "# HELP grpc_server_started_total Calls begun.\n# TYPE grpc_server_started_total counter\n"
+        ));
+        for method in self.methods.values() {
+            write(format_args!("grpc_server_started_total{{{}}} {}\n", labels(method), of(&method.began)));
+        }
+        write(format_args!(
+            "# HELP grpc_server_handled_total Calls ended.\n# TYPE grpc_server_handled_total counter\n"
+        ));
+        for method in self.methods.values() {
+            for (code, ended) in CODES.iter().zip(&method.ended) {
+                // Those that went well are told from the start, so that a rate of failures has something to be a part of.
+                if *code == CODES[0] || of(ended) > 0 {
+                    let labels = labels(method);
+                    write(format_args!("grpc_server_handled_total{{grpc_code=\"{code}\",{labels}}} {}\n", of(ended)));
+                }
+            }
+        }
+        let name = "grpc_server_handling_seconds";
+        write(format_args!("# HELP {name} How long calls with one answer took.\n# TYPE {name} histogram\n"));
+        for method in self.methods.values().filter(|method| method.kind == UNARY && of(&method.began) > 0) {
+            let labels = labels(method);
+            let mut below = 0;
+            for (bound, bucket) in BUCKETS_MS.iter().zip(&method.took) {
+                below += of(bucket);
+                let (whole, part) = (bound / 1_000, bound % 1_000);
+                write(format_args!("{name}_bucket{{{labels},le=\"{whole}.{part:03}\"}} {below}\n"));
+            }
+            // Read last, so that no bucket is above it.
+            let count: u64 = method.ended.iter().map(of).sum::<u64>().max(below);
+            let took_us = of(&method.took_us);
+            write(format_args!("{name}_bucket{{{labels},le=\"+Inf\"}} {count}\n"));
+            write(format_args!("{name}_sum{{{labels}}} {}.{:06}\n", took_us / 1_000_000, took_us % 1_000_000));
+            write(format_args!("{name}_count{{{labels}}} {count}\n"));
+        }
+    }
+
+    /// Of a method of keys.
+    pub(crate) fn begun(&self, name: &str) -> u64 {
+        self.methods.get(&format!("/etcdserverpb.KV/{name}")).map_or(0, |method| method.began.load(Ordering::Relaxed))
+    }
+
+    /// Writes that ended without a word on whether they were done, or for want of a leader.
+    pub(crate) fn failed_proposals(&self) -> u64 {
+        let writes =
+            ["Put", "DeleteRange", "Txn", "Compact"].map(|name| self.methods.get(&format!("/etcdserverpb.KV/{name}")));
+        let failed = [Code::Unavailable, Code::DeadlineExceeded, Code::Unknown].map(|code| code as usize);
+        let ended =
+            writes.iter().flatten().flat_map(|method| failed.map(|code| method.ended[code].load(Ordering::Relaxed)));
+        ended.sum()
+    }
+
+    pub(crate) fn knows_service(&self, service: &str) -> bool {
+        METHODS.iter().any(|(known, ..)| *known == service)
+    }
+}
+
+/// One call under way. Without another word it was given up.
+#[derive(Debug)]
+pub(crate) struct CountedCall {
+    method: Arc<Method>,
+    since: Instant,
+    is_over: bool,
+}
+
+impl CountedCall {
+    pub(crate) fn end(&mut self, code: Code) {
+        if std::mem::replace(&mut self.is_over, true) {
+            return;
+        }
+        let took = self.since.elapsed();
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        // A bound belongs to its bucket.
+        if let Some(at) = BUCKETS_MS.iter().position(|bound| took_us <= bound * 1_000) {
+            self.method.took[at].fetch_add(1, Ordering::Relaxed);
+        }
+        self.method.took_us.fetch_add(took_us, Ordering::Relaxed);
+        if let Some(ended) = usize::try_from(i32::from(code)).ok().and_then(|code| self.method.ended.get(code)) {
+            ended.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for CountedCall {
+    fn drop(&mut self) {
+        self.end(Code::Cancelled);
+    }
+}
+
+/// The code that a set of headers ends a call with.
+pub(crate) fn code_in(headers: &HeaderMap) -> Option<Code> {
+    headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
+}
+
+/// An answer on its way out, which tells in its last frame how the call went.
+pub(crate) struct CountedAnswer {
+    pub body: Body,
+    pub call: CountedCall,
+    /// Added to its trailers.
+    pub trailers: HeaderMap,
+}
+
+impl http_body::Body for CountedAnswer {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut polled = Pin::new(&mut self.body).poll_frame(context);
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(trailers) = frame.trailers_mut()
+        {
+            trailers.extend(std::mem::take(&mut self.trailers));
+        }
+        if let Poll::Ready(Some(Ok(frame))) = &polled
+            && let Some(code) = frame.trailers_ref().and_then(code_in)
+        {
+            self.call.end(code);
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

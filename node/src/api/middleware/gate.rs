@@ -1,0 +1,227 @@
+//! What stands before all services: a call is carried out only if it came as gRPC does, and is counted.
+//!
+//! A proxy that passes a call on as HTTP/1.1 cannot bring back the status, so its client takes success for failure and calls
+//! again. Such a call is refused before anything happens.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use quorate_member::SessionToken;
+use quorate_proto::admin::v1::admin_server;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::service::Routes;
+use tonic::{Code, Status};
+
+use crate::api::middleware::calls::{CallCounts, CountedAnswer, code_in};
+use crate::api::middleware::gateway;
+use crate::api::request::headers;
+use crate::replica::handle::{Identity, Shared};
+use crate::tls::CallRights;
+
+/// Services whose answers tell what their caller has seen. Whoever gets a lock must see what its last holder wrote.
+const SEEN: [&str; 4] = ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/"];
+const ENCODING: &str = "grpc-encoding";
+const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum GateVerdict {
+    Call,
+    /// Probes, metrics, and whatever else a browser would ask for.
+    Plain,
+    Refused(StatusCode, &'static str),
+}
+
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    let kind = headers.get(header::CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
+    kind.strip_prefix(b"application/grpc").is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+}
+
+/// The path of a CONNECT is empty.
+fn without_slash(uri: &Uri) -> &str {
+    uri.path().strip_prefix('/').unwrap_or_default()
+}
+
+fn judge<B>(request: &Request<B>) -> GateVerdict {
+    let is_grpc = is_grpc(request.headers());
+    // As in `/etcdserverpb.KV/Put`.
+    let names_method = without_slash(request.uri()).split_once('/').is_some_and(|(service, _)| service.contains('.'));
+    match (is_grpc, names_method) {
+        (false, false) => GateVerdict::Plain,
+        _ if request.version() != Version::HTTP_2 => GateVerdict::Refused(
+            StatusCode::NOT_FOUND,
+            "gRPC needs HTTP/2, and this came as HTTP/1: nothing was done. A proxy in between must speak HTTP/2 to this member, as \
+             nginx does by grpc_pass.\n",
+        ),
+        (false, true) => GateVerdict::Refused(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "This is a gRPC method, and the content type is not application/grpc: nothing was done.\n",
+        ),
+        (true, _) if request.method() != Method::POST => {
+            GateVerdict::Refused(StatusCode::METHOD_NOT_ALLOWED, "gRPC methods are called by POST: nothing was done.\n")
+        }
+        (true, _) => GateVerdict::Call,
+    }
+}
+
+/// Routes behind the gate.
+#[derive(Clone, Debug)]
+pub(crate) struct Gated {
+    pub routes: Routes,
+    pub calls: Arc<CallCounts>,
+    pub shared: Arc<Shared>,
+    /// Of a request to the JSON gateway.
+    pub json_bytes_max: usize,
+}
+
+/// All that an answer given now can hold: the state is published before anybody is answered from them.
+fn session_token(shared: &Shared) -> Option<HeaderValue> {
+    let (Identity { cluster_id, incarnation, .. }, index) = (&shared.identity, shared.state.overview().applied_index());
+    let token = SessionToken { cluster_id: *cluster_id, incarnation: *incarnation, index };
+    let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
+    // Hardly any comes twice: the compression of headers is not to remember it in place of what does.
+    value.set_sensitive(true);
+    Some(value)
+}
+
+impl Service<Request<Body>> for Gated {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Service::<Request<Body>>::poll_ready(&mut self.routes, context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let caller = request.extensions().get::<CallRights>();
+        if caller.is_some_and(|caller| !caller.may_call(request.uri().path())) {
+            let refusal =
+                Status::permission_denied("members of other clusters may take part in transactions, and nothing else");
+            let is_json = gateway::method(request.uri()).is_some();
+            let refusal = if is_json { gateway::refusal(&refusal) } else { refusal.into_http() };
+            return Box::pin(std::future::ready(Ok(refusal)));
+        }
+        match judge(&request) {
+            GateVerdict::Plain if let Some(method) = gateway::method(request.uri()) => {
+                let carrying = gateway::carry(self.clone(), method, request);
+                return Box::pin(async move { Ok(carrying.await) });
+            }
+            GateVerdict::Plain => return Box::pin(self.routes.call(request)),
+            GateVerdict::Refused(code, why) => {
+                tracing::debug!(path = request.uri().path(), "refused a request: {}", why.trim_end());
+                let refused = (code, why).into_response().map(Body::new);
+                return Box::pin(std::future::ready(Ok(refused)));
+            }
+            GateVerdict::Call => {}
+        }
+        if let Some(refusal) = headers::refusal(request.uri().path(), request.headers()) {
+            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+        }
+        // Who does not compress itself is not made to pay for it, as in etcd: most libraries name all encodings they know.
+        if !request.headers().contains_key(ENCODING) {
+            request.headers_mut().remove(ENCODINGS_TAKEN);
+        }
+        let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.shared.clone());
+        let call = calls.begin(uri.path());
+        let answering = self.routes.call(request);
+        Box::pin(async move {
+            let mut answer = answering.await?;
+            if let Some(known) = reworded(answer.headers(), &uri, &calls) {
+                answer = known.into_http();
+            }
+            if SEEN.iter().any(|service| uri.path().starts_with(service))
+                && let Some(token) = session_token(&shared)
+            {
+                answer.headers_mut().insert(headers::SESSION, token);
+            }
+            let code = code_in(answer.headers());
+            Ok(match (call, code) {
+                (None, _) => answer,
+                (Some(mut call), Some(code)) => {
+                    call.end(code);
+                    answer
+                }
+                (Some(call), None) => {
+                    let trailers = headers::take_ours(answer.headers_mut());
+                    answer.map(|body| Body::new(CountedAnswer { body, call, trailers }))
+                }
+            })
+        })
+    }
+}
+
+/// What the library refused by itself, as clients of etcd know it.
+fn reworded(headers: &HeaderMap, uri: &Uri, calls: &CallCounts) -> Option<Status> {
+    match code_in(headers)? {
+        Code::Unimplemented if !headers.contains_key(Status::GRPC_MESSAGE) => Some(unknown(uri, calls)),
+        Code::OutOfRange => {
+            let told = Status::from_header_map(headers)?;
+            let sizes = told.message().strip_prefix("Error, decoded message length too large")?;
+            let mut sizes = sizes.split(|letter: char| !letter.is_ascii_digit()).filter(|part| !part.is_empty());
+            let (found, most) = (sizes.next()?, sizes.next()?);
+            Some(Status::resource_exhausted(format!("grpc: received message larger than max ({found} vs. {most})")))
+        }
+        _ => None,
+    }
+}
+
+/// In the words that gRPC's own servers have for it.
+fn unknown(uri: &Uri, calls: &CallCounts) -> Status {
+    let path = without_slash(uri);
+    let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
+    Status::unimplemented(if calls.knows_service(service) {
+        format!("unknown method {method} for service {service}")
+    } else if service == admin_server::SERVICE_NAME {
+        format!("unknown service {service}: it is on the port of --listen-admin-urls")
+    } else {
+        format!("unknown service {service}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_came_as_grpc_does_is_carried_out() {
+        let put = "/etcdserverpb.KV/Put";
+        let refused = |code| Some(Some(code));
+        for (method, path, version, kind, expected) in [
+            ("POST", put, Version::HTTP_2, "application/grpc", Some(None)),
+            ("POST", put, Version::HTTP_2, "application/grpc+proto", Some(None)),
+            ("POST", "/no.Service/At", Version::HTTP_2, "application/grpc;x", Some(None)),
+            ("POST", put, Version::HTTP_11, "application/grpc", refused(StatusCode::NOT_FOUND)),
+            ("POST", put, Version::HTTP_11, "application/json", refused(StatusCode::NOT_FOUND)),
+            ("POST", put, Version::HTTP_2, "application/grpc-web", refused(StatusCode::UNSUPPORTED_MEDIA_TYPE)),
+            ("POST", put, Version::HTTP_2, "text/plain", refused(StatusCode::UNSUPPORTED_MEDIA_TYPE)),
+            ("GET", put, Version::HTTP_2, "application/grpc", refused(StatusCode::METHOD_NOT_ALLOWED)),
+            ("GET", "/health", Version::HTTP_11, "", None),
+            ("CONNECT", "a.example:1", Version::HTTP_11, "", None),
+            ("GET", "/health", Version::HTTP_2, "", None),
+            ("POST", "/v3/kv/put", Version::HTTP_11, "application/json", None),
+        ] {
+            let request =
+                Request::builder().method(method).uri(path).version(version).header(header::CONTENT_TYPE, kind);
+            let found = match judge(&request.body(()).expect("a request")) {
+                GateVerdict::Plain => None,
+                GateVerdict::Call => Some(None),
+                GateVerdict::Refused(code, _) => Some(Some(code)),
+            };
+            assert_eq!(found, expected, "{method} {path} {version:?} {kind}");
+        }
+    }
+
+    #[test]
+    fn what_nobody_knows_is_named() {
+        let named = |path: &'static str| unknown(&Uri::from_static(path), &CallCounts::default()).message().to_owned();
+        assert_eq!(named("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
+        assert_eq!(named("/a.B/C"), "unknown service a.B");
+        assert!(named("/quorate.admin.v1.Admin/Configure").ends_with("on the port of --listen-admin-urls"));
+    }
+}

@@ -1,0 +1,153 @@
+//! Plain HTTP beside gRPC: probes, version, metrics.
+
+use std::fmt::Write as _;
+
+use axum::Json;
+use axum::Router;
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, get, on, options};
+use serde_json::{Value, json};
+
+use crate::api::middleware::{gate, gateway};
+use crate::api::monitoring::{health, metrics};
+use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION};
+use crate::system::clock;
+
+/// One name may come more than once.
+type Parameters = Query<Vec<(String, String)>>;
+
+/// HAProxy asks by OPTIONS unless it is told otherwise, and takes a member that refuses this for dead. etcd allows it everywhere.
+const PROBED_BY: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
+
+pub(crate) fn router(api: Api) -> Router {
+    Router::new()
+        // Where HAProxy looks when it is given no path.
+        .route("/", options(readyz).fallback(nothing_there))
+        .route("/livez", on(PROBED_BY, livez))
+        .route("/livez/{check}", on(PROBED_BY, one_of_livez))
+        .route("/readyz", on(PROBED_BY, readyz))
+        .route("/readyz/{check}", on(PROBED_BY, one_of_readyz))
+        .route("/health", on(PROBED_BY, health))
+        .route("/version", on(PROBED_BY, version))
+        .route("/metrics", get(metrics))
+        .with_state(api)
+}
+
+/// A named condition, and why it does not hold.
+type Check = (&'static str, Option<String>);
+
+/// To whoever asks for what is not there. A probe that is answered 200 whatever it asks sees a healthy member for ever.
+pub(crate) async fn nothing_there(uri: Uri, headers: HeaderMap) -> Response {
+    if gate::is_grpc(&headers) {
+        return tonic::Status::unimplemented("").into_http();
+    }
+    let why = match uri.path().split('/').nth(1) {
+        Some("v3" | "v3beta" | "v3alpha") => return gateway::no_such_call(&uri).into_response(),
+        Some("v2") => "the v2 API is not there: speak gRPC",
+        _ => "there are /health, /livez, /readyz, /metrics and /version, and gRPC for clients",
+    };
+    (StatusCode::NOT_FOUND, format!("404: nothing is at {}; {why}\n", uri.path())).into_response()
+}
+
+fn has(parameters: &Parameters, name: &str, value: &str) -> bool {
+    parameters.iter().any(|(given, to)| given == name && to == value)
+}
+
+fn answer(what: &str, parameters: &Parameters, checks: &[Check]) -> Response {
+    let checks: Vec<&Check> = checks.iter().filter(|(name, _)| !has(parameters, "exclude", name)).collect();
+    let failed = checks.iter().any(|(_, reason)| reason.is_some());
+    let code = if failed { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    if !failed && !parameters.iter().any(|(name, _)| name == "verbose") {
+        return (code, "ok\n").into_response();
+    }
+    let mut body = String::new();
+    for (name, reason) in checks {
+        // Writing to a string cannot fail.
+        let _ = match reason {
+            None => writeln!(body, "[+]{name} ok"),
+            Some(reason) => writeln!(body, "[-]{name} failed: {reason}"),
+        };
+    }
+    body.push_str(if failed { what } else { "ok" });
+    body.push_str(if failed { " check failed\n" } else { "\n" });
+    (code, body).into_response()
+}
+
+fn driver(api: &Api) -> Option<String> {
+    health::why_not_live(&api.handle().status(), clock::now().0)
+}
+
+/// Never asks other members: neither does a serializable read, etcd's name for the same question.
+fn livez_checks(api: &Api) -> Vec<Check> {
+    vec![("driver", driver(api)), ("serializable_read", driver(api))]
+}
+
+/// What the last probe found; asking it costs the cluster nothing.
+fn readyz_checks(api: &Api) -> Vec<Check> {
+    let status = api.handle().status();
+    let reason = api.readiness().reason().map(|reason| reason.to_string());
+    let voter = health::voter_checks(&status).map(|(name, reason)| (name, reason.map(str::to_owned)));
+    [&livez_checks(api)[..], &voter, &[("linearizable_read", reason)]].concat()
+}
+
+async fn livez(State(api): State<Api>, parameters: Parameters) -> Response {
+    answer("livez", &parameters, &livez_checks(&api))
+}
+
+async fn readyz(State(api): State<Api>, parameters: Parameters) -> Response {
+    answer("readyz", &parameters, &readyz_checks(&api))
+}
+
+async fn one_of_livez(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
+    one_of("livez", &name, livez_checks(&api), &parameters)
+}
+
+/// There is one more than all together: rot in a file that others can mend makes no member unready.
+async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
+    let rot = api.handle().disk().rot_open();
+    let rot = (rot > 0).then(|| format!("{rot} files of the log are damaged and not repaired yet"));
+    one_of("readyz", &name, [readyz_checks(&api), vec![("data_corruption", rot)]].concat(), &parameters)
+}
+
+fn one_of(what: &str, name: &str, mut checks: Vec<Check>, parameters: &Parameters) -> Response {
+    let names: Vec<&str> = checks.iter().map(|(name, _)| *name).collect();
+    let names = names.join(", ");
+    checks.retain(|(check, _)| *check == name);
+    if checks.is_empty() {
+        return (StatusCode::NOT_FOUND, format!("404: {what} has no check {name:?}; there are {names}\n"))
+            .into_response();
+    }
+    answer(what, parameters, &checks)
+}
+
+/// etcd's form: no alarm, and a linearizable read at the time of asking, unless `serializable=true`.
+async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
+    let reason = if !api.alarms().is_empty() && !has(&parameters, "exclude", "NOSPACE") {
+        Some("ALARM NOSPACE".to_owned())
+    } else if has(&parameters, "serializable", "true") {
+        driver(&api)
+    } else if api.handle().status().raft.leader.is_none() {
+        Some("RAFT NO LEADER".to_owned())
+    } else {
+        api.handle().linearizable_overview().await.err().map(|error| format!("RANGE ERROR:{error}"))
+    };
+    let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let health = if reason.is_none() { "true" } else { "false" };
+    (code, Json(json!({ "health": health, "reason": reason.unwrap_or_default() }))).into_response()
+}
+
+async fn version(State(api): State<Api>) -> Json<Value> {
+    Json(json!({
+        "etcdserver": ETCD_VERSION,
+        "etcdcluster": ETCD_CLUSTER_VERSION,
+        "storage": ETCD_CLUSTER_VERSION,
+        "quorate": VERSION,
+        "quorateCluster": api.handle().overview().cluster_version().to_string(),
+    }))
+}
+
+async fn metrics(State(api): State<Api>) -> Response {
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], metrics::text(&api)).into_response()
+}

@@ -1,0 +1,483 @@
+//! Everything worth measuring, in Prometheus' text format. Read from what is published anyway; counts nothing itself.
+
+use std::collections::BTreeMap;
+use std::fmt::{Display, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_member::monitoring::LAG_LIMITS_US;
+use quorate_member::{BATCH_SIZE_BUCKETS, BatchSizes};
+use quorate_patterns::TransactionId;
+use quorate_raft::RoleName;
+use quorate_raft::types::{MemberId, MemberInfo};
+
+use crate::api::monitoring::health;
+use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
+use crate::features::auditor::{AuditFindings, ViolationKind};
+use crate::features::registers::Registers;
+use crate::features::transactions::unix_ms;
+use crate::replica::handle::{DURATION_BUCKETS_US, Durations, NodeStatus};
+use crate::storage::disk::DiskHealth;
+use crate::system::clock;
+use crate::tls::Plane;
+use crate::transport::PeerTraffic;
+
+/// Builds the text. Names that etcd has too follow under etcd's name, so that its dashboards and tools work.
+struct Page(String);
+
+impl Page {
+    fn head(&mut self, name: &str, kind: &str, help: &str) {
+        // Writing to a string cannot fail.
+        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
+    }
+    fn value(&mut self, name: &str, value: impl Display) {
+        let _ = writeln!(self.0, "{name} {value}");
+    }
+    fn gauge(&mut self, names: &[&str], help: &str, value: impl Display) {
+        for name in names {
+            self.head(name, "gauge", help);
+            self.value(name, &value);
+        }
+    }
+    fn counter(&mut self, names: &[&str], help: &str, value: impl Display) {
+        for name in names {
+            self.head(name, "counter", help);
+            self.value(name, &value);
+        }
+    }
+
+    /// Writes that a leader proposed together.
+    fn batch_sizes(&mut self, name: &str, sizes: &BatchSizes) {
+        self.head(name, "histogram", "Writes that this member, as the leader, proposed together.");
+        let mut below = 0;
+        for (bound, bucket) in BATCH_SIZE_BUCKETS.iter().zip(&sizes.buckets) {
+            below += bucket;
+            self.value(&format!("{name}_bucket{{le=\"{bound}\"}}"), below);
+        }
+        self.value(&format!("{name}_bucket{{le=\"+Inf\"}}"), sizes.count);
+        self.value(&format!("{name}_sum"), sizes.sum);
+        self.value(&format!("{name}_count"), sizes.count);
+    }
+
+    /// `labels` with their commas at the end, or nothing.
+    fn durations(&mut self, name: &str, labels: &str, durations: &Durations) {
+        // The count is read last and the buckets first, so that no bucket is above it.
+        let mut below = 0;
+        for (bound_us, bucket) in DURATION_BUCKETS_US.iter().zip(&durations.buckets) {
+            below += bucket.load(Ordering::Relaxed);
+            self.value(&format!("{name}_bucket{{{labels}le=\"{}\"}}", seconds(*bound_us)), below);
+        }
+        let count = durations.count.load(Ordering::Relaxed).max(below);
+        self.value(&format!("{name}_bucket{{{labels}le=\"+Inf\"}}"), count);
+        let of_all = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.trim_end_matches(',')) };
+        self.value(&format!("{name}_sum{of_all}"), seconds(durations.sum_us.load(Ordering::Relaxed)));
+        self.value(&format!("{name}_count{of_all}"), count);
+    }
+}
+
+/// Exact, without floating point.
+fn seconds(us: u64) -> String {
+    format!("{}.{:06}", us / 1_000_000, us % 1_000_000)
+}
+
+#[allow(clippy::too_many_lines, reason = "a list of series")]
+pub(crate) fn text(api: &Api) -> String {
+    let (status, view, now_us) = (api.handle().status(), api.handle().view(), clock::now().0);
+    let raft = &status.raft;
+    let is_leader = raft.role == RoleName::Leader;
+    let contact_us = if is_leader { 0 } else { raft.leader_contact.map_or(now_us, |at| now_us.saturating_sub(at.0)) };
+    let mut page = Page(String::with_capacity(8 << 10));
+    page.head("quorate_info", "gauge", "What runs here.");
+    page.value(&format!("quorate_info{{version=\"{VERSION}\",etcd_version=\"{ETCD_VERSION}\"}}"), 1);
+    page.gauge(&["quorate_term"], "Current term.", raft.term);
+    page.gauge(
+        &["quorate_commit_index", "etcd_server_proposals_committed_total"],
+        "Highest index known to be committed.",
+        raft.commit.max(view.applied_index()),
+    );
+    page.gauge(
+        &["quorate_applied_index", "etcd_server_proposals_applied_total"],
+        "Highest index applied.",
+        view.applied_index(),
+    );
+    page.gauge(&["quorate_last_index"], "Last index of the log.", raft.last_index);
+    page.gauge(&["quorate_durable_index"], "Last index of the log that is on disk.", raft.durable);
+    page.gauge(
+        &["quorate_pending_entries"],
+        "Entries committed and not applied yet.",
+        raft.commit.saturating_sub(view.applied_index()),
+    );
+    page.gauge(
+        &["quorate_uncommitted_entries", "etcd_server_proposals_pending"],
+        "Entries not committed yet.",
+        raft.last_index.saturating_sub(raft.commit),
+    );
+    page.gauge(&["quorate_uncommitted_bytes"], "Bytes not committed yet, of a leader.", raft.uncommitted_bytes);
+    page.gauge(&["quorate_is_leader", "etcd_server_is_leader"], "Whether this member leads.", u8::from(is_leader));
+    page.gauge(
+        &["quorate_has_leader", "etcd_server_has_leader"],
+        "Whether this member knows a leader.",
+        u8::from(raft.leader.is_some()),
+    );
+    page.gauge(
+        &["quorate_is_learner", "etcd_server_is_learner"],
+        "Whether this member has no vote.",
+        u8::from(is_learner(&status)),
+    );
+    page.counter(
+        &["quorate_leader_changes_total", "etcd_server_leader_changes_seen_total"],
+        "Leader changes seen by this process.",
+        status.leader_changes,
+    );
+    replicas(&mut page, &status, now_us);
+    page.counter(
+        &["quorate_failovers_total"],
+        "Times this member took over after a leader was lost.",
+        status.failover_count,
+    );
+    page.gauge(
+        &["quorate_last_failover_seconds"],
+        "How long the last takeover by this member took.",
+        seconds(status.last_failover_ms * 1_000),
+    );
+    page.gauge(&["quorate_heartbeat_age_seconds"], "Since the last word of a leader.", seconds(contact_us));
+    page.gauge(
+        &["quorate_members"],
+        "Members of the committed configuration.",
+        raft.committed_config.config.members.len(),
+    );
+    let is_degraded = api.standing().is_some_and(|standing| !standing.satisfied);
+    page.gauge(
+        &["quorate_replication_degraded"],
+        "Whether this leader misses replicas that the cluster's policy asks for: writes wait for them or do without.",
+        u8::from(is_degraded),
+    );
+    page.gauge(&["quorate_activated"], "Whether clients are served.", u8::from(status.is_activated));
+    let is_ready = api.readiness().reason().is_none();
+    page.gauge(&["quorate_ready"], "Whether the last linearizable read succeeded.", u8::from(is_ready));
+    let is_live = health::why_not_live(&status, now_us).is_none();
+    page.gauge(&["quorate_live"], "Whether the driver moves.", u8::from(is_live));
+    page.counter(&["quorate_driver_inputs_total"], "Inputs the driver has handled.", status.inputs);
+    page.gauge(&["quorate_disk_stalled"], "Whether a flush takes too long.", u8::from(raft.is_stalled));
+    page.gauge(
+        &["quorate_db_size_bytes", "etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"],
+        "Bytes that the versions kept occupy.",
+        view.size_bytes(),
+    );
+    page.gauge(
+        &["quorate_quota_bytes", "etcd_server_quota_backend_bytes"],
+        "Bytes the state may occupy.",
+        api.handle().memory().quota_bytes(),
+    );
+    page.gauge(
+        &["quorate_memory_limit_bytes"],
+        "Memory this process may take: the tightest limit around it.",
+        api.handle().memory().bounds().memory_bytes,
+    );
+    page.gauge(
+        &["quorate_out_of_space"],
+        "Whether puts are refused for want of quota, memory or disk.",
+        u8::from(api.handle().fullness().is_here() || api.handle().fullness().is_at_leader()),
+    );
+    page.gauge(&["quorate_revision", "etcd_debugging_mvcc_current_revision"], "The newest revision.", view.revision());
+    page.gauge(
+        &["quorate_compact_revision", "etcd_debugging_mvcc_compact_revision"],
+        "Revisions below are gone.",
+        view.compact_revision().max(0),
+    );
+    page.gauge(&["quorate_changes_kept"], "Changes that are kept.", view.change_count());
+    page.gauge(&["quorate_leases"], "Leases that have not ended.", view.leases().len());
+    let catalog = view.catalog();
+    page.gauge(
+        &["quorate_transactions_open"],
+        "Transactions across clusters that this one coordinates.",
+        catalog.open_transaction_count(),
+    );
+    page.gauge(
+        &["quorate_transactions_in_doubt"],
+        "Transactions that were prepared here and not decided yet, as far as this cluster knows.",
+        catalog.in_doubt_count(),
+    );
+    // A member that is cut off does not hear how they ended.
+    let leads = api.handle().term_led().is_some();
+    let in_doubt = catalog.in_doubt(TransactionId::default()).take_while(|_| leads);
+    let oldest = in_doubt.map(|(_, prepared)| prepared.since_ms).min();
+    page.gauge(
+        &["quorate_transaction_doubt_age_seconds"],
+        "How long the oldest of them is in doubt, as the leader knows it; 0 on others.",
+        seconds(oldest.map_or(0, |since| unix_ms().saturating_sub(since) * 1_000)),
+    );
+    let (watchers, behind) = api.hub().counts();
+    page.gauge(&["quorate_watchers", "etcd_debugging_mvcc_watcher_total"], "Watchers.", watchers);
+    page.gauge(
+        &["quorate_watchers_behind", "etcd_debugging_mvcc_slow_watcher_total"],
+        "Watchers that read history to catch up.",
+        behind,
+    );
+    audits(&mut page, api.handle().audit_findings());
+    page.batch_sizes("quorate_batch_size", &status.batch_sizes);
+    // The last one is the second flush that a write waits for in etcd. Here there is one.
+    for name in [
+        "quorate_log_flush_seconds",
+        "etcd_disk_wal_fsync_duration_seconds",
+        "etcd_disk_backend_commit_duration_seconds",
+    ] {
+        page.head(name, "histogram", "Seconds that a flush of the log took.");
+        page.durations(name, "", api.handle().flushes());
+    }
+    peers(&mut page, &api.handle().traffic().all());
+    let clients = &api.connections().clients;
+    page.gauge(&["quorate_client_connections"], "Connections of clients.", clients.taken());
+    page.gauge(&["quorate_client_connections_max"], "As many as the limit on open files allows.", clients.most);
+    page.counter(
+        &["quorate_client_connections_refused_total"],
+        "Connections of clients refused beyond that.",
+        clients.refused(),
+    );
+    disk(&mut page, api.handle().disk());
+    registers(&mut page, api.registers());
+    let calls = api.calls();
+    // Writing to a string cannot fail.
+    calls.page(&mut |line| {
+        let _ = page.0.write_fmt(line);
+    });
+    let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
+    page.counter(&["etcd_network_client_grpc_received_bytes_total"], "From clients.", of(&calls.received_bytes));
+    page.counter(&["etcd_network_client_grpc_sent_bytes_total"], "To clients.", of(&calls.sent_bytes));
+    let changes = api.handle().key_changes();
+    page.counter(&["etcd_mvcc_put_total"], "Keys put, on every member.", of(&changes.puts));
+    page.counter(&["etcd_mvcc_delete_total"], "Keys deleted, on every member.", of(&changes.deletes));
+    page.counter(&["etcd_mvcc_range_total"], "Ranges that clients asked this member for.", calls.begun("Range"));
+    page.counter(&["etcd_mvcc_txn_total"], "Transactions that clients gave to this member.", calls.begun("Txn"));
+    let failed = calls.failed_proposals();
+    page.counter(&["etcd_server_proposals_failed_total"], "Writes of clients that were not confirmed.", failed);
+    let identity = api.handle().identity();
+    for (name, label, value) in [
+        ("etcd_server_version", "server_version", ETCD_VERSION.to_owned()),
+        ("etcd_cluster_version", "cluster_version", ETCD_CLUSTER_VERSION.to_owned()),
+        ("etcd_server_id", "server_id", format!("{:x}", identity.member_id.0)),
+    ] {
+        page.head(name, "gauge", "What runs here, as etcd tells it.");
+        page.value(&format!("{name}{{{label}=\"{value}\"}}"), 1);
+    }
+    tls(&mut page, api);
+    process(&mut page);
+    page.0
+}
+
+/// Elections, and how the leader sees the others.
+fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
+    let (monitored, peers) = (&status.monitored, &status.raft.progress);
+    page.counter(&["quorate_elections_total"], "Elections seen, also those that nobody won.", monitored.elections);
+    page.counter(
+        &["quorate_election_storm_total"],
+        "Times there were more than five elections in a minute.",
+        monitored.election_storms,
+    );
+    let members = &status.raft.newest_config.config.members;
+    let label = |id: MemberId| format!("member=\"{}\"", replica_name(members, id));
+    page.head("quorate_replication_lag_bytes", "gauge", "What a replica lacks of this leader's log.");
+    for peer in peers {
+        page.value(&format!("quorate_replication_lag_bytes{{{}}}", label(peer.id)), peer.behind_bytes);
+    }
+    page.head("quorate_replica_heartbeat_age_seconds", "gauge", "Since a replica last answered this leader.");
+    for peer in peers {
+        // It never did: since this member leads.
+        let heard_us = peer.last_ack.map_or(status.led_since_us, |at| at.0);
+        let name = format!("quorate_replica_heartbeat_age_seconds{{{}}}", label(peer.id));
+        page.value(&name, seconds(now_us.saturating_sub(heard_us)));
+    }
+    page.head("quorate_replication_lag_seconds", "gauge", "Age of the oldest entry that a replica lacks.");
+    for (id, lag) in &monitored.replicas {
+        page.value(&format!("quorate_replication_lag_seconds{{{}}}", label(*id)), seconds(lag.behind_us));
+    }
+    page.head("quorate_replication_lag_alerts_total", "counter", "Times that age rose above 5 s, and above 60 s.");
+    for (id, lag) in &monitored.replicas {
+        for ((severity, _), alerts) in LAG_LIMITS_US.iter().zip(&lag.alerts) {
+            let name = "quorate_replication_lag_alerts_total";
+            page.value(&format!("{name}{{{},severity=\"{severity}\"}}", label(*id)), alerts);
+        }
+    }
+}
+
+/// As people call it, unless somebody else has that name too or it has none. Two equal labels would spoil the whole page.
+fn replica_name(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> String {
+    let name = members.get(&id).map_or("", |member| &member.name);
+    let is_taken = |other: MemberId, theirs: &str| other != id && (theirs == name || format!("{:x}", other.0) == name);
+    let is_shared = members.iter().any(|(other, member)| is_taken(*other, &member.name));
+    if name.is_empty() || is_shared {
+        return format!("{:x}", id.0);
+    }
+    name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+}
+
+/// Each other member is named by its id, as etcd does.
+fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
+    let mut count = |name: &str, label: &str, help: &str, of: fn(&PeerTraffic) -> &AtomicU64| {
+        page.head(name, "counter", help);
+        for (id, peer) in traffic {
+            page.value(&format!("{name}{{{label}=\"{:x}\"}}", id.0), of(peer).load(Ordering::Relaxed));
+        }
+    };
+    count("etcd_network_peer_sent_bytes_total", "To", "To another member.", |peer| &peer.sent_bytes);
+    count("etcd_network_peer_received_bytes_total", "From", "From another member.", |peer| &peer.received_bytes);
+    count("etcd_network_peer_sent_failures_total", "To", "Messages that were dropped.", |peer| &peer.unsent);
+    let name = "etcd_network_peer_round_trip_time_seconds";
+    page.head(name, "histogram", "From a heartbeat of this leader to its answer.");
+    for (id, peer) in traffic {
+        page.durations(name, &format!("To=\"{:x}\",", id.0), &peer.round_trips);
+    }
+}
+
+fn tls(page: &mut Page, api: &Api) {
+    let mut of_each = |name: &str, kind: &str, help: &str, value: &dyn Fn(&Plane) -> Option<i64>| {
+        page.head(name, kind, help);
+        for plane in api.tls().planes() {
+            if let Some(value) = value(plane) {
+                page.value(&format!("{name}{{plane=\"{}\"}}", plane.role.name()), value);
+            }
+        }
+    };
+    let count = |number: &AtomicU64| i64::try_from(number.load(Ordering::Relaxed)).ok();
+    of_each(
+        "quorate_tls_certificate_not_after_seconds",
+        "gauge",
+        "When the certificate in use ends, since 1970.",
+        &|p| p.told().map(|told| told.not_after),
+    );
+    of_each("quorate_tls_reloads_total", "counter", "New certificates taken since the start.", &|p| count(&p.reloads));
+    of_each("quorate_tls_reload_failures_total", "counter", "Files that could not be used: the old ones stay.", &|p| {
+        count(&p.reload_failures)
+    });
+    of_each(
+        "quorate_tls_refused_connections_total",
+        "counter",
+        "Connections refused for want of TLS or of a right.",
+        &|p| count(&p.refused),
+    );
+}
+
+fn audits(page: &mut Page, findings: &AuditFindings) {
+    let checks = findings.checks.load(Ordering::Relaxed);
+    page.counter(&["quorate_consistency_checks_total"], "Audits this member has made as the leader.", checks);
+    let name = "quorate_consistency_violations_total";
+    page.head(name, "counter", "What those audits found that must never be.");
+    for kind in ViolationKind::ALL {
+        page.value(&format!("{name}{{type=\"{}\"}}", kind.name()), findings.violations(kind));
+    }
+}
+
+fn disk(page: &mut Page, disk: &DiskHealth) {
+    page.gauge(&["quorate_disk_free_bytes"], "Free on the volume of the log.", disk.free_bytes());
+    page.gauge(&["quorate_disk_reserved_bytes"], "Set aside for votes and for what makes room.", disk.reserved_bytes());
+    page.gauge(&["quorate_disk_low"], "Whether the volume is nearly full.", u8::from(disk.is_low()));
+    page.gauge(
+        &["quorate_growth_refused"],
+        "Whether this leader refuses puts for want of room, here or on too many voters.",
+        u8::from(disk.is_growth_refused()),
+    );
+    let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
+    page.counter(&["quorate_scrub_passes_total"], "Passes over all finished segments.", of(&disk.scrub_passes));
+    page.counter(&["quorate_scrub_bytes_total"], "Bytes the scrub has read.", of(&disk.scrub_bytes));
+    page.counter(&["quorate_rot_found_total"], "Damaged segments found by the scrub.", of(&disk.rot_found));
+    page.gauge(&["quorate_rot_open"], "Damaged segments that are not repaired.", disk.rot_open());
+}
+
+fn registers(page: &mut Page, registers: &Registers) {
+    let (desk, counts) = (registers.desk(), registers.counts());
+    let epoch = desk.epoch();
+    page.gauge(&["quorate_registers"], "Registers on this member.", desk.count());
+    page.gauge(&["quorate_registers_size_bytes"], "Bytes they take here.", desk.size_bytes());
+    page.gauge(&["quorate_registers_size_bytes_max"], "Bytes they may take here.", desk.bytes_max());
+    page.gauge(&["quorate_registers_epoch"], "The epoch of the registers that this member knows.", epoch.number);
+    page.gauge(
+        &["quorate_registers_moving"],
+        "Whether registers are on their way to other members.",
+        u8::from(epoch.is_moving()),
+    );
+    page.gauge(
+        &["quorate_registers_silent"],
+        "Whether this member lost its registers and answers for none.",
+        u8::from(desk.why_silent().is_some()),
+    );
+    let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
+    page.counter(&["quorate_register_handovers_total"], "Moves to other members done here.", of(&counts.handovers));
+    page.head("quorate_register_calls_failed_total", "counter", "Calls without a quorum, or refused.");
+    for (call, failed) in [("read", &counts.reads_failed), ("write", &counts.writes_failed)] {
+        page.value(&format!("quorate_register_calls_failed_total{{call=\"{call}\"}}"), of(failed));
+    }
+}
+
+/// Of the process, where the kernel tells.
+fn process(page: &mut Page) {
+    page.counter(
+        &["quorate_stderr_lines_lost_total"],
+        "Lines of this process's own log that nobody read in time.",
+        quorate_process::lost_lines(),
+    );
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return };
+    let field = |name: &str| -> Option<u64> {
+        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+        line.split_whitespace().next()?.parse().ok()
+    };
+    if let Some(kib) = field("VmRSS:") {
+        page.gauge(&["process_resident_memory_bytes"], "Resident memory.", kib * 1024);
+    }
+    if let Some(kib) = field("VmSize:") {
+        page.gauge(&["process_virtual_memory_bytes"], "Virtual memory.", kib * 1024);
+    }
+    if let Some(threads) = field("Threads:") {
+        page.gauge(&["process_threads"], "Threads.", threads);
+    }
+    if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
+        page.gauge(&["process_open_fds"], "Open files.", files.count());
+    }
+    if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        page.gauge(&["process_max_fds"], "Most files that may be open.", most);
+    }
+    if let Some(started_us) = started_us() {
+        page.gauge(&["process_start_time_seconds"], "When this process started, since 1970.", seconds(started_us));
+    }
+    let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    let used = format!("{}.{:09}", used.tv_sec, used.tv_nsec);
+    page.counter(&["process_cpu_seconds_total"], "Time of processors that was used.", used);
+}
+
+/// Since 1970. The kernel counts hundredths of a second from the start of the machine, whatever the machine is.
+fn started_us() -> Option<u64> {
+    let process = std::fs::read_to_string("/proc/self/stat").ok()?;
+    // The name before the bracket may have blanks. What follows it is the third field, and this is the 22nd.
+    let started: u64 = process.rsplit_once(") ")?.1.split(' ').nth(22 - 3)?.parse().ok()?;
+    let machine = std::fs::read_to_string("/proc/stat").ok()?;
+    let booted: u64 = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
+    Some(booted * 1_000_000 + started * 10_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_two_replicas_have_one_label() {
+        let names = ["a", "default", "default", "", "b\"\\\n"];
+        let member = |name: &&str| MemberInfo { name: (*name).to_owned(), ..MemberInfo::default() };
+        let members = (10..).map(MemberId).zip(names.iter().map(member)).collect();
+        let labels: Vec<String> = (10..15).map(|id| replica_name(&members, MemberId(id))).collect();
+        assert_eq!(labels, ["a", "b", "c", "d", "b\\\"\\\\\\n"]);
+    }
+
+    #[test]
+    fn the_histogram_counts_upwards_and_ends_in_its_count() {
+        let flushes = Durations::default();
+        for took_us in [100, 200, 300, 99_000_000] {
+            flushes.record(took_us);
+        }
+        let mut page = Page(String::new());
+        page.durations("x", "", &flushes);
+        assert!(page.0.contains("x_bucket{le=\"0.000125\"} 1\n"), "{}", page.0);
+        assert!(page.0.contains("x_bucket{le=\"0.000500\"} 3\n"), "{}", page.0);
+        assert!(page.0.contains("x_bucket{le=\"8.000000\"} 3\n"), "{}", page.0);
+        assert!(page.0.contains("x_bucket{le=\"+Inf\"} 4\n"), "{}", page.0);
+        assert!(page.0.contains("x_sum 99.000600\nx_count 4\n"), "{}", page.0);
+    }
+}

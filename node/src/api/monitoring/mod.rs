@@ -1,0 +1,5 @@
+//! Health checks and metrics.
+
+pub(crate) mod health;
+pub(crate) mod http;
+pub(crate) mod metrics;

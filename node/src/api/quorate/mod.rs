@@ -1,0 +1,7 @@
+//! Quorate's own services.
+
+pub(crate) mod admin;
+pub(crate) mod fault_admin;
+pub(crate) mod register;
+pub(crate) mod transaction_watch;
+pub(crate) mod transactions;

@@ -1,0 +1,96 @@
+//! `quorate.v1.Register`.
+
+use std::collections::BTreeSet;
+
+use quorate_proto::admin::v1::RegisterStatus;
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::register_server::Register;
+use quorate_raft::types::MemberId;
+use quorate_register::{Done, FixedQuorum, Tag, Task, Unreached, VALUE_BYTES_MAX, check_key};
+use tonic::{Request, Response, Status};
+
+use crate::api::{Api, ForLearner};
+use crate::features::registers::{RegisterCallError, surplus_quorums};
+
+fn of_error(error: &RegisterCallError) -> Status {
+    let text = error.to_string();
+    match error {
+        RegisterCallError::Full { .. } | RegisterCallError::Overloaded => Status::resource_exhausted(text),
+        RegisterCallError::Unreached(Unreached::NotWritten(count) | Unreached::Unknown(count))
+            if !count.full.is_empty() =>
+        {
+            Status::resource_exhausted(text)
+        }
+        RegisterCallError::Unreached(_) | RegisterCallError::NotBegun | RegisterCallError::NoChance(_) => {
+            Status::unavailable(text)
+        }
+    }
+}
+
+/// A register that nobody wrote has none.
+fn tag(tag: Tag) -> Option<pb::RegisterTag> {
+    (tag != Tag::default()).then_some(pb::RegisterTag { counter: tag.counter, nonce: tag.nonce })
+}
+
+fn ids(members: Vec<MemberId>) -> Vec<u64> {
+    members.into_iter().map(|id| id.0).collect()
+}
+
+impl Api {
+    pub(crate) fn register_status(&self) -> RegisterStatus {
+        let desk = self.registers().desk();
+        let epoch = desk.epoch();
+        let ids = |members: &BTreeSet<MemberId>| members.iter().map(|id| id.0).collect();
+        let surplus: Vec<FixedQuorum> = surplus_quorums(&self.handle().overview()).collect();
+        let idle = epoch.idle_quorums().chain(&surplus);
+        let idle = idle.map(|quorum| String::from_utf8_lossy(&quorum.prefix).into_owned());
+        RegisterStatus {
+            epoch: epoch.number,
+            old_members: ids(&epoch.old),
+            new_members: ids(&epoch.new),
+            count: desk.count() as u64,
+            size_bytes: desk.size_bytes(),
+            silent: desk.why_silent().unwrap_or_default().to_owned(),
+            idle_quorums: idle.collect(),
+        }
+    }
+
+    async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
+        self.registers().call(task).await.map_err(|error| of_error(&error))
+    }
+}
+
+#[tonic::async_trait]
+impl Register for Api {
+    async fn read(
+        &self,
+        request: Request<pb::ReadRegisterRequest>,
+    ) -> Result<Response<pb::ReadRegisterResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let key = request.into_inner().key;
+        check_key(&key).map_err(Status::invalid_argument)?;
+        let (Done::Read { stamped, held_by }, epoch) = self.call_register(Task::Read { key }).await? else {
+            return Err(crate::api::etcd::kv::mismatch());
+        };
+        let (tag, held_by) = (tag(stamped.tag), ids(held_by));
+        Ok(Response::new(pb::ReadRegisterResponse { tag, value: stamped.value, held_by, epoch }))
+    }
+
+    async fn write(
+        &self,
+        request: Request<pb::WriteRegisterRequest>,
+    ) -> Result<Response<pb::WriteRegisterResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::WriteRegisterRequest { key, value } = request.into_inner();
+        check_key(&key).map_err(Status::invalid_argument)?;
+        if value.len() > VALUE_BYTES_MAX {
+            let why = format!("value has {} bytes: use at most {VALUE_BYTES_MAX}", value.len());
+            return Err(Status::invalid_argument(why));
+        }
+        let (Done::Written { tag: written, held_by }, epoch) = self.call_register(Task::Write { key, value }).await?
+        else {
+            return Err(crate::api::etcd::kv::mismatch());
+        };
+        Ok(Response::new(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch }))
+    }
+}

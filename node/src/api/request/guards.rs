@@ -1,0 +1,52 @@
+//! Writes with a fence or a request id: see `quorate_state::guard`, where both are checked.
+
+use quorate_member::{fence_text, parse_fence, parse_request_id};
+use quorate_state::{Command, Feature, Fence, Guard, Overview};
+use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
+
+use crate::api::Api;
+use crate::api::request::headers::{self, FENCE, REQUEST_ID};
+use crate::api::request::status;
+
+/// Libraries refuse headers beyond some kilobytes, and with them the whole answer. Whoever gives a lock such a name writes its fence
+/// alone.
+const FENCE_BYTES_MAX: usize = 4 << 10;
+
+impl Api {
+    /// What the headers say must hold for a write.
+    pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
+        // The answer will hold all that the client has seen, if it comes from the same history.
+        self.seen_by(metadata)?;
+        let own = self.handle().identity().incarnation;
+        let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
+        let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();
+        let guard = Guard {
+            fence: fence.map_err(|why| status::of_carried("fence", &why))?,
+            request: request.map_err(|why| status::of_carried(REQUEST_ID, &why))?,
+        };
+        Ok(Some(guard).filter(|guard| *guard != Guard::default()))
+    }
+
+    /// The write behind its guard, if it has one.
+    pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>) -> Result<Command, Status> {
+        let Some(guard) = guard else { return Ok(write) };
+        if overview.require(Feature::GuardedWrites).is_err() {
+            let agreed = overview.cluster_version();
+            return Err(status::not_all_members_can("a guarded write", Feature::GuardedWrites, agreed));
+        }
+        Ok(Command::Guarded { guard, write: Box::new(write) })
+    }
+
+    /// The answer to whoever has got a lock, with the fence for its writes.
+    pub(crate) fn with_fence<T>(&self, answer: T, fence: &Fence) -> Response<T> {
+        let mut response = Response::new(answer);
+        let text = fence_text(fence, self.handle().identity().incarnation);
+        if text.len() <= FENCE_BYTES_MAX
+            && let Ok(value) = text.parse()
+        {
+            response.metadata_mut().insert(FENCE, value);
+        }
+        response
+    }
+}

@@ -1,0 +1,163 @@
+//! Request headers of ours, by which any client of etcd can ask for more than etcd's API has words for.
+//!
+//! A header that a call cannot honour is refused before anything happens. Whoever sends one counts on it: a fence that nobody
+//! checks lets through exactly the write it should have stopped. What we answer in headers of ours comes as trailers.
+
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderName};
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+pub(crate) const PREFIX: &str = "quorate-";
+
+/// How fresh the state must be that a read is answered from.
+pub(crate) const CONSISTENCY: &str = "quorate-consistency";
+/// What a client has seen. Each answer about keys, leases, locks and elections carries it, and a call that sends it back sees at least that
+/// much.
+pub(crate) const SESSION: &str = "quorate-session";
+/// The lock that must be held for a write. Whoever gets a lock is told it.
+pub(crate) const FENCE: &str = "quorate-fence";
+/// Under which a write is executed at most once.
+pub(crate) const REQUEST_ID: &str = "quorate-request-id";
+
+/// Who must hold a write before it is acknowledged, how long that is waited for, and what becomes of it otherwise.
+pub(crate) const ACK: &str = "quorate-ack";
+pub(crate) const ACK_TIMEOUT: &str = "quorate-ack-timeout";
+pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
+
+/// Who acknowledged a write, and how long after the leader appended it; and who was not waited for.
+pub(crate) const ACKED: &str = "quorate-acked";
+pub(crate) const DEGRADED: &str = "quorate-degraded";
+
+/// gRPC's own: how long a client waits.
+pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
+const PUT: &str = "/etcdserverpb.KV/Put";
+const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
+const TXN: &str = "/etcdserverpb.KV/Txn";
+const COMPACT: &str = "/etcdserverpb.KV/Compact";
+const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+
+/// The calls that honour each header. Whether it fits the request itself is for the call to say.
+const HONOURED_BY: &[(&str, &[&str])] = &[
+    (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT]),
+    (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT]),
+    (FENCE, &[PUT, DELETE_RANGE, TXN]),
+    (REQUEST_ID, &[PUT, DELETE_RANGE, TXN]),
+    (ACK, &[PUT, DELETE_RANGE, TXN]),
+    (ACK_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
+    (ON_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
+];
+
+/// Why a call with these headers is not carried out.
+pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
+    headers.keys().filter(|name| is_ours(name)).find_map(|name| {
+        let is_doubled = headers.get_all(name).iter().nth(1).is_some();
+        let doubled =
+            || Status::invalid_argument(format!("{name}: it is given twice, so nothing was done: give it once"));
+        why_not_honoured(path, name.as_str()).or_else(|| is_doubled.then(doubled))
+    })
+}
+
+/// The text of a header, which [`refusal`] has found to be there once at most.
+pub(crate) fn text<'a>(metadata: &'a MetadataMap, name: &str) -> Result<Option<&'a str>, Status> {
+    let text = metadata.get(name).map(|value| value.to_str()).transpose();
+    text.map_err(|_| Status::invalid_argument(format!("{name}: use printable ASCII characters")))
+}
+
+/// How long a client waits, as gRPC writes it: up to eight digits and a unit.
+pub(crate) fn grpc_timeout(text: &str) -> Option<Duration> {
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let number = digits.parse::<u32>().ok().filter(|_| digits.len() <= 8)?;
+    let one = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    Some(one * number)
+}
+
+fn why_not_honoured(path: &str, name: &str) -> Option<Status> {
+    let Some((_, calls)) = HONOURED_BY.iter().find(|(known, _)| *known == name) else {
+        let known: Vec<&str> = HONOURED_BY.iter().map(|(known, _)| *known).collect();
+        let known = known.join(", ");
+        return Some(Status::invalid_argument(format!("{name}: there is no such header; there are {known}")));
+    };
+    if calls.contains(&path) {
+        return None;
+    }
+    let short = |path: &str| path.rsplit_once('.').map_or(path, |(_, short)| short).replace('/', ".");
+    let calls: Vec<String> = calls.iter().map(|path| short(path)).collect();
+    Some(Status::invalid_argument(format!(
+        "{name}: {} does not honour it, so nothing was done; {} do",
+        short(path),
+        calls.join(", ")
+    )))
+}
+
+fn is_ours(name: &HeaderName) -> bool {
+    name.as_str().starts_with(PREFIX)
+}
+
+/// Puts one into an answer. What is not plain text cannot stand there as it is.
+pub(crate) fn tell(metadata: &mut MetadataMap, name: &'static str, text: String) {
+    let text = if text.is_ascii() { text } else { text.escape_default().to_string() };
+    if let Ok(value) = MetadataValue::try_from(text) {
+        metadata.insert(name, value);
+    }
+}
+
+/// Takes our headers out of an answer: they belong into its trailers.
+pub(crate) fn take_ours(headers: &mut HeaderMap) -> HeaderMap {
+    let names: Vec<HeaderName> = headers.keys().filter(|name| is_ours(name)).cloned().collect();
+    names.into_iter().filter_map(|name| Some((name.clone(), headers.remove(&name)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_that_a_call_does_not_honour_is_refused_by_name() {
+        let asking = |name: &'static str| HeaderMap::from_iter([(HeaderName::from_static(name), "x".parse().unwrap())]);
+        assert!(refusal(RANGE, &asking(CONSISTENCY)).is_none());
+        assert!(refusal("/etcdserverpb.Lease/LeaseGrant", &asking("authorization")).is_none());
+        let put = refusal("/etcdserverpb.KV/Put", &asking(CONSISTENCY)).unwrap();
+        assert_eq!(
+            put.message(),
+            "quorate-consistency: KV.Put does not honour it, so nothing was done; KV.Range, KV.RangeStream, KV.Txn, \
+             Maintenance.Snapshot do"
+        );
+        let unknown = refusal(RANGE, &asking("quorate-fenec")).unwrap();
+        assert!(unknown.message().starts_with("quorate-fenec: there is no such header"), "{unknown:?}");
+        let mut twice = asking(CONSISTENCY);
+        twice.append(CONSISTENCY, "y".parse().unwrap());
+        assert!(refusal(RANGE, &twice).unwrap().message().contains("given twice"));
+    }
+
+    #[test]
+    fn the_patience_of_a_client_is_read_as_grpc_writes_it() {
+        for (text, expected) in [
+            ("4999958u", Some(Duration::from_micros(4_999_958))),
+            ("250m", Some(Duration::from_millis(250))),
+            ("5", None),
+            ("5S", Some(Duration::from_secs(5))),
+            ("99999999H", Some(Duration::from_secs(99_999_999 * 3_600))),
+            ("", None),
+            ("S", None),
+            ("-5S", None),
+            ("123456789S", None),
+            ("5é", None),
+            ("5s", None),
+        ] {
+            assert_eq!(grpc_timeout(text), expected, "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,8 @@
+//! Request handling that all services share: headers, conversions and errors.
+
+pub(crate) mod convert;
+pub(crate) mod guards;
+pub(crate) mod headers;
+pub(crate) mod reads;
+pub(crate) mod replication;
+pub(crate) mod status;

@@ -1,0 +1,244 @@
+//! Writes of clients that wait for more than a commit: what they ask for, and what they are told.
+
+use std::collections::BTreeSet;
+
+use quorate_member::monitoring::ReplicaLag;
+use quorate_member::replication::{FailureDomains, ReplicaState, is_there};
+use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
+use quorate_proto::admin::v1 as pb;
+use quorate_raft::RoleName;
+use quorate_raft::types::MemberId;
+use quorate_state::{Applied, Command, Feature, Guard, Overview, Response as Answer, StateError};
+use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
+
+use crate::api::Api;
+use crate::api::etcd::kv::mismatch;
+use crate::api::request::headers::{self, ACK, ACK_TIMEOUT, ACKED, DEGRADED, ON_TIMEOUT};
+use crate::api::request::status;
+use crate::config::synchronous::{self, MeaninglessTerm, OwnTerms, UnmetPolicy, WriteTerms};
+use crate::system::clock;
+
+/// The machine's answer to a write, and who holds it if more than a commit was asked for.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub answer: Answer,
+    report: Option<ReplicationReport>,
+}
+
+impl Written {
+    /// The trailers tell who acknowledged.
+    pub(crate) fn respond<T>(self, message: T) -> Response<T> {
+        let mut response = Response::new(message);
+        if let Some(report) = self.report {
+            headers::tell(response.metadata_mut(), ACKED, report.acked_text());
+            if report.is_degraded() {
+                headers::tell(response.metadata_mut(), DEGRADED, report.left_out.join(", "));
+            }
+        }
+        response
+    }
+}
+
+/// What the headers of a request say.
+pub(crate) fn own_terms(metadata: &MetadataMap) -> Result<OwnTerms, Status> {
+    fn header<T>(
+        metadata: &MetadataMap,
+        name: &'static str,
+        read: fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, Status> {
+        let Some(value) = metadata.get(name) else { return Ok(None) };
+        let text = String::from_utf8_lossy(value.as_encoded_bytes());
+        let refused = |why| Status::invalid_argument(format!("{name}: {text:?}: {why}; nothing was done"));
+        read(&text).map(Some).map_err(refused)
+    }
+    Ok(OwnTerms {
+        policy: header(metadata, ACK, synchronous::policy)?,
+        timeout: header(metadata, ACK_TIMEOUT, synchronous::timeout)?,
+        on_timeout: header(metadata, ON_TIMEOUT, synchronous::on_timeout)?,
+        client_waits: metadata.get(headers::GRPC_TIMEOUT).and_then(|value| headers::grpc_timeout(value.to_str().ok()?)),
+    })
+}
+
+fn meaningless(term: MeaninglessTerm) -> Status {
+    let (header, why) = match term {
+        MeaninglessTerm::Timeout => {
+            (ACK_TIMEOUT, "what every commit has, and that is waited for as long as the call lasts")
+        }
+        MeaninglessTerm::Rollback => (ON_TIMEOUT, "what every commit has, so there is nothing to roll back"),
+    };
+    Status::invalid_argument(format!(
+        "{header}: this write asks for a MAJORITY only, {why}; nothing was done. Leave the header out, or ask for more by {ACK}"
+    ))
+}
+
+/// Refuses a transaction that asks for acknowledgements of what it does not write.
+pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
+    match [ACK, ACK_TIMEOUT, ON_TIMEOUT].into_iter().find(|name| metadata.contains_key(*name)) {
+        Some(name) => Err(Status::invalid_argument(format!(
+            "{name}: this transaction only reads, so there is nothing to acknowledge and nothing was done; leave the header out"
+        ))),
+        None => Ok(()),
+    }
+}
+
+impl Api {
+    /// None: the write waits for its commit only. Read before anything happens.
+    fn write_terms(overview: &Overview, own: OwnTerms) -> Result<Option<WriteTerms>, Status> {
+        let terms = WriteTerms::of(overview.catalog(), own).map_err(meaningless)?;
+        let feature = Feature::SynchronousReplication;
+        if terms.is_some() && overview.require(feature).is_err() {
+            return Err(status::not_all_members_can(ACK, feature, overview.cluster_version()));
+        }
+        Ok(terms)
+    }
+
+    /// Commits a write as its own headers and the settings ask, and waits for the replicas that it wants.
+    pub(crate) async fn write(&self, command: Command, guard: Option<Guard>, own: OwnTerms) -> Result<Written, Status> {
+        let (command, terms) = {
+            // Not held while the write waits: who holds a view last has the work of taking it apart.
+            let overview = self.current_overview().await?;
+            let terms = Api::write_terms(&overview, own)?;
+            (Api::guarded(&overview, command, guard)?, terms)
+        };
+        let written = self.write_on(command, terms).await?;
+        match written.answer {
+            Answer::NotKept { revision } => Err(status::done_before(revision)),
+            _ => Ok(written),
+        }
+    }
+
+    async fn write_on(&self, command: Command, terms: Option<WriteTerms>) -> Result<Written, Status> {
+        let Some(terms) = terms else {
+            return Ok(Written { answer: self.propose(&command).await?, report: None });
+        };
+        let (applied, report) = match terms.on_timeout {
+            // Of the settings: a request that asks for this is refused.
+            UnmetPolicy::Rollback if terms.demand.policy != ReplicationPolicy::Majority => {
+                self.write_or_roll_back(command, &terms).await?
+            }
+            UnmetPolicy::Report | UnmetPolicy::Rollback => (self.propose_applied(&command).await?, None),
+        };
+        let answer = applied.outcome.map_err(status::of_state)?;
+        let WriteTerms { demand, timeout, .. } = terms;
+        if report.is_some() && !demand.needs_applied {
+            return Ok(Written { answer, report });
+        }
+        match self.handle().replicas(applied.index, demand, timeout).await {
+            Ok(Some(report)) if report.is_met() => Ok(Written { answer, report: Some(report) }),
+            Ok(Some(report)) => Err(status::not_replicated(&report, &self.hint_at_names(&report))),
+            Ok(None) | Err(_) => Err(status::replication_unknown()),
+        }
+    }
+
+    /// Executed once it is held as demanded, and then only does anybody see it.
+    async fn write_or_roll_back(
+        &self,
+        command: Command,
+        terms: &WriteTerms,
+    ) -> Result<(Applied, Option<ReplicationReport>), Status> {
+        command.validate(self.options().limits).map_err(status::of_state)?;
+        // Nothing can serve it before it is executed; that is waited for afterwards.
+        let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
+        let applied = self.handle().propose_pending(command, &demand, terms.timeout).await.map_err(status::of_call)?;
+        let Applied { index, outcome, events, revision } = applied;
+        let decided = match outcome.map_err(status::of_state)? {
+            Answer::Decided(decided) => *decided,
+            _ => return Err(mismatch()),
+        };
+        let report = ReplicationReport::decode(&mut decided.report.clone()).unwrap_or_default();
+        if decided.outcome == Err(StateError::RolledBack) {
+            return Err(status::rolled_back(&report, &self.hint_at_names(&report)));
+        }
+        Ok((Applied { index, outcome: decided.outcome, events, revision }, Some(report)))
+    }
+
+    /// Names the failure domains that were waited for though no member is in them. Empty if there are none.
+    fn hint_at_names(&self, report: &ReplicationReport) -> String {
+        let (status, overview) = (self.handle().status(), self.handle().overview());
+        let config = &status.raft.committed_config.config;
+        let domains = FailureDomains::of(config, overview.catalog());
+        let there: BTreeSet<String> = config.members.keys().map(|id| domains.domain(*id)).collect();
+        let nowhere: Vec<&str> =
+            report.missing.iter().map(String::as_str).filter(|name| *name != "*" && !there.contains(*name)).collect();
+        if nowhere.is_empty() {
+            return String::new();
+        }
+        let there: Vec<String> = there.into_iter().collect();
+        format!("; no member is in {}: there are {}", nowhere.join(", "), there.join(", "))
+    }
+}
+
+impl Api {
+    /// Who is there of those that the cluster's own policy asks for. Only a leader knows.
+    pub(crate) fn standing(&self) -> Option<pb::Replication> {
+        let (status, overview) = (self.handle().status(), self.handle().overview());
+        let raft = &status.raft;
+        if raft.role != RoleName::Leader {
+            return None;
+        }
+        let (config, demand) = (&raft.committed_config.config, synchronous::demand(overview.catalog()));
+        // A new leader has not heard of everybody yet.
+        let led_us = clock::now().0.saturating_sub(status.led_since_us);
+        let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
+        let patience_us = synchronous::set_timeout(overview.catalog()).as_micros();
+        let state_of = |id: MemberId| {
+            let is_there = id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_there(peer, is_early));
+            // It answers, and its disk does not: writes wait for it in vain.
+            let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > patience_us;
+            let has_it = is_there && !status.monitored.replicas.get(&id).is_some_and(is_late);
+            ReplicaState { has_it, is_there, after_us: None }
+        };
+        let domains = FailureDomains::of(config, overview.catalog());
+        let report = demand.policy.judge(config, &domains, &state_of, demand.may_degrade);
+        let (is_degraded, is_satisfied) = (report.is_degraded(), report.is_met() && !report.is_degraded());
+        let lacking = if report.is_met() { report.left_out } else { [report.left_out, report.missing].concat() };
+        let behind = raft.progress.iter().filter(|peer| peer.matched < raft.commit).map(|peer| pb::ReplicaLag {
+            member_id: peer.id.0,
+            failure_domain: domains.domain(peer.id),
+            entries: raft.last_index.saturating_sub(peer.matched),
+            bytes: peer.behind_bytes,
+        });
+        Some(pb::Replication {
+            policy: demand.policy.to_string(),
+            satisfied: is_satisfied,
+            degraded: is_degraded,
+            missing: lacking,
+            behind: behind.collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(headers: &[(&'static str, &'static str)]) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        for (name, value) in headers {
+            metadata.insert(*name, value.parse().expect("plain text"));
+        }
+        metadata
+    }
+
+    #[test]
+    fn headers_are_refused_with_their_name_the_value_and_what_is_wrong() {
+        assert_eq!(own_terms(&with(&[])).expect("nothing"), OwnTerms::default());
+        let terms = own_terms(&with(&[(ACK, "any 1 (a)"), (ACK_TIMEOUT, "300ms"), (ON_TIMEOUT, "rollback")]));
+        assert!(terms.expect("all are right").policy.is_some());
+        for (name, value, message) in [
+            (
+                ACK,
+                "any 1",
+                "quorate-ack: \"any 1\": column 6: open the list of failure domains, as in ANY 1 (a, b); nothing was done",
+            ),
+            (ACK_TIMEOUT, "soon", "quorate-ack-timeout: \"soon\": \"soon\" is no duration"),
+            (ON_TIMEOUT, "wait", "quorate-on-timeout: \"wait\": use report or rollback; nothing was done"),
+        ] {
+            let refused = own_terms(&with(&[(name, value)])).expect_err(value);
+            assert!(refused.message().starts_with(message), "{refused:?}");
+            assert!(check_reads_only(&with(&[(name, value)])).is_err());
+        }
+        assert!(check_reads_only(&with(&[("authorization", "x")])).is_ok());
+    }
+}

@@ -1,0 +1,259 @@
+//! The one table from our refusals to what clients of etcd recognise.
+//!
+//! Go clients map errors by message text, others by code, so both are part of the interface. Texts of our own appear
+//! only where etcd has none.
+
+use quorate_member::{CarriedError, ReplicationReport};
+use quorate_raft::io::Refusal;
+use quorate_state::{ClusterVersion, Feature, StateError};
+use tonic::{Code, Status};
+
+use crate::api::request::headers;
+use crate::replica::handle::CallError;
+
+pub(crate) const NO_LEADER: &str = "etcdserver: no leader";
+const LEADER_CHANGED: &str = "etcdserver: leader changed";
+const STOPPED: &str = "etcdserver: server stopped";
+const TIMEOUT: &str = "etcdserver: request timed out";
+const TIMEOUT_LEADER_FAILED: &str = "etcdserver: request timed out, possibly due to previous leader failure";
+const TOO_LARGE: &str = "etcdserver: request is too large";
+const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
+const LEARNER_NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
+
+pub(crate) fn no_leader() -> Status {
+    Status::unavailable(NO_LEADER)
+}
+
+pub(crate) fn not_leader() -> Status {
+    Status::failed_precondition("etcdserver: not leader")
+}
+
+pub(crate) fn authentication_not_enabled() -> Status {
+    Status::failed_precondition("etcdserver: authentication is not enabled")
+}
+
+pub(crate) fn not_for_learner() -> Status {
+    Status::failed_precondition("etcdserver: rpc not supported for learner")
+}
+
+pub(crate) fn not_activated() -> Status {
+    Status::unavailable("etcdserver: this member waits for its operator to activate it and serves no clients yet")
+}
+
+pub(crate) fn removed() -> Status {
+    Status::unavailable("etcdserver: this member was removed from the cluster; ask another one")
+}
+
+pub(crate) fn no_space() -> Status {
+    Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
+}
+
+pub(crate) fn too_large() -> Status {
+    Status::invalid_argument(TOO_LARGE)
+}
+
+pub(crate) fn invalid_sort_option() -> Status {
+    Status::invalid_argument("etcdserver: invalid sort option")
+}
+
+pub(crate) fn invalid_client_api_version() -> Status {
+    Status::invalid_argument("etcdserver: invalid client api version")
+}
+
+pub(crate) fn member_not_found() -> Status {
+    Status::not_found(MEMBER_NOT_FOUND)
+}
+
+pub(crate) fn invalid_member_urls() -> Status {
+    Status::invalid_argument("etcdserver: given member URLs are invalid")
+}
+
+pub(crate) fn peer_urls_exist() -> Status {
+    Status::failed_precondition("etcdserver: Peer URLs already exists")
+}
+
+pub(crate) fn too_many_learners() -> Status {
+    Status::failed_precondition("etcdserver: too many learner members in cluster")
+}
+
+pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterVersion) -> Status {
+    Status::failed_precondition(format!(
+        "etcdserver: {what} needs cluster version {}, and the cluster has agreed on {agreed}: \
+         it rises by itself once every member runs a release that understands it, so upgrade all of them first",
+        feature.since()
+    ))
+}
+
+/// The lease of a contender for a lock or an election ended before its turn came.
+pub(crate) fn session_expired() -> Status {
+    Status::unknown("mutex: session is expired")
+}
+
+pub(crate) fn not_elected() -> Status {
+    Status::unknown("election: not leader")
+}
+
+pub(crate) fn nobody_elected() -> Status {
+    Status::unknown("election: no leader")
+}
+
+/// Names what is not there, so that a person knows that retrying is in vain.
+pub(crate) fn unimplemented(what: &str) -> Status {
+    Status::unimplemented(format!("etcdserver: {what} is not implemented by this server"))
+}
+
+/// A request that is sent again was executed at this revision. It has a code of its own, as nothing is wrong with that.
+pub(crate) fn done_before(revision: i64) -> Status {
+    Status::already_exists(format!(
+        "request id: this request was executed at revision {revision}, and its answer was too large to keep: read what it wrote"
+    ))
+}
+
+/// What a client carried here in a header is not to be used.
+pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
+    let code = match error {
+        CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
+            Code::InvalidArgument
+        }
+        CarriedError::OtherCluster { .. } | CarriedError::BeforeRestore { .. } => Code::FailedPrecondition,
+        CarriedError::NotRestoredYet { .. } => Code::Unavailable,
+    };
+    Status::new(code, format!("{header}: {error}"))
+}
+
+/// The write is committed, and not all replicas that were asked for have it yet.
+///
+/// `Unknown`, for want of a better code: this is neither success nor failure, and only the text says what is true. It must not be
+/// `DeadlineExceeded` or `Unavailable`: some clients, etcd's own for Go among them, take these for a lost connection and write again and
+/// again until their own time is over, and nobody reads the text.
+pub(crate) fn not_replicated(report: &ReplicationReport, hint: &str) -> Status {
+    with_acked(Status::unknown(format!("replication: {report}; the write is committed{hint}")), report)
+}
+
+/// `Aborted`: the write was certainly not executed, and may be tried again by whoever knows why it should succeed then.
+pub(crate) fn rolled_back(report: &ReplicationReport, hint: &str) -> Status {
+    with_acked(Status::aborted(format!("replication: {report}; the write was rolled back{hint}")), report)
+}
+
+/// Who has it is worth most where not all have.
+fn with_acked(mut status: Status, report: &ReplicationReport) -> Status {
+    headers::tell(status.metadata_mut(), headers::ACKED, report.acked_text());
+    status
+}
+
+pub(crate) fn replication_unknown() -> Status {
+    Status::unknown(
+        "replication: unknown, as no leader said in time who has the write; the write is committed by a majority",
+    )
+}
+
+pub(crate) fn of_state(error: StateError) -> Status {
+    let code = match error {
+        StateError::Compacted | StateError::FutureRevision => Code::OutOfRange,
+        StateError::LeaseNotFound => Code::NotFound,
+        StateError::LeaseTtlTooLarge => Code::OutOfRange,
+        StateError::EmptyKey
+        | StateError::KeyNotFound
+        | StateError::ValueProvided
+        | StateError::LeaseProvided
+        | StateError::TooManyOps
+        | StateError::SettingTooLong
+        | StateError::NotALockKey
+        | StateError::RequestDiffers
+        | StateError::DuplicateKey => Code::InvalidArgument,
+        StateError::NoSpace
+        | StateError::TooManyAlarms
+        | StateError::TooManyTransactions
+        | StateError::TooManyLeases
+        | StateError::TooManyPendingWrites
+        | StateError::TooManySessions => Code::ResourceExhausted,
+        StateError::RolledBack => Code::Aborted,
+        StateError::NotAllMembersCan
+        | StateError::LeaseExists
+        | StateError::LockLost
+        | StateError::LockNotHeld
+        | StateError::SessionNotFound
+        | StateError::RequestForgotten
+        | StateError::ClientIdUsed
+        | StateError::AlreadyWritten
+        | StateError::ClientIdForgotten => Code::FailedPrecondition,
+        StateError::LeaderChanged | StateError::KeyLocked(_) => Code::Unavailable,
+        StateError::NotReadOnly | StateError::NotGuardable | StateError::NoPendingWrite => Code::Internal,
+    };
+    Status::new(code, error.to_string())
+}
+
+pub(crate) fn of_call(error: CallError) -> Status {
+    match error {
+        CallError::NoLeader => no_leader(),
+        CallError::NotLeader => not_leader(),
+        // The words tell a person that it may have taken effect.
+        CallError::Unknown => Status::unavailable(TIMEOUT_LEADER_FAILED),
+        CallError::Timeout => Status::unavailable(TIMEOUT),
+        error @ CallError::Behind { .. } => Status::unavailable(error.to_string()),
+        CallError::Stopped => Status::unavailable(STOPPED),
+        CallError::TooLarge { .. } => too_large(),
+        CallError::NoSpace => no_space(),
+        CallError::TooManyRequests => Status::resource_exhausted(TOO_MANY_REQUESTS),
+        error @ CallError::NotNoted(_) => Status::unavailable(format!("etcdserver: {error}")),
+        CallError::TransferAborted => {
+            Status::unavailable("etcdserver: request timed out, leader transfer took too long")
+        }
+        CallError::Refused(refusal) => of_refusal(&refusal),
+    }
+}
+
+pub(crate) fn of_refusal(refusal: &Refusal) -> Status {
+    match refusal {
+        Refusal::NotLeader { .. } => not_leader(),
+        Refusal::NotReady | Refusal::Transferring { .. } => Status::unavailable(LEADER_CHANGED),
+        Refusal::Overloaded { .. } | Refusal::TooManyReads { .. } => Status::resource_exhausted(TOO_MANY_REQUESTS),
+        Refusal::TooLarge { .. } => too_large(),
+        Refusal::DiskStalled => Status::unavailable("etcdserver: the leader's disk is stalled; try again"),
+        Refusal::ConfigMismatch { expected, current } => Status::failed_precondition(format!(
+            "etcdserver: the configuration is {current:?}, not {expected:?}; read it again and decide anew"
+        )),
+        Refusal::ChangeInFlight => {
+            Status::unavailable("etcdserver: another change of the configuration is under way; try again")
+        }
+        Refusal::UnknownMember { .. } => member_not_found(),
+        Refusal::AlreadyMember { .. } => Status::failed_precondition("etcdserver: member ID already exist"),
+        Refusal::NotLearner { .. } => Status::failed_precondition("etcdserver: can only promote a learner member"),
+        Refusal::NotVoter { id } => Status::failed_precondition(format!("etcdserver: member {id} is not a voter")),
+        Refusal::LearnerBehind { .. } => Status::failed_precondition(LEARNER_NOT_READY),
+        Refusal::MemberSilent { .. } => Status::failed_precondition(LEARNER_NOT_READY),
+        Refusal::QuorumAtRisk { .. } => {
+            Status::failed_precondition("etcdserver: re-configuration failed due to not enough started members")
+        }
+        Refusal::BadTransferee { .. } => Status::failed_precondition("etcdserver: bad leader transferee"),
+        Refusal::Stopped => Status::unavailable(STOPPED),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_find_the_code_and_the_text_of_etcd() {
+        let compacted = of_state(StateError::Compacted);
+        assert_eq!(compacted.code(), Code::OutOfRange);
+        assert_eq!(compacted.message(), "etcdserver: mvcc: required revision has been compacted");
+        let large = of_call(CallError::TooLarge { bytes: 2, limit_bytes: 1 });
+        assert_eq!((large.code(), large.message()), (Code::InvalidArgument, TOO_LARGE));
+        let unknown = of_call(CallError::Unknown);
+        assert_eq!(unknown.code(), Code::Unavailable);
+        assert!(unknown.message().starts_with(TIMEOUT));
+        let lost = of_refusal(&Refusal::UnknownMember { id: quorate_raft::types::MemberId(7) });
+        assert_eq!((lost.code(), lost.message()), (Code::NotFound, MEMBER_NOT_FOUND));
+    }
+
+    #[test]
+    fn every_refusal_of_the_state_begins_as_in_etcd() {
+        for error in [StateError::EmptyKey, StateError::TooManyOps, StateError::DuplicateKey, StateError::LeaseNotFound]
+        {
+            assert!(of_state(error).message().starts_with("etcdserver: "), "{error:?}");
+        }
+    }
+}

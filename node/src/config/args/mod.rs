@@ -1,0 +1,351 @@
+//! Flags. etcd's names where etcd has the flag; the only place that reads the environment.
+
+mod etcd;
+mod given;
+#[cfg(test)]
+mod tests;
+pub(crate) mod units;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{CommandFactory, Error, FromArgMatches, Parser, ValueEnum};
+
+use crate::features::compaction::CompactionArgs;
+pub use crate::tls::TlsArgs;
+use given::Around;
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogFormat {
+    #[value(alias = "console")]
+    Text,
+    Json,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ClusterState {
+    New,
+    Existing,
+}
+
+/// One member of a strongly consistent cluster: a Raft node that answers the etcd v3 API.
+#[derive(Parser, Debug, Clone)]
+#[command(
+    name = "quorate-node",
+    version = crate::api::VERSION,
+    after_help = "A cluster of three on one machine (m2 and m3 alike, with ports 3379, 3380 and 4379, 4380):\n  \
+        quorate-node --name m1 --listen-client-urls http://127.0.0.1:2379 --listen-peer-urls http://127.0.0.1:2380 \\\n    \
+        --initial-cluster m1=http://127.0.0.1:2380,m2=http://127.0.0.1:3380,m3=http://127.0.0.1:4380\n\n\
+        To add a member, run `etcdctl member add m4 --peer-urls http://127.0.0.1:5380`; it prints the variables to start it with.\n\
+        A member that finds its data in --data-dir continues with it, and does not create or join a cluster again. Keep the --initial-*\n\
+        flags anyway: the token is compared when members join, and a damaged log is repaired from the members they name.\n\n\
+        Every flag can also be set by an environment variable, QUORATE_NAME_OF_FLAG, or by a key of the YAML file that --config-file\n\
+        names. etcd's flags have their usual meaning, and ETCD_NAME_OF_FLAG works too. docs/etcd-flags.md lists what each flag of etcd\n\
+        does here."
+)]
+pub struct Args {
+    /// Name of this member, as in --initial-cluster
+    #[arg(long, default_value = "default")]
+    pub name: String,
+    /// Directory that holds the log and the checkpoints of this member, and nothing else [default: NAME.quorate]
+    #[arg(long, default_value = "default.quorate", hide_default_value = true)]
+    pub data_dir: PathBuf,
+    /// URLs on which this member listens for other members
+    #[arg(long, value_delimiter = ',', default_value = "http://localhost:2380")]
+    pub listen_peer_urls: Vec<String>,
+    /// URLs on which this member listens for clients: gRPC, and HTTP for health and metrics
+    #[arg(long, value_delimiter = ',', default_value = "http://localhost:2379")]
+    pub listen_client_urls: Vec<String>,
+    /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, health and metrics [default: none]
+    #[arg(long, value_delimiter = ',')]
+    pub listen_admin_urls: Vec<String>,
+    /// Additional URLs that serve only health and metrics
+    #[arg(long, value_delimiter = ',')]
+    pub listen_metrics_urls: Vec<String>,
+    /// The same under another name of etcd's
+    #[arg(long, value_delimiter = ',', hide = true)]
+    pub listen_client_http_urls: Vec<String>,
+    /// Peer URLs that other members use for this member [default: its URLs in --initial-cluster, or --listen-peer-urls]
+    #[arg(long, value_delimiter = ',')]
+    pub initial_advertise_peer_urls: Vec<String>,
+    /// Client URLs that are announced to clients and other members [default: --listen-client-urls]
+    #[arg(long, value_delimiter = ',')]
+    pub advertise_client_urls: Vec<String>,
+    /// The members of a new cluster as NAME=PEER-URL, separated by commas [default: only this member]
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub initial_cluster: String,
+    /// Additional peer URLs through which a joining member can find the cluster, such as a DNS name of all members. Use it when
+    /// the members of --initial-cluster may have been replaced
+    #[arg(long, value_delimiter = ',')]
+    pub join_urls: Vec<String>,
+    /// `new` creates a cluster; `existing` joins a cluster to which this member was added before
+    #[arg(long, value_enum, default_value = "new")]
+    pub initial_cluster_state: ClusterState,
+    /// Name of the cluster. A member cannot join one that has another token, which protects clusters that share addresses. The default
+    /// fits every cluster
+    #[arg(long, default_value = TOKEN_DEFAULT)]
+    pub initial_cluster_token: String,
+    /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
+    #[arg(long, default_value_t = 50)]
+    pub heartbeat_interval: u64,
+    /// Milliseconds that a follower waits without a heartbeat before it calls an election. Each wait is random, between this value
+    /// and twice this value. At least 3 heartbeats
+    #[arg(long, default_value_t = 150)]
+    pub election_timeout: u64,
+    /// Let the leader answer linearizable reads without asking the other members while its lease lasts. Set it on every member or on none.
+    /// It is safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is paused
+    #[arg(long)]
+    pub lease_reads: bool,
+    /// Number of log entries between two checkpoints
+    #[arg(long, default_value_t = SNAPSHOT_COUNT_DEFAULT)]
+    pub snapshot_count: u64,
+    /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
+    #[arg(long, default_value_t = 10_000)]
+    pub snapshot_catchup_entries: u64,
+    /// Largest size of the data in bytes. When it is reached, writes that add data fail. 0 means a third of the available memory (of the
+    /// container's limit, if there is one) or of the volume, and at most 2 GiB. A negative value means that only memory limits the size
+    #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
+    pub quota_backend_bytes: i64,
+    #[command(flatten)]
+    pub compaction: CompactionArgs,
+    /// Largest request that is accepted, in bytes. At most 8 MiB
+    #[arg(long, default_value_t = 1_572_864)]
+    pub max_request_bytes: usize,
+    /// Largest number of operations in one transaction
+    #[arg(long, default_value_t = 128)]
+    pub max_txn_ops: usize,
+    /// Most writes that wait for each other to be sent or logged as one batch; 1 turns batching off. Batches form under load only
+    #[arg(long, default_value_t = 100)]
+    pub max_batch_size: usize,
+    /// Longest time that a write waits for others to join its batch, on the member it came to and on the leader. A client alone never waits
+    #[arg(long, default_value = "10ms", value_parser = units::duration)]
+    pub max_batch_delay: Duration,
+    /// Size of each log file in bytes. Files are allocated in full, and up to three spare files are kept
+    #[arg(long, default_value_t = quorate_log::SEGMENT_BYTES_DEFAULT)]
+    pub log_segment_bytes: u64,
+    /// Seconds between two checks of the log files for damage on disk; 0 turns the checks off
+    #[arg(long, default_value_t = 3600)]
+    pub scrub_interval: u64,
+    /// Time between two audits: the leader has a mark written through one member and read back through all others, and compares the
+    /// members' data. 0 turns audits off
+    #[arg(long, default_value = "5s", value_parser = units::duration)]
+    pub audit_interval: Duration,
+    /// Refuse clients until the operator has recorded that the cluster exists. The operator sets this flag
+    #[arg(long)]
+    pub await_activation: bool,
+    /// Time between two progress notifications to an idle watcher that asked for them
+    #[arg(long, default_value = "10m", value_parser = units::duration)]
+    pub watch_progress_notify_interval: Duration,
+    /// Largest number of learners that clients may add with `member add --learner`
+    #[arg(long, default_value_t = 1)]
+    pub max_learners: usize,
+    /// Least severe messages that are logged: trace, debug, info, warn or error; or a filter such as `info,quorate_node=debug`
+    #[arg(long, default_value = "info", value_parser = units::log_filter)]
+    pub log_level: String,
+    /// Format of log lines
+    #[arg(long, value_enum, default_value = "text")]
+    pub log_format: LogFormat,
+    #[command(flatten)]
+    pub tls: TlsArgs,
+    /// Plant a known bug, to check that a test finds it
+    #[cfg(feature = "mutants")]
+    #[arg(long)]
+    pub mutant: Option<quorate_raft::mutant::Mutant>,
+    /// The same, of what a member does besides consensus
+    #[cfg(feature = "mutants")]
+    #[arg(long)]
+    pub member_mutant: Option<quorate_member::mutant::Mutant>,
+    /// What was given and has no effect, to be told once there is a log.
+    #[arg(skip)]
+    pub remarks: Vec<String>,
+    /// Where whoever started this process waits to hear that it serves.
+    #[arg(skip)]
+    pub notify_socket: Option<String>,
+}
+
+/// Who has this token was given none.
+pub(crate) const TOKEN_DEFAULT: &str = "quorate-cluster";
+/// An entry of the log holds one request and more.
+const REQUEST_BYTES_MAX: usize = quorate_raft::codec::ENTRY_DATA_BYTES_MAX / 2;
+/// A member that hears nothing for less than this many heartbeats must not stand for election.
+const HEARTBEATS_MIN: u64 = 3;
+const SNAPSHOT_COUNT_DEFAULT: u64 = 100_000;
+/// Clients that wait for longer would notice.
+const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
+/// More often, idle watchers would cost more than busy ones.
+const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
+
+/// Where somebody else can reach what listens here. An address that means "all of them" leads nowhere from elsewhere; this machine's
+/// own name for itself is as much as can be known.
+fn reachable(urls: &[String]) -> Vec<String> {
+    urls.iter().map(|url| url.replace("://0.0.0.0:", "://localhost:").replace("://[::]:", "://localhost:")).collect()
+}
+
+impl Args {
+    /// Of this process. Who asks for help gets it, who errs is told, and both end here.
+    pub fn of_this_process() -> Args {
+        let words: Result<Vec<String>, _> = std::env::args_os().map(std::ffi::OsString::into_string).collect();
+        let variables =
+            std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+        let variables = variables.collect();
+        let around = Around { variables: &variables, file: &|path| std::fs::read_to_string(path) };
+        let read = words
+            .map_err(|word| Error::raw(ErrorKind::InvalidUtf8, format!("{word:?} is not UTF-8\n")))
+            .and_then(|words| Args::read(words, &around));
+        read.unwrap_or_else(|error| error.exit())
+    }
+
+    fn read(words: Vec<String>, around: &Around<'_>) -> Result<Args, Error> {
+        let command = Args::command();
+        let given = given::collect(&command, words, around)?;
+        let matches = command.try_get_matches_from(&given.line).map_err(|error| given.explain(error))?;
+        let mut args = Args::from_arg_matches(&matches)?;
+        args.remarks = given.remarks;
+        args.make_do();
+        args.settle(&|id| matches.value_source(id) == Some(ValueSource::CommandLine));
+        args.notify_socket = around.variables.get("NOTIFY_SOCKET").cloned();
+        let level = matches.get_raw("log_level").and_then(|mut all| all.next()?.to_str()).unwrap_or_default();
+        if !level.eq_ignore_ascii_case(&args.log_level) {
+            args.remarks.push(format!("--log-level={level} is taken for {}", args.log_level));
+        }
+        Ok(args)
+    }
+
+    /// Leaves out what etcd has and this program has not, where a member serves well without it, and says so.
+    fn make_do(&mut self) {
+        if self.max_request_bytes > REQUEST_BYTES_MAX {
+            let asked = std::mem::replace(&mut self.max_request_bytes, REQUEST_BYTES_MAX);
+            let remark =
+                format!("--max-request-bytes={asked} is taken for {REQUEST_BYTES_MAX}: larger requests are refused");
+            self.remarks.push(remark);
+        }
+        for (flag, urls) in [
+            ("--listen-client-urls", &mut self.listen_client_urls),
+            ("--listen-metrics-urls", &mut self.listen_metrics_urls),
+            ("--listen-client-http-urls", &mut self.listen_client_http_urls),
+            ("--advertise-client-urls", &mut self.advertise_client_urls),
+        ] {
+            let is_file = |url: &String| url.starts_with("unix://") || url.starts_with("unixs://");
+            // One that is alone is refused later, with the remedy.
+            if urls.iter().all(is_file) {
+                continue;
+            }
+            let left_out = urls.iter().filter(|url| is_file(url));
+            self.remarks.extend(left_out.map(|url| format!("{flag}: {url} has no effect: there are no Unix sockets")));
+            urls.retain(|url| !is_file(url));
+        }
+    }
+
+    /// Fills in what follows from other flags, where nothing was said.
+    fn settle(&mut self, is_given: &dyn Fn(&str) -> bool) {
+        if !is_given("data_dir") {
+            self.data_dir = format!("{}.quorate", self.name).into();
+        }
+        if !is_given("heartbeat_interval") {
+            self.heartbeat_interval = self.heartbeat_interval.min(self.election_timeout / HEARTBEATS_MIN).max(1);
+        }
+        if !is_given("election_timeout") {
+            self.election_timeout = self.election_timeout.max(self.heartbeat_interval.saturating_mul(HEARTBEATS_MIN));
+        }
+        if self.snapshot_count == 0 {
+            self.snapshot_count = SNAPSHOT_COUNT_DEFAULT;
+        }
+        if !is_given("initial_advertise_peer_urls") {
+            let members = crate::startup::bootstrap::parse_cluster(&self.initial_cluster).unwrap_or_default();
+            let named = members.get(&self.name).cloned();
+            self.initial_advertise_peer_urls = named.unwrap_or_else(|| reachable(&self.listen_peer_urls));
+        }
+        if !is_given("initial_cluster") {
+            let urls = self.initial_advertise_peer_urls.iter();
+            self.initial_cluster = urls.map(|url| format!("{}={url}", self.name)).collect::<Vec<_>>().join(",");
+        }
+        if !is_given("advertise_client_urls") {
+            self.advertise_client_urls = reachable(&self.listen_client_urls);
+        }
+        self.listen_metrics_urls.append(&mut self.listen_client_http_urls);
+    }
+
+    pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {
+        quorate_log::Options { segment_bytes: self.log_segment_bytes, ..quorate_log::Options::new(boot_nonce) }
+    }
+}
+
+/// Below, most batches would need a segment of their own.
+const LOG_SEGMENT_BYTES_MIN: u64 = 1 << 20;
+/// Far above what is of use: a segment is written ahead in full.
+const LOG_SEGMENT_BYTES_MAX: u64 = 1 << 30;
+
+impl Args {
+    /// Checks what clap cannot see. Each error names the flag, the value and the remedy.
+    #[allow(clippy::too_many_lines, reason = "a list of checks")]
+    pub fn validate(&self) -> Result<()> {
+        if self.heartbeat_interval == 0 {
+            bail!("--heartbeat-interval is 0: give at least 1 ms");
+        }
+        if self.election_timeout < HEARTBEATS_MIN.saturating_mul(self.heartbeat_interval) {
+            bail!(
+                "--election-timeout of {} ms is below {HEARTBEATS_MIN} heartbeats of {} ms: raise it or lower --heartbeat-interval",
+                self.election_timeout,
+                self.heartbeat_interval
+            );
+        }
+        if self.election_timeout > 50_000 {
+            bail!("--election-timeout of {} ms is above 50000 ms: lower it", self.election_timeout);
+        }
+        if !(LOG_SEGMENT_BYTES_MIN..=LOG_SEGMENT_BYTES_MAX).contains(&self.log_segment_bytes) {
+            bail!(
+                "--log-segment-bytes of {} is not between {LOG_SEGMENT_BYTES_MIN} and {LOG_SEGMENT_BYTES_MAX}: choose a size within",
+                self.log_segment_bytes
+            );
+        }
+        if self.watch_progress_notify_interval < PROGRESS_NOTIFY_MIN {
+            bail!(
+                "--watch-progress-notify-interval of {:?} is below {PROGRESS_NOTIFY_MIN:?}: raise it",
+                self.watch_progress_notify_interval
+            );
+        }
+        if self.name.is_empty() || self.name.contains(['=', ',']) {
+            bail!("--name {:?} is empty or contains `=` or `,`: choose another name", self.name);
+        }
+        self.compaction.retention()?;
+        if self.max_batch_size == 0 {
+            bail!("--max-batch-size is 0: give at least 1, which is no waiting");
+        }
+        if self.max_batch_delay > BATCH_DELAY_MAX {
+            bail!("--max-batch-delay of {:?} is above {BATCH_DELAY_MAX:?}: lower it", self.max_batch_delay);
+        }
+        if self.max_txn_ops == 0 {
+            bail!("--max-txn-ops is 0: give at least 1");
+        }
+        let flags = [
+            ("--listen-peer-urls", &self.listen_peer_urls),
+            ("--listen-client-urls", &self.listen_client_urls),
+            ("--listen-admin-urls", &self.listen_admin_urls),
+            ("--listen-metrics-urls", &self.listen_metrics_urls),
+            ("--initial-advertise-peer-urls", &self.initial_advertise_peer_urls),
+            ("--advertise-client-urls", &self.advertise_client_urls),
+            ("--join-urls", &self.join_urls),
+        ];
+        let speaks_tls = |url: &String| url.starts_with("https://");
+        if self.tls.peer_tls_mode.is_none()
+            && self.listen_peer_urls.iter().any(speaks_tls)
+            && !self.listen_peer_urls.iter().all(speaks_tls)
+        {
+            bail!(
+                "--listen-peer-urls {} has both http and https URLs: use one scheme for all of them, or set --peer-tls-mode",
+                self.listen_peer_urls.join(",")
+            );
+        }
+        for (flag, urls) in flags {
+            for url in urls {
+                if let Err(error) = crate::transport::authority(url) {
+                    bail!("{flag}: {error:#}");
+                }
+            }
+        }
+        Ok(())
+    }
+}

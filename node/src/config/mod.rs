@@ -1,0 +1,6 @@
+//! Flags of a member and settings of a cluster.
+
+pub mod args;
+pub(crate) mod consistency;
+pub(crate) mod settings;
+pub(crate) mod synchronous;

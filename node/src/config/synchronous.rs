@@ -1,0 +1,223 @@
+//! What one write waits for before it is acknowledged: the cluster's settings, and what its request asks for instead.
+
+use std::time::Duration;
+
+use quorate_member::{ReplicationDemand, ReplicationPolicy};
+use quorate_state::Catalog;
+
+use crate::config::args::units::duration;
+
+/// The settings, in PostgreSQL's words where it has them.
+pub(crate) const POLICY: &str = "synchronous";
+pub(crate) const COMMIT: &str = "synchronous-commit";
+pub(crate) const TIMEOUT: &str = "synchronous-timeout";
+pub(crate) const ON_TIMEOUT: &str = "on-timeout";
+pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
+
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// Shorter ones end before any disk can answer; longer ones keep what waits in everybody's memory.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
+
+/// What becomes of a write whose policy is not met in time.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) enum UnmetPolicy {
+    /// It is committed all the same, and its caller is told who lacks it.
+    #[default]
+    Report,
+    /// It is executed only once the policy is met, and dropped otherwise.
+    Rollback,
+}
+
+/// What a request says itself; the rest is as the settings are.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct OwnTerms {
+    pub policy: Option<ReplicationPolicy>,
+    pub timeout: Option<Duration>,
+    pub on_timeout: Option<UnmetPolicy>,
+    /// How long the client itself waits: see [`OwnTerms::answered_within`].
+    pub client_waits: Option<Duration>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct WriteTerms {
+    pub demand: ReplicationDemand,
+    pub timeout: Duration,
+    pub on_timeout: UnmetPolicy,
+}
+
+/// # Errors
+/// The column and the remedy.
+pub(crate) fn policy(text: &str) -> Result<ReplicationPolicy, String> {
+    text.parse().map_err(|wrong: quorate_member::replication::PolicyError| wrong.to_string())
+}
+
+/// # Errors
+/// What may stand there.
+pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
+    let (least, most) = TIMEOUTS;
+    let timeout = duration(text)?;
+    if (least..=most).contains(&timeout) { Ok(timeout) } else { Err(format!("use from {least:?} to {most:?}")) }
+}
+
+/// # Errors
+/// What may stand there.
+pub(crate) fn on_timeout(text: &str) -> Result<UnmetPolicy, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "report" => Ok(UnmetPolicy::Report),
+        "rollback" => Ok(UnmetPolicy::Rollback),
+        _ => Err("use report or rollback".to_owned()),
+    }
+}
+
+/// Whether a replica counts only once it serves the value.
+///
+/// # Errors
+/// What may stand there.
+pub(crate) fn needs_applied(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "on" => Ok(false),
+        "remote_apply" => Ok(true),
+        _ => Err("use on or remote_apply".to_owned()),
+    }
+}
+
+/// Whether replicas that are not there are not waited for.
+///
+/// # Errors
+/// What may stand there.
+pub(crate) fn may_degrade(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "block" => Ok(false),
+        "degrade" => Ok(true),
+        _ => Err("use block or degrade".to_owned()),
+    }
+}
+
+/// What the settings demand. One that cannot be read is as if it were not set: it may come from a later release.
+pub(crate) fn demand(catalog: &Catalog) -> ReplicationDemand {
+    ReplicationDemand {
+        policy: read(catalog, POLICY, policy).unwrap_or_default(),
+        needs_applied: read(catalog, COMMIT, needs_applied).unwrap_or_default(),
+        may_degrade: read(catalog, ON_UNAVAILABLE, may_degrade).unwrap_or_default(),
+    }
+}
+
+fn read<T>(catalog: &Catalog, name: &str, value: fn(&str) -> Result<T, String>) -> Option<T> {
+    value(catalog.setting(name)?).ok()
+}
+
+/// How long replicas are waited for, unless a request says something else.
+pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
+    read(catalog, TIMEOUT, timeout).unwrap_or(TIMEOUT_DEFAULT)
+}
+
+impl OwnTerms {
+    /// A client that gives up first never hears who lacks its write, nor whether it was rolled back. `etcdctl` waits for five
+    /// seconds, just as long as the settings do.
+    fn answered_within(&self, set: Duration) -> Duration {
+        self.client_waits.map_or(set, |patience| set.min(patience * 9 / 10)).max(TIMEOUTS.0)
+    }
+
+    /// What is asked for and would mean nothing beside this policy, with the remedy. Whoever sends it counts on it.
+    fn refusal(&self, demand: &ReplicationDemand) -> Option<MeaninglessTerm> {
+        if demand.policy == ReplicationPolicy::Majority && self.on_timeout == Some(UnmetPolicy::Rollback) {
+            return Some(MeaninglessTerm::Rollback);
+        }
+        (demand.is_plain() && self.timeout.is_some()).then_some(MeaninglessTerm::Timeout)
+    }
+}
+
+/// A term of a request that its policy leaves without a meaning.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum MeaninglessTerm {
+    Timeout,
+    Rollback,
+}
+
+impl WriteTerms {
+    /// None: a commit is all that this write waits for, and the rest of the settings says nothing to it.
+    ///
+    /// # Errors
+    /// What the request asks for in vain.
+    pub(crate) fn of(catalog: &Catalog, own: OwnTerms) -> Result<Option<WriteTerms>, MeaninglessTerm> {
+        let mut demand = demand(catalog);
+        demand.policy = own.policy.clone().unwrap_or(demand.policy);
+        if let Some(meaningless) = own.refusal(&demand) {
+            return Err(meaningless);
+        }
+        Ok((!demand.is_plain()).then(|| WriteTerms {
+            demand,
+            timeout: own.timeout.unwrap_or_else(|| own.answered_within(set_timeout(catalog))),
+            on_timeout: own.on_timeout.or_else(|| read(catalog, ON_TIMEOUT, on_timeout)).unwrap_or_default(),
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_state::{ClusterVersion, Command, Machine, SettingChange};
+
+    use super::*;
+
+    fn catalog(settings: &[(&str, &str)]) -> Catalog {
+        let mut machine = Machine::new();
+        machine.apply(1, 1, Some(&Command::ClusterVersion(ClusterVersion::SPOKEN)));
+        let changes = settings.iter().map(|(name, value)| SettingChange::new(name, Some(value))).collect();
+        machine.apply(2, 1, Some(&Command::Configure(changes))).outcome.expect("settings");
+        machine.view().catalog().clone()
+    }
+
+    #[test]
+    fn a_request_says_what_it_wants_and_the_settings_say_the_rest() {
+        assert_eq!(WriteTerms::of(&catalog(&[]), OwnTerms::default()), Ok(None));
+        let set =
+            catalog(&[(POLICY, "all"), (ON_TIMEOUT, "rollback"), (TIMEOUT, "nonsense"), (ON_UNAVAILABLE, "degrade")]);
+        let of = |catalog, own| WriteTerms::of(catalog, own).expect("it has a meaning");
+        let terms = of(&set, OwnTerms::default()).expect("more than a commit");
+        assert_eq!((terms.timeout, terms.on_timeout), (TIMEOUT_DEFAULT, UnmetPolicy::Rollback));
+        assert!(
+            terms.demand.policy == ReplicationPolicy::All && terms.demand.may_degrade && !terms.demand.needs_applied
+        );
+        let own = OwnTerms { policy: Some(ReplicationPolicy::Majority), ..OwnTerms::default() };
+        assert_eq!(of(&set, own.clone()), None, "a commit is enough for this one");
+        let applied = catalog(&[(COMMIT, "remote_apply")]);
+        assert!(of(&applied, own).is_some_and(|terms| terms.demand.needs_applied));
+        let own = OwnTerms {
+            timeout: Some(Duration::from_secs(1)),
+            on_timeout: Some(UnmetPolicy::Report),
+            ..OwnTerms::default()
+        };
+        let terms = of(&set, own).expect("more than a commit");
+        assert_eq!((terms.timeout, terms.on_timeout), (Duration::from_secs(1), UnmetPolicy::Report));
+    }
+
+    #[test]
+    fn a_client_is_answered_before_it_gives_up_unless_it_says_how_long_to_wait() {
+        let set = catalog(&[(POLICY, "ALL")]);
+        let timeout = |own| WriteTerms::of(&set, own).expect("it has a meaning").expect("more than a commit").timeout;
+        let patient = |client_waits| OwnTerms { client_waits: Some(client_waits), ..OwnTerms::default() };
+        assert_eq!(timeout(patient(Duration::from_secs(5))), Duration::from_millis(4_500));
+        assert_eq!(timeout(patient(Duration::from_secs(60))), TIMEOUT_DEFAULT);
+        assert_eq!(timeout(patient(Duration::ZERO)), TIMEOUTS.0);
+        let own = OwnTerms { timeout: Some(Duration::from_secs(9)), ..patient(Duration::from_secs(5)) };
+        assert_eq!(timeout(own), Duration::from_secs(9));
+    }
+
+    #[test]
+    fn what_a_majority_leaves_without_a_meaning_is_refused() {
+        let with = |timeout, on_timeout| OwnTerms { timeout, on_timeout, ..OwnTerms::default() };
+        let (second, rollback) = (Some(Duration::from_secs(1)), Some(UnmetPolicy::Rollback));
+        let (plain, all) = (catalog(&[]), catalog(&[(POLICY, "ALL")]));
+        let applied = catalog(&[(COMMIT, "remote_apply")]);
+        for (catalog, own, refused) in [
+            (&plain, with(second, None), Some(MeaninglessTerm::Timeout)),
+            (&plain, with(None, rollback), Some(MeaninglessTerm::Rollback)),
+            (&applied, with(None, rollback), Some(MeaninglessTerm::Rollback)),
+            (&applied, with(second, None), None),
+            (&plain, with(None, Some(UnmetPolicy::Report)), None),
+            (&all, with(second, rollback), None),
+        ] {
+            assert_eq!(WriteTerms::of(catalog, own.clone()).err(), refused, "{own:?}");
+        }
+    }
+}

@@ -1,0 +1,321 @@
+//! The auditor: every few seconds the leader has a mark written through one member and read back through all others, and judges what
+//! they answer. A linearizable store shows the mark to every read that begins after it was acknowledged.
+//!
+//! At the mark's own entry every member also notes the hash of its whole state. Members with equal logs have equal hashes, so a state that
+//! went its own way is found within one round, and the member is named.
+//!
+//! The judge is pure. Rounds never overlap, so the order of calls needs no clock.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_member::ReadLevel;
+use quorate_raft::RoleName;
+use quorate_raft::types::{Index, MemberId, Time};
+use quorate_state::{AuditMark, Command, Feature};
+use tokio::time::{sleep, timeout};
+
+use crate::replica::handle::Handle;
+use crate::system::clock;
+use crate::transport::{Local, ask_auditor};
+
+/// Who does not answer within this is left out of the round: to be silent is no lie.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A violation is told for so long, unless there is another one.
+const TOLD_FOR_US: u64 = 600_000_000;
+/// Marks whose hash a member remembers. Reads follow their mark at once.
+const HASHES_KEPT: usize = 8;
+
+/// What a member is asked to do as any client might.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AuditQuestion {
+    Write {
+        round: u64,
+    },
+    /// What does a linearizable read see? `index` is that of the mark whose hash is wanted.
+    Read {
+        index: Index,
+    },
+    /// What does a read see that must follow this index?
+    ReadAfter {
+        index: Index,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AuditAnswer {
+    /// It cannot tell now.
+    Unavailable,
+    Written {
+        mark: AuditMark,
+    },
+    Seen {
+        mark: Option<AuditMark>,
+        state_hash: Option<u64>,
+    },
+}
+
+/// What an audit found that must never be.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ViolationKind {
+    Linearizability,
+    ReadYourWrites,
+    Divergence,
+}
+
+impl ViolationKind {
+    pub const ALL: [ViolationKind; 3] =
+        [ViolationKind::Linearizability, ViolationKind::ReadYourWrites, ViolationKind::Divergence];
+
+    /// As metrics call it.
+    pub fn name(self) -> &'static str {
+        match self {
+            ViolationKind::Linearizability => "linearizability",
+            ViolationKind::ReadYourWrites => "read-your-writes",
+            ViolationKind::Divergence => "divergence",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AuditViolation {
+    pub kind: ViolationKind,
+    pub text: String,
+}
+
+/// The answers of one round, with who was asked what.
+pub(crate) type RoundAnswer = (MemberId, AuditQuestion, AuditAnswer);
+
+/// Judges what members saw after `mark` was acknowledged.
+pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViolation> {
+    let mut violations = Vec::new();
+    let mut by_hash = BTreeMap::<u64, Vec<MemberId>>::new();
+    for (member, question, answer) in readings {
+        let AuditAnswer::Seen { mark: seen, state_hash } = answer else { continue };
+        let kind = match question {
+            AuditQuestion::Read { .. } => ViolationKind::Linearizability,
+            AuditQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
+            AuditQuestion::Write { .. } => continue,
+        };
+        // A later one is of another leader's auditor.
+        if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
+            let seen = seen.map_or_else(|| "nothing".to_owned(), |seen| format!("the mark of entry {}", seen.index));
+            let text = format!("member {member} showed {seen} after entry {} was acknowledged", mark.index);
+            violations.push(AuditViolation { kind, text });
+        }
+        if let Some(hash) = state_hash {
+            by_hash.entry(*hash).or_default().push(*member);
+        }
+    }
+    violations.extend(divergence(mark.index, by_hash));
+    violations
+}
+
+/// Most members are right; of equally many, nobody can say who is.
+fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<AuditViolation> {
+    if by_hash.len() < 2 {
+        return None;
+    }
+    let most = by_hash.values().map(Vec::len).max()?;
+    let is_clear = by_hash.values().filter(|members| members.len() == most).count() == 1;
+    let odd = by_hash.values().filter(|members| !is_clear || members.len() < most).flatten();
+    let odd: Vec<String> = odd.map(ToString::to_string).collect();
+    let text = format!("at entry {index} the state of {} differs from that of the others", odd.join(", "));
+    Some(AuditViolation { kind: ViolationKind::Divergence, text })
+}
+
+/// What this member's audits found since its start.
+#[derive(Debug, Default)]
+pub struct AuditFindings {
+    pub checks: AtomicU64,
+    last_check: Mutex<Option<Time>>,
+    violations: [AtomicU64; ViolationKind::ALL.len()],
+    last: Mutex<Option<(Time, String)>>,
+    /// Of the whole state, right after the entry of a mark.
+    hashes: Mutex<Vec<(Index, u64)>>,
+}
+
+impl AuditFindings {
+    pub fn violations(&self, kind: ViolationKind) -> u64 {
+        self.violations[kind as usize].load(Ordering::Relaxed)
+    }
+
+    /// The newest violation in words; empty when there was none of late.
+    pub(crate) fn last(&self, now: Time) -> String {
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().filter(|(at, _)| now.since(*at) < TOLD_FOR_US).map(|(_, text)| text.clone()).unwrap_or_default()
+    }
+
+    /// Since the last audit; [`u64::MAX`] if there was none.
+    pub(crate) fn age_ms(&self, now: Time) -> u64 {
+        let last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
+        last.map_or(u64::MAX, |at| now.since(at) / 1_000)
+    }
+
+    fn note_check(&self, now: Time) {
+        self.checks.fetch_add(1, Ordering::Relaxed);
+        *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+    }
+
+    fn note(&self, violation: &AuditViolation) {
+        tracing::error!(kind = violation.kind.name(), "the auditor found a violation: {}", violation.text);
+        self.violations[violation.kind as usize].fetch_add(1, Ordering::Relaxed);
+        let told = Some((clock::now(), violation.text.clone()));
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = told;
+    }
+
+    pub(crate) fn note_hash(&self, index: Index, hash: u64) {
+        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        if hashes.len() == HASHES_KEPT {
+            hashes.remove(0);
+        }
+        hashes.push((index, hash));
+    }
+
+    fn hash_at(&self, index: Index) -> Option<u64> {
+        let hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        hashes.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
+    }
+}
+
+/// Answers for this member.
+#[derive(Debug)]
+pub(crate) struct Witness {
+    handle: Handle,
+}
+
+/// Set once this member runs.
+pub(crate) type WitnessSlot = OnceLock<Witness>;
+
+impl Witness {
+    pub(crate) fn new(handle: Handle) -> Witness {
+        Witness { handle }
+    }
+
+    pub(crate) async fn answer(&self, question: AuditQuestion) -> AuditAnswer {
+        let handle = &self.handle;
+        let (overview, index) = match question {
+            AuditQuestion::Write { round } => {
+                let written = handle.propose(&Command::Audit { round }).await;
+                let mark = handle.overview().catalog().audit_mark();
+                return match (written, mark) {
+                    (Ok(applied), Some(mark)) if applied.outcome.is_ok() && mark.round == round => {
+                        AuditAnswer::Written { mark }
+                    }
+                    _ => AuditAnswer::Unavailable,
+                };
+            }
+            AuditQuestion::Read { index } => (handle.linearizable_overview().await.ok(), index),
+            AuditQuestion::ReadAfter { index } => {
+                (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index)
+            }
+        };
+        match overview {
+            None => AuditAnswer::Unavailable,
+            Some(overview) => AuditAnswer::Seen {
+                mark: overview.catalog().audit_mark(),
+                state_hash: handle.audit_findings().hash_at(index),
+            },
+        }
+    }
+}
+
+/// Audits whenever this member leads.
+pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
+    let mut round = handle.identity().generation << 32;
+    loop {
+        sleep(every).await;
+        let status = handle.status();
+        let is_serving = status.raft.role == RoleName::Leader && status.raft.is_ready;
+        if is_serving && handle.overview().require(Feature::Audit).is_ok() {
+            round += 1;
+            let members: Vec<MemberId> = status.raft.committed_config.config.members.keys().copied().collect();
+            audit(&handle, &local, &members, round).await;
+        }
+    }
+}
+
+async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round: u64) {
+    let ask = async |member: MemberId, question: AuditQuestion| {
+        let answer = async {
+            if member == handle.identity().member_id {
+                return Witness::new(handle.clone()).answer(question).await;
+            }
+            ask_auditor(local, member, question).await.unwrap_or_else(|error| {
+                tracing::debug!(%member, "left out of an audit: {error:#}");
+                AuditAnswer::Unavailable
+            })
+        };
+        timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(AuditAnswer::Unavailable)
+    };
+    // Each in turn, in numbers below those of an address space.
+    let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
+    let AuditAnswer::Written { mark } = ask(writer, AuditQuestion::Write { round }).await else { return };
+    let index = mark.index;
+    let readings = members.iter().map(async |member| {
+        let is_linearizable = (round + member.0).is_multiple_of(2);
+        let question = if is_linearizable { AuditQuestion::Read { index } } else { AuditQuestion::ReadAfter { index } };
+        (*member, question, ask(*member, question).await)
+    });
+    let readings = join_all(readings).await;
+    let findings = handle.audit_findings();
+    findings.note_check(clock::now());
+    judge(mark, &readings).iter().for_each(|violation| findings.note(violation));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MARK: AuditMark = AuditMark { index: 50, round: 7 };
+
+    fn seen(member: u64, mark: Option<AuditMark>, hash: Option<u64>) -> RoundAnswer {
+        let question = AuditQuestion::Read { index: MARK.index };
+        (MemberId(member), question, AuditAnswer::Seen { mark, state_hash: hash })
+    }
+
+    fn kinds(readings: &[RoundAnswer]) -> Vec<(ViolationKind, String)> {
+        judge(MARK, readings).into_iter().map(|found| (found.kind, found.text)).collect()
+    }
+
+    #[test]
+    fn who_shows_the_mark_or_a_later_one_is_right_and_who_is_silent_says_nothing() {
+        let later = AuditMark { index: 60, round: 1 };
+        let silent = (MemberId(3), AuditQuestion::Read { index: 50 }, AuditAnswer::Unavailable);
+        assert!(kinds(&[seen(1, Some(MARK), Some(9)), seen(2, Some(later), None), silent]).is_empty());
+    }
+
+    #[test]
+    fn an_old_answer_and_an_answer_without_the_own_write_are_told_apart() {
+        let old = Some(AuditMark { index: 40, round: 6 });
+        let after =
+            (MemberId(2), AuditQuestion::ReadAfter { index: 50 }, AuditAnswer::Seen { mark: old, state_hash: None });
+        let found = kinds(&[seen(1, old, None), after, seen(3, None, None)]);
+        let kinds: Vec<_> = found.iter().map(|(kind, _)| *kind).collect();
+        use ViolationKind::{Linearizability, ReadYourWrites};
+        assert_eq!(kinds, [Linearizability, ReadYourWrites, Linearizability]);
+        assert_eq!(found[0].1, "member 1 showed the mark of entry 40 after entry 50 was acknowledged");
+        assert_eq!(found[2].1, "member 3 showed nothing after entry 50 was acknowledged");
+    }
+
+    #[test]
+    fn the_odd_one_out_is_named_and_of_two_both_are() {
+        let of = |hashes: &[u64]| {
+            let readings: Vec<_> = (1..).zip(hashes).map(|(id, hash)| seen(id, Some(MARK), Some(*hash))).collect();
+            kinds(&readings).into_iter().map(|(_, text)| text).collect::<Vec<_>>()
+        };
+        assert_eq!(of(&[5, 9, 5]), ["at entry 50 the state of 2 differs from that of the others"]);
+        assert_eq!(of(&[5, 9]), ["at entry 50 the state of 1, 2 differs from that of the others"]);
+        assert!(of(&[5, 5, 5]).is_empty());
+    }
+
+    #[test]
+    fn only_the_newest_hashes_are_kept() {
+        let findings = AuditFindings::default();
+        (1..=20).for_each(|index| findings.note_hash(index, index * 10));
+        assert_eq!((findings.hash_at(20), findings.hash_at(1)), (Some(200), None));
+    }
+}

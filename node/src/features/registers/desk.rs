@@ -1,0 +1,202 @@
+//! The thread that answers for this member's registers: whatever waits shares one flush.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, OnceLock};
+
+use anyhow::{Context, Result};
+use arc_swap::ArcSwap;
+use quorate_log::RealDisk;
+use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, Reply};
+use tokio::sync::oneshot;
+
+use super::RegisterCallError;
+use crate::system::durable_file::write_durably;
+
+/// Questions that share a flush, and their bytes.
+const BATCH_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 8 << 20;
+/// Registers may take this part of the memory, twice for a moment while their file is written anew.
+const MEMORY_PART: u64 = 16;
+const BYTES_MAX: u64 = 256 << 20;
+/// Clients are refused above this part, so that there is room for what others have taken already.
+const CLIENTS_PART: (u64, u64) = (3, 4);
+
+/// Where registers are, in a data directory.
+#[derive(Clone, Debug)]
+pub(crate) struct DeskFiles {
+    dir: PathBuf,
+    /// Beside them: that there are some. Should they be lost, this member knows that it may have promised something.
+    mark: PathBuf,
+}
+
+impl DeskFiles {
+    pub(crate) fn of(data_dir: &Path) -> DeskFiles {
+        DeskFiles { dir: data_dir.join("registers"), mark: data_dir.join("has-registers") }
+    }
+
+    fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<Keeper<RealDisk>> {
+        let is_marked = self.mark.try_exists().with_context(|| format!("cannot look for {}", self.mark.display()))?;
+        let disk = RealDisk::open_dir(&self.dir).with_context(|| format!("cannot use {}", self.dir.display()))?;
+        let keeper = Keeper::open(disk, owner, bytes_max, !is_marked)?;
+        if !is_marked {
+            write_durably(&self.mark, b"yes\n").with_context(|| format!("cannot write {}", self.mark.display()))?;
+        }
+        Ok(keeper)
+    }
+}
+
+type Waiting = (Asked, oneshot::Sender<Reply>);
+
+#[derive(Clone, Debug)]
+pub(crate) struct RegisterDesk {
+    questions: Sender<Waiting>,
+    told: Arc<DeskStatus>,
+}
+
+/// What the thread tells others.
+#[derive(Debug)]
+struct DeskStatus {
+    epoch: ArcSwap<Epoch>,
+    count: AtomicUsize,
+    bytes: AtomicU64,
+    bytes_max: u64,
+    /// Why this member answers no question about its registers.
+    why_silent: OnceLock<String>,
+}
+
+impl RegisterDesk {
+    /// Reads the registers and answers from then on, in a thread of its own.
+    pub(crate) fn start(files: DeskFiles, owner: RegisterOwner, memory_bytes: u64) -> Result<RegisterDesk> {
+        let bytes_max = (memory_bytes / MEMORY_PART).min(BYTES_MAX);
+        let (questions, waiting) = channel();
+        let told = Arc::new(DeskStatus {
+            epoch: ArcSwap::default(),
+            count: AtomicUsize::new(0),
+            bytes: AtomicU64::new(0),
+            bytes_max,
+            why_silent: OnceLock::new(),
+        });
+        let desk = RegisterDesk { questions, told: told.clone() };
+        crate::startup::threads::spawn("registers", move || match files.open(owner, bytes_max) {
+            Ok(keeper) => told.serve(keeper, &waiting),
+            Err(error) => told.fall_silent(&format!("{error:#}")),
+        })?;
+        Ok(desk)
+    }
+
+    /// None: this member is silent.
+    pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
+        let (sender, reply) = oneshot::channel();
+        self.questions.send((asked, sender)).ok()?;
+        reply.await.ok()
+    }
+
+    /// The newest epoch that was heard of here.
+    pub(crate) fn epoch(&self) -> Arc<Epoch> {
+        self.told.epoch.load_full()
+    }
+
+    pub(crate) fn learn(&self, epoch: &Arc<Epoch>) {
+        self.told.learn(epoch);
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.told.count.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.told.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.told.bytes_max
+    }
+
+    pub(crate) fn why_silent(&self) -> Option<&str> {
+        self.told.why_silent.get().map(String::as_str)
+    }
+
+    /// Whether there is room for so much more of clients.
+    pub(super) fn check_room(&self, more_bytes: u64) -> Result<(), RegisterCallError> {
+        let (used_bytes, (part, of)) = (self.size_bytes(), CLIENTS_PART);
+        let bytes_max = self.bytes_max() / of * part;
+        if used_bytes + more_bytes <= bytes_max {
+            Ok(())
+        } else {
+            Err(RegisterCallError::Full { used_bytes, bytes_max })
+        }
+    }
+}
+
+impl DeskStatus {
+    fn learn(&self, epoch: &Arc<Epoch>) {
+        self.epoch.rcu(|known| if epoch.number > known.number { epoch.clone() } else { known.clone() });
+    }
+
+    /// Whoever asks from now on hears nothing, as from a member that is down.
+    fn fall_silent(&self, why: &str) {
+        tracing::error!("this member does not answer for registers: {why}");
+        let _ = self.why_silent.set(why.to_owned());
+    }
+
+    fn serve(&self, mut keeper: Keeper<RealDisk>, waiting: &Receiver<Waiting>) {
+        self.tell(&keeper);
+        while let Ok(first) = waiting.recv() {
+            let (asked, senders) = batch(first, waiting);
+            match keeper.answer(&asked) {
+                Ok(replies) => {
+                    // Whoever asked may have given up.
+                    senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
+                    self.tell(&keeper);
+                }
+                Err(error) => return self.fall_silent(&error.to_string()),
+            }
+        }
+    }
+
+    fn tell(&self, keeper: &Keeper<RealDisk>) {
+        let replica = keeper.replica();
+        self.learn(replica.epoch());
+        self.count.store(replica.len(), Ordering::Relaxed);
+        self.bytes.store(replica.size_bytes(), Ordering::Relaxed);
+    }
+}
+
+/// What has arrived, as far as it fits one write.
+fn batch((asked, sender): Waiting, waiting: &Receiver<Waiting>) -> (Vec<Asked>, Vec<oneshot::Sender<Reply>>) {
+    let mut bytes = asked.size_bytes();
+    let (mut batch, mut senders) = (vec![asked], vec![sender]);
+    while batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
+        let Ok((asked, sender)) = waiting.try_recv() else { break };
+        bytes += asked.size_bytes();
+        batch.push(asked);
+        senders.push(sender);
+    }
+    (batch, senders)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_register::{RegisterQuestion, Stamped, Tag};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_new_key_needs_room_even_without_a_value() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let owner = RegisterOwner { cluster_id: 1, member_id: 1, salt: 1 };
+        let desk = RegisterDesk::start(DeskFiles::of(dir.path()), owner, 4_000 * MEMORY_PART).expect("a desk");
+        assert!(desk.check_room(3_000).is_ok());
+        let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: vec![0_u8; 2_900].into() };
+        let question = RegisterQuestion::Store { key: "k".into(), stamped };
+        let epoch = Arc::new(Epoch { number: 1, ..Epoch::default() });
+        let stored = desk.ask(Asked { epoch: epoch.clone(), question }).await;
+        assert_eq!(stored, Some(Reply::Done));
+        // What it holds is told after the reply, and before the next one.
+        desk.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
+        let new_bytes = quorate_register::register_bytes(b"new", b"");
+        assert!(matches!(desk.check_room(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));
+    }
+}

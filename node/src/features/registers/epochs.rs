@@ -1,0 +1,157 @@
+//! Epochs follow the voters and the quorums that were fixed. The leader proposes them and brings registers to new members; every
+//! member makes durable which one it knows, so that it knows it without a leader.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_raft::RoleName;
+use quorate_raft::io::{Change, Refusal};
+use quorate_raft::types::{ConfigId, MemberId};
+use quorate_register::quorum::FIXED_MAX;
+use quorate_register::{Asked, Epoch, FixedQuorum, Handover, RegisterQuestion, epoch};
+use quorate_state::{Command, Feature, Overview};
+use tokio::time::{Instant, sleep};
+
+use super::{RegisterCallError, Registers};
+use crate::config::settings::{REGISTER_QUORUM, REGISTERS_LOST};
+use crate::replica::handle::{CallError, Handle};
+
+/// How often a member looks whether the epoch is still right.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Registers brought over at one time.
+const CARRIED_AT_ONCE: usize = 16;
+/// Between two looks of a change that waits for registers.
+const CHANGE_POLL: Duration = Duration::from_millis(20);
+
+/// As the log has it, as far as it is applied here.
+fn epoch_of(overview: &Overview) -> Epoch {
+    let Some((number, bytes)) = overview.catalog().register_epoch() else { return Epoch::default() };
+    epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
+        // A later release may say it otherwise; then it agreed on a version that ends this program.
+        tracing::error!(number, "the epoch of the registers cannot be read: {error}");
+        Epoch::default()
+    })
+}
+
+fn fixed_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
+    let fixed = overview.catalog().settings(REGISTER_QUORUM);
+    fixed.filter_map(|(name, text)| FixedQuorum::parse(name.strip_prefix(REGISTER_QUORUM)?, text).ok())
+}
+
+/// Those for which there is no room: two were set at the same time through different members.
+pub(crate) fn surplus_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
+    fixed_quorums(overview).skip(FIXED_MAX)
+}
+
+/// Members of which a person said that their disks are gone.
+fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
+    let said = overview.catalog().settings(REGISTERS_LOST);
+    said.filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix(REGISTERS_LOST)?, 16).ok())
+        .map(MemberId)
+        .collect()
+}
+
+impl Registers {
+    /// For as long as the member lives.
+    pub(crate) async fn follow(self) {
+        let mut told = 0;
+        loop {
+            sleep(LOOK_EVERY).await;
+            let (overview, status) = (self.0.handle.overview(), self.0.handle.status());
+            let newest = Arc::new(epoch_of(&overview));
+            if newest.number > told {
+                told = newest.number;
+                self.desk().learn(&newest);
+                self.desk().ask(Asked { epoch: newest.clone(), question: RegisterQuestion::Epoch }).await;
+            }
+            let config = &status.raft.committed_config.config;
+            if status.raft.role != RoleName::Leader
+                || config.is_joint()
+                || overview.require(Feature::Registers).is_err()
+            {
+                continue;
+            }
+            let fixed: Vec<FixedQuorum> = fixed_quorums(&overview).take(FIXED_MAX).collect();
+            let next = match newest.following(&config.voters, &fixed) {
+                Some(next) => next,
+                None if newest.is_moving() => match self.hand_over(&newest, lost_members(&overview)).await {
+                    Ok(()) => newest.arrived(),
+                    Err(error) => {
+                        tracing::warn!(
+                            epoch = newest.number,
+                            "registers have not all arrived at their members: {error}"
+                        );
+                        continue;
+                    }
+                },
+                None => continue,
+            };
+            self.begin_epoch(newest.number, &next).await;
+        }
+    }
+
+    async fn begin_epoch(&self, follows: u64, next: &Epoch) {
+        tracing::info!(follows, old = ?next.old, new = ?next.new, "the registers get a new epoch");
+        let mut epoch = BytesMut::new();
+        next.encode(&mut epoch);
+        let command = Command::RegisterEpoch { follows, epoch: Bytes::from(epoch) };
+        if let Err(error) = self.0.handle.propose(&command).await {
+            tracing::debug!("the epoch of the registers stays as it is: {error}");
+        }
+    }
+
+    /// Brings every register to a majority of the new members.
+    async fn hand_over(&self, epoch: &Arc<Epoch>, lost: BTreeSet<MemberId>) -> Result<(), RegisterCallError> {
+        let mut handover = Handover::begin(lost);
+        let mut under_way = FuturesUnordered::new();
+        while !handover.is_over() {
+            while under_way.len() < CARRIED_AT_ONCE
+                && let Some(task) = handover.next_task()
+            {
+                under_way.push(self.carry_out(task, epoch.clone()));
+            }
+            let (done, _) = under_way.next().await.expect("what is not over has something under way")?;
+            handover.ended(done);
+        }
+        self.counts().handovers.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl Handle {
+    /// Carries out a change of the members once the registers survive it: those that are still on their way from the members of an
+    /// earlier configuration must not lose too many of these.
+    pub(crate) async fn change_after_registers(
+        &self,
+        expect: Option<ConfigId>,
+        change: Change,
+    ) -> Result<ConfigId, CallError> {
+        let Some(leaving) = epoch::leaving(&change) else { return self.change_now(expect, change).await };
+        let began = Instant::now();
+        loop {
+            let overview = self.linearizable_overview().await?;
+            let newest = self.status().raft.committed_config.clone();
+            let mut left: BTreeSet<MemberId> = newest.config.voters.clone();
+            left.remove(&leaving);
+            let is_late = began.elapsed() >= self.request_timeout();
+            if epoch_of(&overview).outlives(&left) {
+                // What was looked at must be what is changed.
+                let changed = self.change_now(Some(expect.unwrap_or(newest.at)), change.clone()).await;
+                let has_moved = matches!(&changed, Err(CallError::Refused(Refusal::ConfigMismatch { .. })));
+                if expect.is_some() || !has_moved || is_late {
+                    return changed;
+                }
+            } else if is_late {
+                tracing::warn!(%leaving, "a voter stays because it holds registers that have not arrived at their new members yet; if those that have not \
+                     answered are gone for good, set {REGISTERS_LOST}ID to yes for each");
+                return Err(CallError::Refused(Refusal::ChangeInFlight));
+            }
+            sleep(CHANGE_POLL).await;
+        }
+    }
+}

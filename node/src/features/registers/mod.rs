@@ -1,0 +1,156 @@
+//! Registers as a member has them: a desk that answers for its own, calls to all members by quorum, and the epochs that follow the
+//! configuration. What is right is decided in [`quorate_register`].
+//!
+//! Nothing here waits for the driver or a leader, but for epochs: those are entries of the log.
+
+mod desk;
+mod epochs;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_raft::types::MemberId;
+use quorate_register::{Ask, Asked, Done, Epoch, Operation, Reply, Task, Unreached, register_bytes};
+use tokio::sync::Semaphore;
+
+use crate::replica::handle::Handle;
+use crate::system::clock;
+use crate::transport::{Local, RegisterLinks};
+
+pub(crate) use desk::{DeskFiles, RegisterDesk};
+pub(crate) use epochs::surplus_quorums;
+
+/// A call that has reached no quorum by then will not.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// What one call may have in memory: the largest value from each of three members, and some.
+const CALL_BYTES: u64 = 4 << 20;
+/// Calls under way have this part of the memory.
+const CALLS_PART: u64 = 16;
+const CALLS_MAX: u64 = 1_024;
+const CALLS_MIN: u64 = 8;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RegisterCallError {
+    #[error("{0}")]
+    Unreached(#[from] Unreached),
+    #[error("there are no registers yet: they begin with the cluster's first leader")]
+    NotBegun,
+    #[error(
+        "the registers on this member take {used_bytes} bytes of {bytes_max}: write shorter or empty values to registers that are there; nothing was written"
+    )]
+    Full { used_bytes: u64, bytes_max: u64 },
+    #[error("too many calls to registers are under way: try again; nothing was done")]
+    Overloaded,
+    #[error("{0}; nothing was done")]
+    NoChance(anyhow::Error),
+}
+
+/// Since the start of this process.
+#[derive(Debug, Default)]
+pub(crate) struct RegisterCounts {
+    pub reads_failed: AtomicU64,
+    pub writes_failed: AtomicU64,
+    pub handovers: AtomicU64,
+}
+
+#[derive(Clone, Debug)]
+pub struct Registers(Arc<RegistersInner>);
+
+#[derive(Debug)]
+struct RegistersInner {
+    handle: Handle,
+    desk: RegisterDesk,
+    links: RegisterLinks,
+    calls: Semaphore,
+    counts: RegisterCounts,
+}
+
+impl Registers {
+    pub(crate) fn new(handle: Handle, local: Arc<Local>, desk: RegisterDesk) -> Registers {
+        // It is set once, here.
+        let _ = local.registers.set(desk.clone());
+        let calls = (handle.memory().bounds().memory_bytes / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
+        let calls = Semaphore::new(usize::try_from(calls).expect("a few"));
+        let links = RegisterLinks::new(local);
+        Registers(Arc::new(RegistersInner { handle, desk, links, calls, counts: RegisterCounts::default() }))
+    }
+
+    pub(crate) fn desk(&self) -> &RegisterDesk {
+        &self.0.desk
+    }
+
+    pub(crate) fn counts(&self) -> &RegisterCounts {
+        &self.0.counts
+    }
+
+    /// A client's call, in the newest epoch this member knows. Also gives the number of the epoch it ended in.
+    pub(crate) async fn call(&self, task: Task) -> Result<(Done, u64), RegisterCallError> {
+        let epoch = self.desk().epoch();
+        if epoch.number == 0 {
+            return Err(RegisterCallError::NotBegun);
+        }
+        let failed = match &task {
+            Task::Write { .. } => &self.counts().writes_failed,
+            Task::Read { .. } | Task::Survey { .. } | Task::Carry { .. } => &self.counts().reads_failed,
+        };
+        let called = async {
+            let permit = tokio::time::timeout(CALL_TIMEOUT, self.0.calls.acquire()).await;
+            let _permit = permit.map_err(|_| RegisterCallError::Overloaded)?;
+            self.check_room(&task, &epoch).await?;
+            self.carry_out(task, epoch).await
+        };
+        let called = called.await;
+        if called.is_err() {
+            failed.fetch_add(1, Ordering::Relaxed);
+        }
+        called
+    }
+
+    /// Refuses a write before anybody is asked to hold it, so that nothing of it is there. What takes no more than the register has already
+    /// is how room is made.
+    async fn check_room(&self, task: &Task, epoch: &Arc<Epoch>) -> Result<(), RegisterCallError> {
+        let Task::Write { key, value } = task else { return Ok(()) };
+        let Err(full) = self.desk().check_room(register_bytes(key, value)) else { return Ok(()) };
+        match self.carry_out(Task::Read { key: key.clone() }, epoch.clone()).await? {
+            (Done::Read { stamped, .. }, _) if stamped.has_room_for(value) => Ok(()),
+            _ => Err(full),
+        }
+    }
+
+    async fn carry_out(&self, task: Task, epoch: Arc<Epoch>) -> Result<(Done, u64), RegisterCallError> {
+        let nonce = crate::random().map_err(RegisterCallError::NoChance)?;
+        let timeout_us = u64::try_from(CALL_TIMEOUT.as_micros()).unwrap_or(u64::MAX);
+        let mut operation = Operation::begin(epoch, task, nonce, clock::now().after(timeout_us));
+        let mut replies = FuturesUnordered::new();
+        loop {
+            for Ask { to, round, asked } in operation.asks(clock::now()) {
+                replies.push(async move { (to, round, self.ask(to, asked).await) });
+            }
+            if let Some(outcome) = operation.outcome(clock::now()) {
+                self.desk().learn(operation.epoch());
+                return Ok((outcome?, operation.epoch().number));
+            }
+            let pause = Duration::from_micros(operation.wakes_at().since(clock::now()));
+            tokio::select! {
+                Some((from, round, reply)) = replies.next() => {
+                    if let Some(reply) = reply {
+                        operation.hear(clock::now(), from, round, reply);
+                    }
+                }
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    /// None: no answer came.
+    async fn ask(&self, to: MemberId, asked: Asked) -> Option<Reply> {
+        if to == self.0.handle.identity().member_id {
+            self.desk().ask(asked).await
+        } else {
+            self.0.links.ask(to, asked).await
+        }
+    }
+}

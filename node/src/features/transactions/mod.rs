@@ -1,0 +1,203 @@
+//! Transactions across clusters, as a leader drives them. The rules are in [`quorate_patterns`], the notes in the replicated machine;
+//! here are connections, clocks and patience.
+//!
+//! Each open transaction has a task on the leader of the coordinating cluster. It shows the record to a [`Drive`], and does what that
+//! says. A new leader starts the same tasks from the same records.
+
+mod asking;
+mod doubts;
+mod links;
+mod takeover;
+pub(crate) mod wire;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
+use quorate_patterns::{ClusterHistory, CoordinatorStep, TransactionId, WaitGraph};
+use quorate_proto::admin::v1::TransactionCounts;
+use quorate_raft::types::Term;
+use quorate_state::{Command, TransactionCommand};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::replica::handle::{CallError, Handle};
+use crate::tls::Tls;
+use links::Links;
+
+pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS);
+/// How often a leader looks for what others have changed, and whether it still leads.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Of another cluster's reason to abort a transaction. It goes into the log.
+pub(crate) const REASON_CHARS_MAX: usize = 1_000;
+/// Looked at one by one when somebody asks how things stand.
+const COUNTED_MAX: usize = 1_000;
+
+/// By the clock on the wall: for ages that people read, and for patience.
+pub(crate) fn unix_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// What the services and the leader share.
+#[derive(Debug)]
+pub(crate) struct Transactions {
+    handle: Handle,
+    pub links: Links,
+    /// Another cluster has called: links that were dead may work again.
+    contact: Notify,
+    /// For whom the transactions wait that this member drives.
+    waits: Mutex<WaitGraph>,
+    started: Instant,
+}
+
+/// Questions that are under way, with their answers. They end with this.
+type Asking = JoinSet<(DueQuestion, ParticipantWord)>;
+
+impl Transactions {
+    pub(crate) fn new(handle: Handle, tls: Tls) -> Arc<Transactions> {
+        let links = Links::new(handle.clone(), tls);
+        Arc::new(Transactions {
+            handle,
+            links,
+            contact: Notify::new(),
+            waits: Mutex::default(),
+            started: Instant::now(),
+        })
+    }
+
+    /// The history that this cluster lives in.
+    pub(crate) fn own(&self) -> ClusterHistory {
+        let identity = self.handle.identity();
+        ClusterHistory { cluster: identity.cluster_id, incarnation: identity.incarnation }
+    }
+
+    fn waits(&self) -> MutexGuard<'_, WaitGraph> {
+        self.waits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// By a clock that never goes back.
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// What is not over, for those who look after this cluster.
+    pub(crate) fn counts(&self) -> TransactionCounts {
+        let overview = self.handle.overview();
+        let catalog = overview.catalog();
+        let open: Vec<_> = catalog.transactions(false, 0).take(COUNTED_MAX).map(|(_, record)| record).collect();
+        let in_doubt: Vec<_> = catalog.in_doubt(TransactionId::default()).take(COUNTED_MAX).collect();
+        let participants = open.iter().flat_map(|record| record.participants.iter().map(|one| one.name.clone()));
+        let mut awaited: BTreeSet<String> = participants.collect();
+        let coordinators = in_doubt.iter().map(|(id, _)| id.coordinator.cluster);
+        // With three phases the participants go on with each other.
+        let acceptors = in_doubt.iter().filter_map(|(_, prepared)| prepared.acceptor.as_ref());
+        let others = acceptors.flat_map(|acceptor| &acceptor.acceptors).map(|one| one.cluster);
+        let needed: BTreeSet<u64> = coordinators.chain(others.filter(|one| *one != self.own().cluster)).collect();
+        awaited.extend(needed.into_iter().flat_map(|cluster| self.links.names_known_of(cluster)));
+        let since = in_doubt.iter().map(|(_, prepared)| prepared.since_ms);
+        let began = open.iter().map(|record| record.began_ms);
+        TransactionCounts {
+            in_doubt: catalog.in_doubt_count(),
+            in_doubt_since_ms: since.clone().min().unwrap_or_default(),
+            open: catalog.open_transaction_count(),
+            open_since_ms: began.clone().min().unwrap_or_default(),
+            awaited: awaited.into_iter().collect(),
+            newest_ms: since.chain(began).max().unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn heard_from_another_cluster(&self) {
+        self.contact.notify_waiters();
+    }
+
+    /// Drives every transaction that this cluster coordinates, whenever this member leads.
+    pub(crate) async fn coordinate(self: Arc<Transactions>) {
+        let mut news = self.handle.transaction_news();
+        let (mut term_led, mut seen) = (None, 0);
+        loop {
+            self.links.trust();
+            let term = self.handle.term_led();
+            if term != term_led {
+                (term_led, seen) = (term, 0);
+            }
+            if let Some(term) = term {
+                for number in self.handle.overview().catalog().open_transactions(seen + 1) {
+                    seen = number;
+                    tokio::spawn(self.clone().drive(number, term));
+                }
+            }
+            // A receiver that lags has missed nothing that the next look does not find.
+            tokio::select! { _ = news.recv() => {}, () = sleep(LOOK_EVERY) => {} }
+        }
+    }
+
+    async fn drive(self: Arc<Transactions>, number: u64, term: Term) {
+        let Some((record, _)) = self.handle.overview().catalog().transaction(number) else { return };
+        let id = TransactionId { coordinator: self.own(), number };
+        let mut drive = Drive::new(id, &record, term, self.now_ms());
+        self.drive_to_end(id, &mut drive, term).await;
+        drive.end(&mut self.waits());
+    }
+
+    async fn drive_to_end(self: &Arc<Transactions>, id: TransactionId, drive: &mut Drive, term: Term) {
+        let (mut asking, mut victims) = (Asking::new(), JoinSet::new());
+        while self.handle.term_led() == Some(term) {
+            let Some((record, _)) = self.handle.overview().catalog().transaction(id.number) else { return };
+            if record.state.is_over() {
+                return;
+            }
+            let record = Arc::new(record);
+            let moves = drive.look(&record, self.now_ms());
+            for ask in moves.asks {
+                let (this, record) = (self.clone(), record.clone());
+                asking.spawn(async move { (ask, this.ask(id, &record, ask).await) });
+            }
+            if let Some(step) = moves.step {
+                self.take_step(id.number, step, drive).await;
+                while let Some(Ok(heard)) = asking.try_join_next() {
+                    self.hear(drive, heard, &mut victims);
+                }
+                continue;
+            }
+            let wait = Duration::from_millis(moves.wake_ms.saturating_sub(self.now_ms())).min(LOOK_EVERY);
+            tokio::select! {
+                Some(Ok(heard)) = asking.join_next() => self.hear(drive, heard, &mut victims),
+                () = self.contact.notified() => drive.hear_from_afar(),
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    async fn take_step(&self, number: u64, step: CoordinatorStep, drive: &mut Drive) {
+        let command = Command::Transaction(TransactionCommand::Step { number, step });
+        match self.handle.propose(&command).await {
+            Ok(_) => {}
+            Err(CallError::TooLarge { .. }) => {
+                drive.refuse("what its participants have read is too much for one entry of the log".to_owned());
+            }
+            Err(error) => {
+                tracing::debug!(number, "a step of a transaction is not in the log yet: {error}");
+                sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    fn hear(
+        self: &Arc<Transactions>,
+        drive: &mut Drive,
+        (ask, word): (DueQuestion, ParticipantWord),
+        victims: &mut JoinSet<()>,
+    ) {
+        let random = crate::random().unwrap_or_default();
+        let victim = drive.hear(ask, word, &mut self.waits(), self.now_ms(), random);
+        while victims.try_join_next().is_some() {}
+        // One at a time: the others are found again with the next answer.
+        if let Some(victim) = victim.filter(|_| victims.is_empty()) {
+            let this = self.clone();
+            victims.spawn(async move { this.abort_victim(victim).await });
+        }
+    }
+}

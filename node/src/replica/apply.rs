@@ -1,0 +1,318 @@
+//! The apply thread: committed entries into the machine, answers to those who wait, events to those who watch.
+//!
+//! Reads hardly wait for it: see [`StateTurn`].
+
+use std::collections::BinaryHeap;
+use std::iter::Peekable;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{Receiver, Sender};
+
+use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
+use quorate_patterns::TransactionState;
+use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Token};
+use quorate_state::{
+    Applied, ClusterVersion, Command, KeyValue, Machine, Response, StateTurn, StateWriter, TransactionAnswer,
+    TransactionCommand, View,
+};
+use tokio::sync::oneshot;
+
+use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
+use crate::mailbox::inbox::Inbox;
+use crate::replica::handle::{Shared, TransactionNews};
+use crate::storage::checkpoints::{Checkpoint, Staged, beside};
+use crate::storage::versions;
+
+/// What an entry occupies in memory besides its command.
+const ENTRY_OVERHEAD_BYTES: u64 = 256;
+
+/// A read that waits for an index; the heap gives the lowest first.
+struct ReadAt {
+    index: Index,
+    sender: oneshot::Sender<Result<(), CallError>>,
+}
+
+impl PartialEq for ReadAt {
+    fn eq(&self, other: &Self) -> bool {
+        self.index == other.index
+    }
+}
+impl Eq for ReadAt {}
+impl PartialOrd for ReadAt {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl Ord for ReadAt {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        other.index.cmp(&self.index)
+    }
+}
+
+pub(crate) struct Applier {
+    term: Term,
+    config: Arc<Membership>,
+    config_at: ConfigId,
+    reads: BinaryHeap<ReadAt>,
+    inbox: Inbox,
+    shared: Arc<Shared>,
+    checkpoints: Sender<Checkpoint>,
+    checkpoint_every: u64,
+    checkpointed: Index,
+    /// What changed since.
+    changes: Vec<Arc<KeyValue>>,
+    applied_bytes: u64,
+    is_checkpointing: bool,
+    /// A compaction was carried out to its end since the last checkpoint.
+    has_compacted: bool,
+    /// An entry came that this program must not apply: it applies nothing any more.
+    is_too_old: bool,
+    /// Where the version that was agreed on is kept.
+    dir: PathBuf,
+}
+
+/// What an apply round owes after the state is published.
+#[derive(Default)]
+struct Owed {
+    answers: Vec<(Token, Applied)>,
+    batches: Vec<EventBatch>,
+    transactions: Vec<TransactionNews>,
+}
+
+/// What an entry has done to the record of a transaction.
+fn transaction_news(at: Index, command: &Command, applied: &Applied) -> Option<TransactionNews> {
+    let Ok(Response::Transaction { answer, .. }) = &applied.outcome else { return None };
+    match (command, answer) {
+        (Command::Transaction(TransactionCommand::Begin(_)), TransactionAnswer::Begun { number }) if *number == at => {
+            Some(TransactionNews::Changed { at, number: at, state: TransactionState::Initiated })
+        }
+        (Command::Transaction(TransactionCommand::Step { number, .. }), TransactionAnswer::Stepped(Some(state))) => {
+            Some(TransactionNews::Changed { at, number: *number, state: *state })
+        }
+        _ => None,
+    }
+}
+
+impl Applier {
+    pub(crate) fn new(
+        meta: &SnapshotMeta,
+        inbox: Inbox,
+        shared: Arc<Shared>,
+        checkpoints: Sender<Checkpoint>,
+        checkpoint_every: u64,
+        dir: PathBuf,
+    ) -> Applier {
+        Applier {
+            term: meta.term,
+            config: Arc::new(meta.config.clone()),
+            config_at: meta.config_at,
+            reads: BinaryHeap::new(),
+            inbox,
+            shared,
+            checkpoints,
+            checkpoint_every,
+            checkpointed: meta.index,
+            changes: Vec::new(),
+            applied_bytes: 0,
+            is_checkpointing: false,
+            has_compacted: false,
+            is_too_old: false,
+            dir,
+        }
+    }
+
+    /// Runs until the driver is gone. An entry that cannot be decoded is a broken invariant: the process ends.
+    pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
+        while let Ok(first) = inputs.recv() {
+            let others = std::iter::from_fn(|| inputs.try_recv().ok());
+            let mut coming = std::iter::once(first).chain(others).peekable();
+            while let Some(next) = coming.peek() {
+                if !matches!(next, ApplyInput::Install(_)) {
+                    self.take_turn(&mut state, &mut coming);
+                } else if let Some(ApplyInput::Install(staged)) = coming.next() {
+                    self.install(&mut state, *staged);
+                }
+            }
+            self.maybe_checkpoint(&state);
+        }
+    }
+
+    /// Takes what comes up to the next snapshot.
+    fn take_turn(&mut self, state: &mut StateWriter, coming: &mut Peekable<impl Iterator<Item = ApplyInput>>) {
+        let (mut turn, mut owed) = (state.turn(), Owed::default());
+        let compaction = |machine: &Machine| (machine.compaction_pending(), machine.compact_revision());
+        let (before, compacted) = (turn.machine().applied_index(), compaction(turn.machine()));
+        while let Some(input) = coming.next_if(|input| !matches!(input, ApplyInput::Install(_))) {
+            self.take(input, &mut turn, &mut owed);
+        }
+        let now_compacted = compaction(turn.machine());
+        self.settle(turn, before, owed);
+        if now_compacted.0 {
+            self.shared.compacting.notify_one();
+        } else if compacted != now_compacted {
+            self.has_compacted = true;
+        }
+    }
+
+    fn take(&mut self, input: ApplyInput, turn: &mut StateTurn<'_>, owed: &mut Owed) {
+        if self.is_too_old {
+            return;
+        }
+        match input {
+            ApplyInput::Entries(entries) => {
+                for entry in entries {
+                    // After a start the core commits again what the engine holds already.
+                    if entry.index > turn.machine().applied_index() && !self.is_too_old {
+                        self.apply(entry, turn, owed);
+                    }
+                }
+            }
+            ApplyInput::ReadAt { index, sender } => self.reads.push(ReadAt { index, sender }),
+            ApplyInput::CheckpointDone => self.is_checkpointing = false,
+            ApplyInput::Install(_) => unreachable!("a turn ends before a snapshot"),
+        }
+    }
+
+    fn apply(&mut self, entry: Entry, turn: &mut StateTurn<'_>, owed: &mut Owed) {
+        let Entry { term, index, payload } = entry;
+        self.term = term;
+        match payload {
+            Payload::Noop => {
+                turn.apply(index, term, None);
+            }
+            Payload::Config(config) => {
+                self.config_at = ConfigId { incarnation: self.shared.identity.incarnation, term, index };
+                self.config = Arc::new(config);
+                turn.apply(index, term, None);
+            }
+            Payload::Data(data) => {
+                self.applied_bytes += data.len() as u64 + ENTRY_OVERHEAD_BYTES;
+                // A committed command was checked before it was proposed, so bytes that are none mean that this member or the one
+                // that proposed is broken: it must not go on from a state others do not have.
+                let proposal = decode_proposal(data).expect("a committed command decodes on every member alike");
+                let Proposal { origin, token, command } = proposal;
+                if let Command::ClusterVersion(agreed) = &command {
+                    turn.step_aside();
+                    if self.ends_as_too_old(*agreed, turn.machine().cluster_version()) {
+                        return;
+                    }
+                }
+                let mut applied = turn.apply(index, term, Some(&command));
+                if let Command::Audit { .. } = command {
+                    self.shared.audit.note_hash(index, turn.machine().state_hash());
+                }
+                if !applied.events.is_empty() {
+                    let events = std::mem::take(&mut applied.events);
+                    self.shared.key_changes.note(&events);
+                    self.changes.extend(events.iter().map(|event| event.kv.clone()));
+                    owed.batches.push(EventBatch::new(applied.revision, events));
+                }
+                owed.transactions.extend(transaction_news(index, &command, &applied));
+                if origin == self.shared.identity.member_id {
+                    owed.answers.push((token, applied));
+                }
+            }
+        }
+    }
+
+    /// Publishes the state first: whoever is answered can read what was acknowledged from any view taken later. The driver hears
+    /// of it before the callers do: it must judge what they ask next by this state, as after a compaction that made room.
+    fn settle(&mut self, turn: StateTurn<'_>, before: Index, owed: Owed) {
+        let published = turn.publish();
+        let (overview, index) = (published.overview.clone(), published.overview.applied_index());
+        if index != before {
+            let answered = owed.answers.iter().map(|(token, _)| *token).collect();
+            self.inbox.tell(MemberInput::Applied { overview, answered });
+        }
+        for (token, applied) in owed.answers {
+            self.shared.waiters.answer(token, Ok(applied));
+        }
+        for batch in owed.batches {
+            // Nobody watches: nothing to do.
+            let _ = self.shared.events.send(Arc::new(batch));
+        }
+        self.shared.revision_told.store(published.overview.revision(), Ordering::Relaxed);
+        for news in owed.transactions {
+            // Nobody waits for it.
+            let _ = self.shared.transactions.send(news);
+        }
+        self.answer_reads(index);
+    }
+
+    fn answer_reads(&mut self, index: Index) {
+        while self.reads.peek().is_some_and(|read| read.index <= index) {
+            let read = self.reads.pop().expect("there is a top");
+            let _ = read.sender.send(Ok(()));
+        }
+    }
+
+    /// What follows in the log may mean nothing to this program, or something else.
+    fn ends_as_too_old(&mut self, agreed: ClusterVersion, before: ClusterVersion) -> bool {
+        if agreed > before
+            && let Err(error) = versions::keep(&self.dir, agreed)
+        {
+            // The log says it as well, only later.
+            tracing::warn!(%error, "the version that the cluster agreed on is not kept beside the log");
+        }
+        if let Some(why) = versions::why_too_old(agreed) {
+            self.is_too_old = true;
+            self.inbox.tell(DriverInput::TooOld { why });
+        }
+        self.is_too_old
+    }
+
+    fn install(&mut self, state: &mut StateWriter, staged: Staged) {
+        let before = state.reader().overview().cluster_version();
+        if self.is_too_old || self.ends_as_too_old(staged.cluster_version(), before) {
+            return;
+        }
+        let meta = staged.meta.clone();
+        let index = meta.index;
+        let machine = match staged.adopt() {
+            Ok(machine) => machine,
+            Err(error) => {
+                self.inbox.tell(DriverInput::WriteFailed { error: format!("cannot adopt a snapshot: {error}") });
+                return;
+            }
+        };
+        let mut turn = state.turn();
+        let replaced = turn.replace(machine);
+        let overview = turn.publish().overview;
+        self.shared.revision_told.store(overview.revision(), Ordering::Relaxed);
+        // Giving gigabytes back takes long.
+        beside(move || drop(replaced));
+        self.term = meta.term;
+        self.config = Arc::new(meta.config.clone());
+        self.config_at = meta.config_at;
+        self.checkpointed = meta.index;
+        self.changes = Vec::new();
+        self.applied_bytes = 0;
+        // Nobody waits for it.
+        let _ = self.shared.transactions.send(TransactionNews::Jumped);
+        self.inbox.tell(MemberInput::Installed { overview });
+        self.inbox.tell(MemberInput::Persisted { meta });
+        self.answer_reads(index);
+    }
+
+    /// Due after so many entries or bytes: the log to replay at a start, and the log kept in memory, stay within about twice
+    /// that. A checkpoint writes what changed, so many small ones cost no more. One after a compaction lets go of what was
+    /// forgotten, if that is worth it.
+    fn maybe_checkpoint(&mut self, state: &StateWriter) {
+        let index = state.reader().overview().applied_index();
+        let bytes_max = self.shared.memory.bounds().checkpoint_bytes();
+        let enough = if self.has_compacted { bytes_max / 16 } else { bytes_max };
+        let is_due = index >= self.checkpointed + self.checkpoint_every || self.applied_bytes >= enough;
+        if self.is_checkpointing || !is_due {
+            return;
+        }
+        self.is_checkpointing = true;
+        self.has_compacted = false;
+        self.applied_bytes = 0;
+        let since = std::mem::replace(&mut self.checkpointed, index);
+        let changes = std::mem::take(&mut self.changes);
+        let meta = SnapshotMeta { index, term: self.term, config: (*self.config).clone(), config_at: self.config_at };
+        // When the checkpoint thread is gone the process is ending.
+        let _ = self.checkpoints.send(Checkpoint { meta, view: View::clone(&state.reader().view()), since, changes });
+    }
+}

@@ -1,0 +1,397 @@
+//! The loop around the member: receives inputs, steps the member, and carries out its effects. It decides nothing about requests
+//! or consensus; that is [`quorate_member::Member`]'s.
+//!
+//! One thread. It never blocks on a disk, a socket or a lock that is held for long: the log thread flushes, the apply
+//! thread applies, connections have their own tasks.
+
+mod status;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::Sender;
+use std::time::Duration;
+
+use quorate_log::MissingEntries;
+use quorate_member::{CallError, Member, MemberEffect, MemberInput, NextLook, OwnSpace};
+use quorate_raft::io::RaftEvent;
+use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Record, SnapshotMeta, Time, Token, WriteSeq};
+use quorate_raft::wire::Msg;
+use tokio::sync::oneshot;
+
+use crate::mailbox::channels::{ApplyInput, DriverInput, PeerInput};
+use crate::mailbox::inbox::Inputs;
+use crate::replica::handle::Shared;
+use crate::storage::checkpoints::Staged;
+use crate::transport::{ANSWER_BYTES_MAX, Peers};
+
+use status::Counts;
+
+/// Inputs handled before effects are submitted together: bounds latency under load.
+const BATCH_INPUTS_MAX: usize = 4096;
+/// Requests that waited unseen for an answer of another member and are taken before it: few enough to hold up nothing.
+const UNSEEN_MAX: usize = 256;
+/// Connections to members that left are looked for this often, and the versions of those that are connected.
+const SWEEP_EVERY_US: u64 = 500_000;
+
+/// Where effects go.
+pub(crate) struct Outlets {
+    pub log: Sender<Vec<(WriteSeq, Record)>>,
+    pub apply: Sender<ApplyInput>,
+    pub peers: Peers,
+    pub shared: Arc<Shared>,
+    pub is_activated: bool,
+    /// Says durably why this member may never speak again.
+    pub halted: PathBuf,
+}
+
+/// Who waits for the answer to a request. Those who write wait in [`Shared`]: the apply thread answers them itself.
+enum Caller {
+    Read(oneshot::Sender<Result<(), CallError>>),
+    Change(oneshot::Sender<Result<ConfigId, CallError>>),
+    Transfer(oneshot::Sender<Result<(), CallError>>),
+}
+
+/// The one clock of a driver.
+pub(crate) type DriverClock = Box<dyn Fn() -> Time + Send>;
+
+pub(crate) struct Driver {
+    member: Member,
+    inbox: Inputs,
+    clock: DriverClock,
+    out: Outlets,
+    to_write: Vec<(WriteSeq, Record)>,
+    /// The log is durable up to here.
+    written: WriteSeq,
+    /// Messages that wait for more.
+    sends: VecDeque<(WriteSeq, MemberId, Msg)>,
+    callers: BTreeMap<Token, Caller>,
+    staged: Option<Box<Staged>>,
+    space: OwnSpace,
+    counts: Counts,
+    swept: Time,
+    is_over: bool,
+}
+
+/// What disk and memory say now.
+pub(crate) fn own_space(shared: &Shared) -> OwnSpace {
+    OwnSpace {
+        is_disk_low: shared.disk.is_low(),
+        is_memory_low: shared.memory.is_low(),
+        quota_bytes: shared.memory.quota_bytes(),
+    }
+}
+
+impl Driver {
+    pub(crate) fn new(member: Member, inbox: Inputs, clock: DriverClock, out: Outlets) -> Driver {
+        Driver {
+            member,
+            inbox,
+            clock,
+            space: own_space(&out.shared),
+            out,
+            to_write: Vec::new(),
+            written: WriteSeq(0),
+            sends: VecDeque::new(),
+            callers: BTreeMap::new(),
+            staged: None,
+            counts: Counts::default(),
+            swept: Time(0),
+            is_over: false,
+        }
+    }
+
+    /// Runs until told to stop. An error means that this member may not speak any more.
+    pub(crate) fn run(mut self) -> anyhow::Result<()> {
+        let result = self.serve();
+        let mut last = Vec::new();
+        self.member.end(&mut last);
+        for effect in last {
+            match effect {
+                MemberEffect::Fail { token, error } => self.fail(token, error),
+                MemberEffect::Replicated { token, report } => self.out.shared.replicas.answer(token, Ok(report)),
+                _ => {}
+            }
+        }
+        // What had not come this far was certainly not executed.
+        self.out.shared.waiters.end();
+        self.out.shared.replicas.end();
+        result
+    }
+
+    fn serve(&mut self) -> anyhow::Result<()> {
+        self.out.peers.set_members(self.member.config());
+        while !self.is_over {
+            self.take_inputs()?;
+            self.tick()?;
+            let now = (self.clock)();
+            self.submit(now)?;
+            self.publish_if_due(now);
+            if now.since(self.swept) >= SWEEP_EVERY_US {
+                self.swept = now;
+                self.out.peers.forget_strangers(now, self.member.config());
+                self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for an input and takes what has arrived with it, each at its own reading of the clock: one that is handled
+    /// late must not count as heard in time.
+    fn take_inputs(&mut self) -> anyhow::Result<()> {
+        let look = self.wait();
+        if !look.reads {
+            // They came while a question was under way, and go with the next one, which its answer sets off.
+            for _ in 0..UNSEEN_MAX {
+                let Some(input) = self.inbox.request() else { break };
+                self.take((self.clock)(), input)?;
+            }
+        }
+        for _ in 0..BATCH_INPUTS_MAX {
+            self.take_urgent()?;
+            let Some(input) = self.inbox.request() else { break };
+            self.take((self.clock)(), input)?;
+        }
+        Ok(())
+    }
+
+    fn take_urgent(&mut self) -> anyhow::Result<()> {
+        self.inbox.urgent().into_iter().try_for_each(|input| self.take((self.clock)(), input))
+    }
+
+    /// A deadline that has passed counts only after everything that had arrived by then.
+    fn tick(&mut self) -> anyhow::Result<()> {
+        let now = (self.clock)();
+        if self.member.deadline() > now {
+            return Ok(());
+        }
+        self.take_urgent()?;
+        self.out.shared.memory.look(now.0);
+        let space = own_space(&self.out.shared);
+        if std::mem::replace(&mut self.space, space) != space {
+            self.step(now, MemberInput::Space(space))?;
+        }
+        if self.member.deadline() <= now { self.step(now, MemberInput::Tick) } else { Ok(()) }
+    }
+
+    fn wait(&self) -> NextLook {
+        let now = (self.clock)();
+        let look = self.member.next_look(now);
+        let dues = [Some(self.member.deadline()), Some(self.counts.publish_due()), look.due];
+        let due = dues.into_iter().flatten().min().unwrap_or(now);
+        self.inbox.wait(Duration::from_micros(due.since(now)), look);
+        look
+    }
+
+    fn take(&mut self, now: Time, input: DriverInput) -> anyhow::Result<()> {
+        self.counts.inputs += 1;
+        match input {
+            DriverInput::Member(input) => {
+                if let MemberInput::Written { upto } = input {
+                    self.send_what_waited(upto);
+                }
+                self.step(now, input)
+            }
+            DriverInput::Read { level, sender } => {
+                let token = self.expect(Caller::Read(sender));
+                self.step(now, MemberInput::Read { token, level })
+            }
+            DriverInput::Change { expect, change, sender } => {
+                let token = self.expect(Caller::Change(sender));
+                self.step(now, MemberInput::Change { token, expect, change })
+            }
+            DriverInput::Transfer { to, sender } => {
+                let token = self.expect(Caller::Transfer(sender));
+                self.step(now, MemberInput::Transfer { token, to })
+            }
+            DriverInput::Activate { sender } => {
+                self.out.is_activated = true;
+                self.publish(now);
+                let _ = sender.send(Ok(()));
+                Ok(())
+            }
+            DriverInput::Entries { range, sender } => {
+                // Who asked may have given up.
+                let _ = sender.send(self.entries(range));
+                Ok(())
+            }
+            DriverInput::Peer { from, inputs, room } => {
+                let taken = inputs.into_iter().try_for_each(|input| self.take_from_peer(now, from, input));
+                drop(room);
+                taken
+            }
+            DriverInput::SnapshotReady { from, term, staged } => {
+                let meta = staged.meta.clone();
+                self.staged = Some(staged);
+                let stepped = self.step(now, MemberInput::SnapshotReady { from, term, meta });
+                // The core took it just now or does not want it: then it is removed.
+                self.staged = None;
+                stepped
+            }
+            DriverInput::WriteFailed { error } => self
+                .stop_speaking(now, &format!("the log failed, so this member may promise nothing any more: {error}")),
+            DriverInput::Halt { why } => {
+                self.stop_speaking(now, &format!("this member must not speak any more: {why}"))
+            }
+            DriverInput::TooOld { why } => self.stop_speaking(now, &why),
+        }
+    }
+
+    /// What a message promises is durable: it may leave.
+    fn send_what_waited(&mut self, upto: WriteSeq) {
+        self.written = upto;
+        while let Some((_, to, msg)) = self.sends.pop_front_if(|(seq, _, _)| *seq <= upto) {
+            self.out.peers.send(to, msg);
+        }
+    }
+
+    fn take_from_peer(&mut self, now: Time, from: MemberId, input: PeerInput) -> anyhow::Result<()> {
+        match input {
+            PeerInput::Msgs(msgs) => {
+                msgs.into_iter().try_for_each(|msg| self.step(now, MemberInput::Msg { from, msg }))
+            }
+            PeerInput::Message(message) => self.step(now, MemberInput::Peer { from, message }),
+        }
+    }
+
+    fn stop_speaking(&mut self, now: Time, why: &str) -> anyhow::Result<()> {
+        self.step(now, MemberInput::WriteFailed)?;
+        anyhow::bail!("{why}")
+    }
+
+    /// Notes who waits for the answer to a request.
+    fn expect(&mut self, caller: Caller) -> Token {
+        let token = Token(self.out.shared.numbers.fetch_add(1, Ordering::Relaxed));
+        self.callers.insert(token, caller);
+        token
+    }
+
+    fn step(&mut self, now: Time, input: MemberInput) -> anyhow::Result<()> {
+        let mut effects = Vec::new();
+        self.member.step(now, input, &mut effects);
+        effects.into_iter().try_for_each(|effect| self.carry_out(now, effect))
+    }
+
+    /// An error means that nothing more may leave this process.
+    fn carry_out(&mut self, now: Time, effect: MemberEffect) -> anyhow::Result<()> {
+        match effect {
+            MemberEffect::Write { seq, record } => self.to_write.push((seq, record)),
+            MemberEffect::Send { to, msg, after } => match after {
+                Some(seq) if seq > self.written => self.sends.push_back((seq, to, msg)),
+                Some(_) | None => self.out.peers.send(to, msg),
+            },
+            MemberEffect::Tell { to, message } => self.out.peers.tell(to, message),
+            MemberEffect::Commit { entries } => self.apply(ApplyInput::Entries(entries)),
+            MemberEffect::SendSnapshot { to, term } => self.out.peers.send_snapshot(to, term),
+            MemberEffect::Install { meta } => self.install(&meta),
+            MemberEffect::ReadAt { token, index } => self.read_at(token, index),
+            MemberEffect::Changed { token, at } => {
+                if let Some(Caller::Change(sender)) = self.callers.remove(&token) {
+                    let _ = sender.send(Ok(at));
+                }
+            }
+            MemberEffect::Transferred { token } => {
+                if let Some(Caller::Transfer(sender)) = self.callers.remove(&token) {
+                    let _ = sender.send(Ok(()));
+                }
+            }
+            MemberEffect::Replicated { token, report } => self.out.shared.replicas.answer(token, Ok(report)),
+            MemberEffect::Fail { token, error } => self.fail(token, error),
+            MemberEffect::Limits(limits) => {
+                self.out.shared.disk.refuse_growth(limits.is_disk_short);
+                self.out.shared.fullness.note(limits.is_full, limits.is_leader_full);
+            }
+            MemberEffect::Event(event) => return self.on_event(now, &event),
+            MemberEffect::SendClientsAway => drop(self.out.shared.leaving.send_replace(true)),
+            MemberEffect::End => self.is_over = true,
+        }
+        Ok(())
+    }
+
+    fn install(&mut self, meta: &SnapshotMeta) {
+        let staged = self.staged.take().expect("only a staged snapshot is installed");
+        assert_eq!(staged.meta, *meta, "the staged snapshot is the one to install");
+        self.apply(ApplyInput::Install(staged));
+    }
+
+    /// From the first one asked for, without gaps, as many as fit an answer.
+    fn entries(&self, range: MissingEntries) -> Vec<Entry> {
+        let mut bytes = 0;
+        let held = (range.first..=range.last).map_while(|index| self.member.node().entry_at(index));
+        let fitting = held.take_while(|entry| {
+            let is_first = bytes == 0;
+            bytes += entry.size_bytes();
+            is_first || bytes <= ANSWER_BYTES_MAX
+        });
+        fitting.cloned().collect()
+    }
+
+    fn apply(&self, input: ApplyInput) {
+        self.out.apply.send(input).expect("the apply thread lives as long as the driver");
+    }
+
+    /// One submission to the log for everything this round wrote, and one to each peer.
+    fn submit(&mut self, now: Time) -> anyhow::Result<()> {
+        if !self.to_write.is_empty() {
+            let batch = std::mem::take(&mut self.to_write);
+            // A log thread that is gone has reported why; that report is next in the inbox.
+            let _ = self.out.log.send(batch);
+        }
+        self.out.peers.flush().into_iter().try_for_each(|unsent| self.step(now, unsent))
+    }
+
+    fn read_at(&mut self, token: Token, index: Index) {
+        let Some(Caller::Read(sender)) = self.callers.remove(&token) else { return };
+        if self.out.shared.state.overview().applied_index() >= index {
+            let _ = sender.send(Ok(()));
+        } else {
+            self.apply(ApplyInput::ReadAt { index, sender });
+        }
+    }
+
+    /// The caller may have given up; nobody else waits for this answer.
+    fn fail(&mut self, token: Token, error: CallError) {
+        match self.callers.remove(&token) {
+            Some(Caller::Read(sender)) => drop(sender.send(Err(error))),
+            Some(Caller::Change(sender)) => drop(sender.send(Err(error))),
+            Some(Caller::Transfer(sender)) => drop(sender.send(Err(error))),
+            None => self.out.shared.waiters.fail(token, error),
+        }
+    }
+
+    /// It must not speak after a restart either.
+    fn halt(&self, why: &str) -> anyhow::Error {
+        let file = &self.out.halted;
+        match crate::system::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
+            Ok(()) => anyhow::anyhow!("this member must not speak any more: {why}"),
+            Err(error) => anyhow::anyhow!(
+                "this member must not speak any more: {why}; and that cannot be noted in {}: {error}",
+                file.display()
+            ),
+        }
+    }
+
+    fn on_event(&mut self, now: Time, event: &RaftEvent) -> anyhow::Result<()> {
+        match event {
+            RaftEvent::BecameFollower { .. } => self.out.peers.stop_snapshots(),
+            RaftEvent::ConfigActive { config, .. } => self.out.peers.set_members(config),
+            RaftEvent::ConfigCommitted { at, config } => self.out.peers.set_committed(*at, Arc::new(config.clone())),
+            // They find the others at once. Left alone they would wait here until somebody ends this process.
+            RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
+            RaftEvent::Reverted { held, last_index } => {
+                return Err(self.halt(&format!(
+                    "its log ends at {last_index}, and it had told the leader that it holds {held} durably: its disk was \
+                     lost, exchanged or set back; replace it under a new id"
+                )));
+            }
+            _ => {}
+        }
+        self.counts.note(now, event);
+        self.publish(now);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! What a member tells about itself: counts, the published status, and a line of its own log for each event.
+
+use std::sync::Arc;
+
+use quorate_member::monitoring::{Elections, Monitored, ReplicaLags};
+use quorate_raft::io::RaftEvent;
+use quorate_raft::types::Time;
+
+use super::Driver;
+use crate::replica::handle::NodeStatus;
+
+/// The status is published this often while there is something to do.
+const STATUS_EVERY_US: u64 = 20_000;
+/// And this often while there is not: a member that rests wakes for little else.
+const STATUS_AT_REST_US: u64 = 250_000;
+
+/// Counts since this process started.
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    pub(super) inputs: u64,
+    published: Time,
+    /// Inputs until then.
+    published_inputs: u64,
+    leader_changes: u64,
+    elections: Elections,
+    lags: ReplicaLags,
+    led_since: Time,
+    failovers: u64,
+    last_failover_ms: u64,
+    /// Whether a leader was known and then lost since this process started: only then is a new one a failover.
+    had_leader: bool,
+}
+
+impl Counts {
+    pub(super) fn publish_due(&self) -> Time {
+        let is_at_rest = self.inputs == self.published_inputs;
+        self.published.after(if is_at_rest { STATUS_AT_REST_US } else { STATUS_EVERY_US })
+    }
+
+    pub(super) fn note(&mut self, now: Time, event: &RaftEvent) {
+        match event {
+            RaftEvent::BecameLeader { term } => {
+                self.leader_changes += 1;
+                self.led_since = now;
+                tracing::info!(term, "became leader");
+            }
+            RaftEvent::BecameFollower { term, leader } => {
+                if leader.is_some() {
+                    self.leader_changes += 1;
+                    self.had_leader = true;
+                }
+                tracing::info!(term, leader = ?leader, "became follower");
+            }
+            RaftEvent::LeaderReady { term, noop_index, since_last_leader_contact_us } => {
+                let ms = since_last_leader_contact_us / 1_000;
+                if self.had_leader {
+                    self.failovers += 1;
+                    self.last_failover_ms = ms;
+                }
+                self.had_leader = true;
+                tracing::info!(
+                    term,
+                    noop_index,
+                    failover_ms = ms,
+                    "leader ready: own term's no-op committed and applied"
+                );
+            }
+            event => tell(event),
+        }
+    }
+}
+
+/// Events that only people want to know of.
+fn tell(event: &RaftEvent) {
+    match event {
+        RaftEvent::ConfigActive { at, config } => {
+            tracing::info!(?at, voters = ?config.voters, learners = ?config.learners, "configuration active");
+        }
+        RaftEvent::ConfigCommitted { at, config } => {
+            tracing::info!(?at, voters = ?config.voters, joint = config.is_joint(), "configuration committed");
+        }
+        RaftEvent::Removed { at } => {
+            tracing::warn!(?at, "this member was removed; it serves nothing and waits to be stopped");
+        }
+        RaftEvent::TransferStarted { to } => tracing::info!(%to, "handing leadership over"),
+        RaftEvent::SteppedDown { term, why } => tracing::warn!(term, ?why, "stepped down"),
+        RaftEvent::LogReverted { peer, held, last_index } => tracing::error!(
+            %peer, held, last_index,
+            "a member's log is shorter than what it said was durable: it lost its disk and counts for nothing; \
+             replace it under another id"
+        ),
+        RaftEvent::BecamePreCandidate { term } => tracing::info!(term, "asking for pre-votes"),
+        RaftEvent::BecameCandidate { term } => tracing::info!(term, "asking for votes"),
+        RaftEvent::BecameLeader { .. }
+        | RaftEvent::BecameFollower { .. }
+        | RaftEvent::LeaderReady { .. }
+        | RaftEvent::Reverted { .. } => {}
+    }
+}
+
+impl Driver {
+    pub(super) fn publish_if_due(&mut self, now: Time) {
+        if now >= self.counts.publish_due() {
+            self.publish(now);
+        }
+    }
+
+    pub(super) fn publish(&mut self, now: Time) {
+        let counts = &mut self.counts;
+        (counts.published, counts.published_inputs) = (now, counts.inputs);
+        let raft = self.member.node().status();
+        counts.elections.look(now, raft.term);
+        counts.lags.look(now, &raft);
+        self.out.shared.status.store(Arc::new(NodeStatus {
+            raft,
+            at_us: now.0,
+            leader_changes: counts.leader_changes,
+            monitored: Monitored::of(&counts.elections, &counts.lags),
+            led_since_us: counts.led_since.0,
+            failover_count: counts.failovers,
+            last_failover_ms: counts.last_failover_ms,
+            is_activated: self.out.is_activated,
+            batch_sizes: self.member.batch_sizes(),
+            inputs: counts.inputs,
+        }));
+    }
+}

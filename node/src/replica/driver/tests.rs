@@ -1,0 +1,123 @@
+//! The driver between its queues, with a clock that moves on by itself.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::mpsc::{self, Receiver};
+
+use quorate_member::ReadLevel;
+use quorate_raft::io::ReadMode;
+use quorate_raft::types::{MemberInfo, Membership, Recovered};
+use quorate_raft::wire::Msg;
+use quorate_raft::{Node, RoleName, Settings};
+use tokio::sync::Semaphore;
+
+use super::*;
+use crate::mailbox::inbox::{self, Inbox};
+use crate::storage::checkpoints::testing::{Member as MemberDir, small_member};
+use crate::transport::testing::local;
+
+const OWN: MemberId = MemberId(1);
+const LEADER: MemberId = MemberId(2);
+/// What a reading of the clock takes.
+const READING_US: u64 = 1_000;
+
+/// A follower of three that no peer can reach, and whatever its threads would do waits.
+struct Bench {
+    driver: Driver,
+    inbox: Inbox,
+    time: Arc<AtomicU64>,
+    room: Arc<Semaphore>,
+    _batches: Receiver<Vec<(WriteSeq, Record)>>,
+    _to_apply: Receiver<ApplyInput>,
+    _dir: MemberDir,
+}
+
+impl Bench {
+    fn new() -> Bench {
+        let members = [OWN, LEADER, MemberId(3)].map(|id| (id, MemberInfo::default())).into();
+        let config = Membership { voters: [OWN, LEADER, MemberId(3)].into(), members, ..Membership::default() };
+        let snapshot = SnapshotMeta { config, ..SnapshotMeta::default() };
+        let recovered = Recovered { snapshot, ..Recovered::default() };
+        let node = Node::restart(Settings::lan(OWN), recovered, Time(0), 1);
+        let dir = small_member(0);
+        let (inbox, inputs) = inbox::channel();
+        let (log, batches) = mpsc::channel();
+        let (apply, to_apply) = mpsc::channel();
+        let shared = Arc::new(Shared::of(&node, dir.dir.path()));
+        let out = Outlets {
+            log,
+            apply,
+            peers: Peers::new(Arc::new(local(&dir, inbox.clone())), tokio::runtime::Handle::current()),
+            shared: shared.clone(),
+            is_activated: true,
+            halted: dir.dir.path().join("halted"),
+        };
+        let time = Arc::new(AtomicU64::new(0));
+        let clock = {
+            let time = time.clone();
+            Box::new(move || Time(time.fetch_add(READING_US, std::sync::atomic::Ordering::Relaxed)))
+        };
+        let member = Member::new(node, shared.state.clone(), quorate_member::MemberSettings::default());
+        let driver = Driver::new(member, inputs, clock, out);
+        Bench {
+            driver,
+            inbox,
+            time,
+            room: Arc::new(Semaphore::new(1_000)),
+            _batches: batches,
+            _to_apply: to_apply,
+            _dir: dir,
+        }
+    }
+
+    fn hear_leader(&self, input: PeerInput) {
+        let room = self.room.clone().try_acquire_owned().expect("there is room");
+        self.inbox.tell(DriverInput::Peer { from: LEADER, inputs: vec![input], room });
+    }
+
+    fn heartbeat(&self, round: u64) {
+        self.hear_leader(PeerInput::Msgs(vec![Msg::Heartbeat { term: 1, commit: 0, round }]));
+    }
+
+    fn pass(&self, micros: u64) {
+        self.time.fetch_add(micros, std::sync::atomic::Ordering::Relaxed);
+    }
+}
+
+#[tokio::test]
+async fn an_input_is_handled_at_a_reading_of_the_clock_that_follows_its_arrival() {
+    let mut bench = Bench::new();
+    (1..=20).for_each(|round| bench.heartbeat(round));
+    let before = bench.time.load(std::sync::atomic::Ordering::Relaxed);
+    bench.driver.take_inputs().expect("goes on");
+    let contact = bench.driver.member.node().status().leader_contact.expect("it heard its leader");
+    assert!(
+        contact.0 >= before + 20 * READING_US,
+        "the last of 20 was heard {} us after the first",
+        contact.0 - before
+    );
+}
+
+#[tokio::test]
+async fn nobody_stands_for_election_before_it_has_heard_what_had_arrived() {
+    let mut bench = Bench::new();
+    bench.heartbeat(1);
+    bench.driver.take_inputs().expect("goes on");
+    // Only who has its term on disk stands.
+    bench.inbox.tell(MemberInput::Written { upto: WriteSeq(1) });
+    bench.driver.take_inputs().expect("goes on");
+    // More requests than are taken at once, and behind them the leader's next word.
+    for _ in 0..2 * BATCH_INPUTS_MAX {
+        bench.inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
+    }
+    bench.pass(10_000_000);
+    bench.heartbeat(2);
+    bench.driver.tick().expect("goes on");
+    assert_eq!(bench.driver.member.node().role(), RoleName::Follower);
+    bench.driver.take_inputs().expect("goes on");
+    bench.heartbeat(3);
+    bench.driver.tick().expect("goes on");
+    assert_eq!(bench.driver.member.node().leader(), Some(LEADER));
+    bench.pass(10_000_000);
+    bench.driver.tick().expect("goes on");
+    assert_eq!(bench.driver.member.node().role(), RoleName::PreCandidate, "silence is minded as ever");
+}

@@ -1,0 +1,8 @@
+//! The threads that replicate and apply the log, and the handle through which services use them.
+
+pub(crate) mod apply;
+pub(crate) mod checkpoint_thread;
+pub(crate) mod driver;
+pub mod handle;
+pub(crate) mod log_thread;
+pub(crate) mod repair;

@@ -1,0 +1,404 @@
+//! Who this member is: from its data directory, from the first configuration, or from the cluster it was added to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use quorate_log::{DirectoryOwner, Log, LogError, Options, RealDisk};
+use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta};
+use tokio::sync::watch;
+
+use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
+use crate::replica::repair;
+use crate::tls::Plane;
+use crate::transport::{self, ConnectionPurpose, Frame, Hello};
+
+/// The incarnation a cluster is founded with.
+const FIRST_INCARNATION: u64 = 1;
+/// What etcd keeps in its data directory.
+const ETCD_DATA: &str = "member";
+const JOIN_PAUSE: Duration = Duration::from_millis(500);
+/// Before a log that could not be read is tried again; each pause is twice the one before, up to the last.
+const READ_PAUSE: Duration = Duration::from_millis(100);
+const READ_PAUSE_MAX: Duration = Duration::from_millis(1_600);
+
+/// An opened data directory.
+pub(crate) struct OpenedDirectory {
+    pub log: Log<RealDisk>,
+    pub recovered: Recovered,
+    pub identity: DirectoryOwner,
+    pub generation: u64,
+    /// Members known before the log says so: those a joiner was told of.
+    pub known: Membership,
+}
+
+/// FNV-1a over the parts, finished with a mix. Never 0, which means "nobody".
+pub fn hash(parts: &[&str]) -> u64 {
+    let mut hash = 0xcbf2_9ce4_8422_2325u64;
+    for part in parts {
+        for byte in part.bytes().chain([0xff]) {
+            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        }
+    }
+    hash = (hash ^ (hash >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    (hash ^ (hash >> 29)).max(1)
+}
+
+/// NAME=URL pairs; a name may come more than once.
+pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
+    let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for pair in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
+        let (name, url) =
+            pair.split_once('=').with_context(|| format!("--initial-cluster: {pair:?} is not NAME=PEER-URL"))?;
+        transport::authority(url).with_context(|| format!("--initial-cluster: member {name:?}"))?;
+        members.entry(name.to_owned()).or_default().push(url.to_owned());
+    }
+    ensure!(!members.is_empty(), "--initial-cluster is empty: write NAME=PEER-URL for each member");
+    Ok(members)
+}
+
+fn sorted(urls: &[String]) -> Vec<&str> {
+    let set: BTreeSet<&str> = urls.iter().map(String::as_str).collect();
+    set.into_iter().collect()
+}
+
+/// The first configuration and the cluster id: the same on every member that was given the same flags.
+fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
+    let members = parse_cluster(&args.initial_cluster)?;
+    let token = args.initial_cluster_token.as_str();
+    let own = members.get(&args.name).with_context(|| {
+        format!(
+            "--initial-cluster {:?} has no member named {:?}: add it or correct --name",
+            args.initial_cluster, args.name
+        )
+    })?;
+    let id = |urls: &[String]| {
+        let mut parts = sorted(urls);
+        parts.push(token);
+        MemberId(hash(&parts))
+    };
+    let mut config = Membership::default();
+    for (name, urls) in &members {
+        let member = id(urls);
+        ensure!(config.voters.insert(member), "--initial-cluster: member {name:?} has the peer URLs of another one");
+        let info = MemberInfo { name: name.clone(), peer_urls: urls.clone(), client_urls: Vec::new() };
+        config.members.insert(member, info);
+    }
+    let ids: Vec<String> = config.voters.iter().map(ToString::to_string).collect();
+    let mut parts: Vec<&str> = ids.iter().map(String::as_str).collect();
+    parts.push(token);
+    Ok((id(own), hash(&parts), config))
+}
+
+/// What is compared when members join. The default says nothing: who runs may have been started without the flag that founded it.
+pub(crate) fn token_hash(args: &Args) -> u64 {
+    match args.initial_cluster_token.as_str() {
+        "" | TOKEN_DEFAULT => transport::NO_TOKEN,
+        token => hash(&[token]),
+    }
+}
+
+/// The addresses of each URL; none if one leads nowhere.
+async fn looked_up(urls: &[String]) -> Option<Vec<BTreeSet<SocketAddr>>> {
+    let mut found = Vec::new();
+    for url in urls {
+        found.push(transport::addresses(url).await.ok()?.into_iter().collect());
+    }
+    Some(found)
+}
+
+/// Whether two lists of URLs lead to one member, however they are written: a host has an address, a short name and a long one.
+async fn are_one_place(some: &[String], others: &[String]) -> bool {
+    if sorted(some) == sorted(others) {
+        return true;
+    }
+    let (Some(some), Some(others)) = (looked_up(some).await, looked_up(others).await) else { return false };
+    let are_among = |some: &[BTreeSet<SocketAddr>], others: &[BTreeSet<SocketAddr>]| {
+        some.iter().all(|one| others.iter().any(|other| !one.is_disjoint(other)))
+    };
+    are_among(&some, &others) && are_among(&others, &some)
+}
+
+/// Peer URLs by which the cluster may know this member: those that it announces, then those of --initial-cluster if they are the same
+/// place. Members of the cluster are not looked up: an address that had another member's name a moment ago may be this one's now.
+async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<String> {
+    let announced = &args.initial_advertise_peer_urls;
+    match members.get(&args.name).filter(|named| *named != announced) {
+        Some(named) if are_one_place(named, announced).await => [announced.as_slice(), named].concat(),
+        Some(_) | None => announced.clone(),
+    }
+}
+
+/// Opens a damaged log once it was repaired; otherwise nothing was changed, and the error says what is lost.
+async fn mend(
+    args: &Args,
+    plane: &Plane,
+    dir: &Path,
+    options: Options,
+    engine: Option<&SnapshotMeta>,
+    found: LogError,
+) -> Result<OpenedDirectory> {
+    // What the log may begin with: the first configuration, or where the engine stands.
+    let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
+    if let Ok((_, _, config)) = founded(args) {
+        let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
+        hints.push(SnapshotMeta { index: 0, term: 0, config, config_at });
+    }
+    hints.push(SnapshotMeta {
+        config_at: ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 },
+        ..SnapshotMeta::default()
+    });
+    let own = &args.initial_advertise_peer_urls;
+    let named = parse_cluster(&args.initial_cluster)?.into_values();
+    let held = hints.iter().flat_map(|meta| meta.config.members.values().map(|info| info.peer_urls.clone()));
+    // Those named may all be replaced by now.
+    let joined = std::iter::once(args.join_urls.clone());
+    let urls: BTreeSet<String> = named.chain(held).chain(joined).flatten().filter(|url| !own.contains(url)).collect();
+    let urls: Vec<String> = urls.into_iter().collect();
+    let disk = repair::at_start(lock(dir)?, &options, hints, plane, &urls, token_hash(args), found).await?;
+    let (log, recovered) = Log::open(disk, options, None).map_err(repair::for_good)?;
+    Ok(opened(log, recovered, Membership::default()))
+}
+
+/// Opens the directory's log, or founds or joins first when it holds none. Tells `lost` why this member can never join, if the
+/// others know that it ran before.
+pub(crate) async fn open(
+    args: &Args,
+    plane: &Plane,
+    boot_nonce: u64,
+    engine: Option<&SnapshotMeta>,
+    lost: &watch::Sender<String>,
+) -> Result<OpenedDirectory> {
+    let dir = repair::log_dir(&args.data_dir);
+    let options = args.log_options(boot_nonce);
+    match read(&dir, options).await? {
+        Ok((log, recovered)) => Ok(opened(log, recovered, Membership::default())),
+        Err(LogError::Missing) => create(args, plane, &dir, options, lost).await,
+        Err(error) if repair::is_damage(&error) => mend(args, plane, &dir, options, engine, error)
+            .await
+            .with_context(|| format!("cannot open the log in {}: replace this member under a new id", dir.display())),
+        Err(error) => Err(repair::for_good(error)).with_context(|| format!("cannot open the log in {}", dir.display())),
+    }
+}
+
+/// Opens the log. A read that fails is tried again: it may pass, and costs nothing before the log is in use.
+async fn read(dir: &Path, options: Options) -> Result<Result<(Log<RealDisk>, Recovered), LogError>> {
+    let mut pause = READ_PAUSE;
+    loop {
+        let at = dir.to_owned();
+        let opened = tokio::task::spawn_blocking(move || Ok(Log::open(lock(&at)?, options, None)));
+        let opened: Result<_> = opened.await?;
+        match opened? {
+            Err(error) if error.is_of_reading() && pause <= READ_PAUSE_MAX => {
+                tracing::warn!("the log cannot be read, trying again: {:#}", anyhow::Error::from(error));
+                tokio::time::sleep(pause).await;
+                pause *= 2;
+            }
+            opened => return Ok(opened),
+        }
+    }
+}
+
+fn lock(dir: &Path) -> Result<RealDisk> {
+    RealDisk::open_dir(dir).with_context(|| {
+        format!(
+            "cannot use {}: another process may hold it, its permissions may be wrong, or its file system may have no locks, as \
+             some NFS: use a local one",
+            dir.display()
+        )
+    })
+}
+
+fn opened(log: Log<RealDisk>, recovered: Recovered, known: Membership) -> OpenedDirectory {
+    let (identity, generation) = (log.identity(), log.generation());
+    OpenedDirectory { log, recovered, identity, generation, known }
+}
+
+async fn create(
+    args: &Args,
+    plane: &Plane,
+    dir: &Path,
+    options: Options,
+    lost: &watch::Sender<String>,
+) -> Result<OpenedDirectory> {
+    let foreign = args.data_dir.join(ETCD_DATA);
+    ensure!(
+        !foreign.exists(),
+        "--data-dir {}: {} is the data of an etcd, which is not read here: give a directory of its own, and copy the keys \
+         as docs/production.md says (Moving in from etcd)",
+        args.data_dir.display(),
+        foreign.display()
+    );
+    let (identity, config, known) = match args.initial_cluster_state {
+        ClusterState::New => {
+            let (member, cluster_id, config) = founded(args)?;
+            let named = config.members.get(&member).map(|info| info.peer_urls.as_slice()).unwrap_or_default();
+            ensure!(
+                are_one_place(named, &args.initial_advertise_peer_urls).await,
+                "--initial-cluster gives {:?} the peer URLs {named:?}, --initial-advertise-peer-urls says {:?}, which is another \
+                 place: make them equal",
+                args.name,
+                args.initial_advertise_peer_urls
+            );
+            tracing::info!(cluster_id = format!("{cluster_id:x}"), %member, members = config.voters.len(), "founding a cluster");
+            let identity = DirectoryOwner { cluster_id, member_id: member.0, incarnation: FIRST_INCARNATION };
+            (identity, config.clone(), config)
+        }
+        ClusterState::Existing => {
+            let (identity, known) = join(args, plane, lost).await?;
+            (identity, Membership::default(), known)
+        }
+    };
+    let config_at = ConfigId { incarnation: identity.incarnation, term: 0, index: 0 };
+    let bootstrap = SnapshotMeta { index: 0, term: 0, config, config_at };
+    let log = Log::create(lock(dir)?, options, identity, bootstrap.clone())
+        .with_context(|| format!("cannot create a log in {}", dir.display()))?;
+    let recovered = Recovered { snapshot: bootstrap, incarnation: identity.incarnation, ..Recovered::default() };
+    Ok(opened(log, recovered, known))
+}
+
+/// Whether two members' URLs have an address in common. The scheme is how it is spoken to, not where it is.
+fn are_of_one(some: &[String], others: &[String]) -> bool {
+    let addresses =
+        |urls: &[String]| urls.iter().filter_map(|url| transport::authority(url).ok()).collect::<BTreeSet<String>>();
+    !addresses(some).is_disjoint(&addresses(others))
+}
+
+/// Asks the members until one of them has this member in its committed configuration.
+async fn join(args: &Args, plane: &Plane, lost: &watch::Sender<String>) -> Result<(DirectoryOwner, Membership)> {
+    let members = parse_cluster(&args.initial_cluster)?;
+    let named = members.iter().filter(|(name, _)| **name != args.name).flat_map(|(_, urls)| urls.clone());
+    let others: Vec<String> = named.chain(args.join_urls.iter().cloned()).collect();
+    if others.is_empty() {
+        bail!(
+            "--initial-cluster-state existing, but --initial-cluster {:?} names nobody else to ask: add one, or give --join-urls",
+            args.initial_cluster
+        );
+    }
+    let hello = Hello::of_nobody(ConnectionPurpose::Members, token_hash(args));
+    let mut told = String::new();
+    loop {
+        let mut why = String::new();
+        let urls = own_urls(args, &members).await;
+        for url in &others {
+            match transport::ask_members(std::slice::from_ref(url), plane, &hello).await {
+                Ok(Frame::Members { cluster_id, incarnation, at: _, config, started }) => {
+                    let at = |url| config.members.iter().find(|(_, info)| are_of_one(&info.peer_urls, url));
+                    let own = urls.iter().find_map(|url| at(std::slice::from_ref(url)));
+                    if let Some((member, _)) = own
+                        && started.contains(member)
+                    {
+                        why = format!(
+                            "member {member} with a peer URL of {urls:?} has run before, and its data directory is not \
+                             here: what it promised is lost; remove it and add it again under a new id"
+                        );
+                        lost.send_replace(why.clone());
+                        break;
+                    }
+                    if let Some((member, _)) = own {
+                        tracing::info!(%member, cluster_id = format!("{cluster_id:x}"), "joining a cluster");
+                        return Ok((DirectoryOwner { cluster_id, member_id: member.0, incarnation }, config));
+                    }
+                    why = format!(
+                        "no member of the cluster has a peer URL of {urls:?} yet: add it with `etcdctl member add`"
+                    );
+                }
+                Ok(_) => why = format!("{url} answered something else"),
+                Err(error) => why = format!("{error:#}"),
+            }
+        }
+        if why != told {
+            tracing::info!("waiting to join: {why}");
+            told = why;
+        }
+        tokio::time::sleep(JOIN_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::Role;
+    use clap::Parser;
+
+    fn args(name: &str, url: &str) -> Args {
+        let cluster = "a=http://h:1,b=http://h:2,c=http://h:3";
+        Args::parse_from([
+            "quorate-node",
+            "--name",
+            name,
+            "--initial-cluster",
+            cluster,
+            "--initial-advertise-peer-urls",
+            url,
+        ])
+    }
+
+    #[test]
+    fn every_founder_computes_the_same_cluster() {
+        let (a, cluster, config) = founded(&args("a", "http://h:1")).expect("valid flags");
+        let (b, same, equal) = founded(&args("b", "http://h:2")).expect("valid flags");
+        assert_eq!((cluster, &config), (same, &equal));
+        assert!(a != b && config.voters.contains(&a) && config.voters.contains(&b));
+    }
+
+    #[test]
+    fn a_member_is_found_by_its_address_whatever_the_scheme() {
+        let urls = |url: &str| vec![url.to_owned()];
+        assert!(are_of_one(&urls("http://h:1"), &urls("https://h:1/")));
+        assert!(!are_of_one(&urls("http://h:1"), &urls("http://h:2")));
+    }
+
+    /// A first start in a directory, as one member that has a peer URL by each of two flags.
+    async fn first_start(dir: &Path, named: &str, announced: &str) -> Result<OpenedDirectory> {
+        let args = Args::parse_from([
+            "quorate-node",
+            "--name=a",
+            "--log-segment-bytes=1048576",
+            &format!("--data-dir={}", dir.display()),
+            &format!("--initial-cluster=a={named}"),
+            &format!("--initial-advertise-peer-urls={announced}"),
+        ]);
+        open(&args, &Plane::plain(Role::Peer), 1, None, &watch::Sender::new(String::new())).await
+    }
+
+    #[tokio::test]
+    async fn wrong_flags_are_named() {
+        let unknown = format!("{:#}", founded(&args("d", "http://h:1")).expect_err("invalid"));
+        assert!(unknown.contains("no member named \"d\""), "{unknown}");
+        let dir = tempfile::tempdir().expect("a directory");
+        let elsewhere =
+            first_start(dir.path(), "http://127.0.0.1:1", "http://127.0.0.1:9").await.err().expect("refused");
+        assert!(format!("{elsewhere:#}").contains("--initial-advertise-peer-urls"), "{elsewhere:#}");
+    }
+
+    #[tokio::test]
+    async fn a_name_and_its_address_are_one_member() {
+        let dir = tempfile::tempdir().expect("a directory");
+        first_start(dir.path(), "http://localhost:1", "http://127.0.0.1:1").await.expect("it founds a cluster");
+        // Who joins is known by either.
+        let members = parse_cluster("a=http://localhost:1").expect("valid");
+        let known = own_urls(&args("a", "http://127.0.0.1:1"), &members).await;
+        assert_eq!(known, ["http://127.0.0.1:1", "http://localhost:1"]);
+        assert_eq!(own_urls(&args("a", "http://127.0.0.1:9"), &members).await, ["http://127.0.0.1:9"]);
+    }
+
+    #[tokio::test]
+    async fn nothing_is_founded_beside_the_data_of_an_etcd() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::create_dir(dir.path().join("member")).expect("writable");
+        let refused = first_start(dir.path(), "http://h:1", "http://h:1").await.err().expect("refused");
+        let refused = format!("{refused:#}");
+        assert!(refused.contains("--data-dir") && refused.contains("Moving in from etcd"), "{refused}");
+    }
+
+    #[test]
+    fn a_token_that_nobody_gave_keeps_nobody_out() {
+        let mut args = args("a", "http://h:1");
+        assert_eq!(token_hash(&args), transport::NO_TOKEN);
+        args.initial_cluster_token = "orders".to_owned();
+        assert_ne!(token_hash(&args), transport::NO_TOKEN);
+    }
+}

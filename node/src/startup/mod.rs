@@ -1,0 +1,516 @@
+//! How a member starts: it takes its directory and its ports, loads its checkpoint, opens its log, and only then speaks and serves.
+//!
+//! `member` names the phases. Until the log is open, a word to stop ends the process at once.
+
+pub(crate) mod bootstrap;
+pub mod cli;
+pub(crate) mod listen;
+pub(crate) mod threads;
+
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use arc_swap::ArcSwap;
+use quorate_member::monitoring::Monitored;
+use quorate_member::{BatchLimits, BatchSizes, Member, MemberInput, MemberSettings, OWN_TOKENS, Patience};
+use quorate_raft::settings::LeaseSettings;
+use quorate_raft::types::{MemberId, SnapshotMeta};
+use quorate_raft::{Node, Settings};
+use quorate_register::RegisterOwner;
+use quorate_state::{ClusterVersion, Machine, StateReader, StateWriter};
+use tokio::net::TcpListener;
+use tokio::runtime::Handle as Runtime;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::config::args::Args;
+use crate::features::leases::LeaseService;
+use crate::features::publish::publish;
+use crate::features::registers::{DeskFiles, RegisterDesk, Registers};
+use crate::features::{auditor, compaction};
+use crate::mailbox::channels::DriverInput;
+use crate::mailbox::inbox;
+use crate::mailbox::inbox::Inbox;
+use crate::replica::handle::{
+    Durations, EVENT_BATCHES_BUFFERED, Handle, Identity, KeyChanges, NodeStatus, Shared, Waiters,
+};
+use crate::replica::{driver, repair};
+use crate::startup::bootstrap::OpenedDirectory;
+use crate::startup::threads::{Threads, spawn};
+use crate::storage::checkpoints::{Snapshots, Unreadable};
+use crate::storage::vote_promise::VotePromise;
+use crate::storage::{checkpoints, disk, versions};
+use crate::system::connections::Connections;
+use crate::system::memory::Memory;
+use crate::system::{clock, durable_file};
+use crate::tls::Tls;
+use crate::transport::{ConnectionPurpose, Hello, Identities, Local, Peers};
+use crate::{api, random, transport};
+
+/// Answers given before the end leave within this.
+const LAST_ANSWERS: Duration = Duration::from_millis(50);
+/// What a member does after it was told to stop is done after an election timeout and this. Later it hangs.
+const STOPS_WITHIN: Duration = Duration::from_secs(2);
+
+pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
+    let mut interrupts = take_directory(&args)?;
+    let tls = Tls::from_args(&args)?;
+    let Some(listeners) = interrupts.unless_told(AllListeners::bind(&args)).await? else { return Ok(()) };
+    tokio::spawn(tls.clone().keep_fresh());
+    // Gigabytes, or a disk that does not answer.
+    let Some(found) = interrupts.unless_told(load_checkpoint(&args)).await? else { return Ok(()) };
+    let boot_nonce = random()?;
+    let recovered = recover(&args, &tls, &listeners, boot_nonce, &found, &mut interrupts).await?;
+    let Some((opened, at_start)) = recovered else { return Ok(()) };
+    let snapshots = found.snapshots;
+    snapshots.tidy();
+    let has_checkpoint = found.loaded.is_some();
+    let state = StateWriter::new(found.loaded.map_or_else(Machine::new, |(_, machine)| machine));
+
+    let origin = Origin { args: &args, opened: &opened, boot_nonce };
+    let memory = Memory::open(&args.data_dir, args.quota_backend_bytes);
+    let node = origin.node(&memory)?;
+    let (inbox, inputs) = inbox::channel();
+    let ending = Arc::new(());
+    let shared = Arc::new(origin.shared(&node, state.reader(), memory, &snapshots, &ending)?);
+    let is_activated = shared.status.load().is_activated;
+    let local = Arc::new(origin.local(&node, &inbox, &shared, &tls)?);
+    let member = Member::new(node, state.reader(), origin.settings(&shared));
+    let scrubber = origin.scrubber(&inbox, &shared, &local, &peers_runtime);
+    let mut peers = Peers::new(local.clone(), peers_runtime.clone());
+    peers.set_members(&opened.known);
+    let handle = Handle { shared: shared.clone(), inbox: inbox.clone() };
+    let leases = LeaseService::new(handle.clone(), local.clone());
+    let owner = RegisterOwner { cluster_id: opened.identity.cluster_id, member_id: origin.id().0, salt: random()? };
+    let desk = RegisterDesk::start(DeskFiles::of(&args.data_dir), owner, handle.memory().bounds().memory_bytes)?;
+    let registers = Registers::new(handle.clone(), local.clone(), desk);
+
+    // First of all inputs: the core must know where the engine stands before it hears from anybody.
+    if has_checkpoint {
+        inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
+    }
+    serve_peers(listeners.peer, &local, &listeners.api.connections, &peers_runtime)?;
+    if args.scrub_interval > 0 {
+        spawn("scrub", move || scrubber.run())?;
+    }
+    let threads = Threads { args: &args, inbox: inbox.clone(), shared, snapshots, ending };
+    let driver = threads.start(member, inputs, peers, is_activated, opened.log, state, &at_start)?;
+    start_services(&args, &handle, &local, &tls, &leases, &registers)?;
+    let identity = handle.identity();
+    tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
+    let served = async {
+        api::serve(handle, leases, registers, api::Options::from_args(&args), tls, listeners.api)
+            .await
+            .context("serving ended")?;
+        inbox.tell(MemberInput::ClientsGone);
+        std::future::pending::<Result<()>>().await
+    };
+    until_the_end(driver, served, interrupts, &inbox).await
+}
+
+/// Makes the data directory this process's own, and heeds signals from now on.
+fn take_directory(args: &Args) -> Result<Interrupts> {
+    // A limit on the size of files is an error of the write that meets it, not the end of the process.
+    let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
+    // Whoever rotates logs may send one of these. They mean nothing here, and would end the process.
+    let _ = (signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
+    let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
+    tokio::spawn(end_in_any_case(Interrupts::new()?, stops_within));
+    durable_file::keep_private(&args.data_dir)
+        .with_context(|| format!("--data-dir {}: cannot use it", args.data_dir.display()))?;
+    durable_file::set_room_aside(&args.data_dir);
+    Interrupts::new()
+}
+
+/// Reads the newest state of the engine, unless the cluster has agreed on a version that this program does not know.
+async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
+    let check =
+        |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
+    check(versions::kept(&args.data_dir).context("cannot read what the cluster agreed on")?)?;
+    let checkpoints = args.data_dir.join("snap");
+    let found = tokio::task::spawn_blocking(move || Snapshots::open(checkpoints)).await??;
+    check(found.loaded.as_ref().map(|(_, machine)| machine.cluster_version()))?;
+    Ok(found)
+}
+
+/// Opens the log, or founds or joins a cluster. Gives where the member begins; none if it was told to stop. A member that must not speak any more
+/// stays and tells why.
+async fn recover(
+    args: &Args,
+    tls: &Tls,
+    listeners: &AllListeners,
+    boot_nonce: u64,
+    found: &checkpoints::Opened,
+    interrupts: &mut Interrupts,
+) -> Result<Option<(OpenedDirectory, SnapshotMeta)>> {
+    let engine = found.loaded.as_ref().map(|(meta, _)| meta);
+    let (lost, told) = tokio::sync::watch::channel(String::new());
+    let _faults = api::FaultAdmin::serve(&args.name, &told, &listeners.api.admin, &tls.admin)?;
+    let opening = async {
+        let mut opened = bootstrap::open(args, &tls.peer, boot_nonce, engine, &lost).await?;
+        let at_start = adopt(args, &mut opened, engine, &found.unreadable)?;
+        Ok((opened, at_start))
+    };
+    let recovered = interrupts.unless_told(opening).await;
+    let why = match &recovered {
+        Ok(None) => return Ok(None),
+        Ok(Some(_)) => why_halted(args)?,
+        Err(error) if error.is::<repair::LostForGood>() => Some(format!("{error:#}")),
+        Err(_) => None,
+    };
+    let Some(why) = why else { return recovered };
+    tracing::error!("this member must not speak any more: {why}");
+    lost.send_replace(why);
+    interrupts.next().await;
+    Ok(None)
+}
+
+/// Where the member begins: what its log and its engine agree on.
+fn adopt(
+    args: &Args,
+    opened: &mut bootstrap::OpenedDirectory,
+    engine: Option<&SnapshotMeta>,
+    unreadable: &[Unreadable],
+) -> Result<SnapshotMeta> {
+    let mark = opened.recovered.snapshot.clone();
+    // The log was cut for a state that may be whole and cannot be read just now: that is no loss.
+    let hidden = unreadable.iter().find(|run| run.may_pass);
+    if let Some(Unreadable { path, error, .. }) = hidden
+        && engine.map_or(0, |meta| meta.index) < mark.index
+    {
+        bail!(
+            "the log begins behind {}, and the checkpoint up to there cannot be read: {}: {error:#}; nothing was changed: \
+             see to the disk and start this member again",
+            mark.index,
+            path.display()
+        );
+    }
+    match engine {
+        Some(meta) => {
+            opened.log.adopt_checkpoint(&mut opened.recovered, meta).map_err(repair::for_good)?;
+            Ok(meta.clone())
+        }
+        None if mark.index > 0 => {
+            let dir = args.data_dir.join("snap");
+            let what =
+                format!("the log begins behind {}, but no checkpoint can be read in {}", mark.index, dir.display());
+            Err(anyhow::Error::new(repair::LostForGood).context(format!("{what}: replace this member under a new id")))
+        }
+        None => Ok(mark),
+    }
+}
+
+/// Where a member notes that it may never speak again.
+pub(crate) fn halted_file(args: &Args) -> std::path::PathBuf {
+    args.data_dir.join("halted")
+}
+
+/// Why an earlier run found that this member may never speak again.
+fn why_halted(args: &Args) -> Result<Option<String>> {
+    match std::fs::read_to_string(halted_file(args)) {
+        Ok(why) => Ok(Some(why.trim_end().to_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", halted_file(args).display())),
+    }
+}
+
+/// A flush older than this is a hanging disk: slow is not dead.
+pub(crate) fn stall_us(args: &Args) -> u64 {
+    (args.election_timeout * 1_000).max(500_000)
+}
+
+fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Settings {
+    let et_us = args.election_timeout * 1_000;
+    let mut cfg = Settings {
+        election_us: (et_us, 2 * et_us),
+        start_refusal_us,
+        heartbeat_us: args.heartbeat_interval * 1_000,
+        stall_us: stall_us(args),
+        entry_bytes_max: args.max_request_bytes + (64 << 10),
+        keep_entries: args.snapshot_catchup_entries,
+        leases: args.lease_reads.then_some(LeaseSettings::DEFAULT),
+        ..Settings::lan(id)
+    };
+    cfg.live_lag_max = cfg.live_lag_max.max(args.snapshot_catchup_entries);
+    #[cfg(feature = "mutants")]
+    {
+        cfg.mutant = args.mutant;
+    }
+    cfg
+}
+
+/// What a member begins with.
+struct Origin<'a> {
+    args: &'a Args,
+    opened: &'a OpenedDirectory,
+    /// Of this run alone.
+    boot_nonce: u64,
+}
+
+impl Origin<'_> {
+    fn id(&self) -> MemberId {
+        MemberId(self.opened.identity.member_id)
+    }
+
+    /// The core, which refuses its vote as long as an earlier run may have promised it.
+    fn node(&self, memory: &Memory) -> Result<Node> {
+        let args = self.args;
+        let promise = VotePromise::begin(args.data_dir.join("promise"), args.election_timeout * 1_000)?;
+        let refusal_us = promise.refusal_us();
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_micros(refusal_us)).await;
+            if let Err(error) = promise.lower() {
+                tracing::warn!(%error, "the next start refuses votes longer than it must");
+            }
+        });
+        let mut settings = settings_of_core(args, self.id(), refusal_us);
+        memory.bounds().lower(&mut settings);
+        Ok(Node::restart(settings, self.opened.recovered.clone(), clock::now(), random()?))
+    }
+
+    /// What the parts of this process share.
+    fn shared(
+        &self,
+        node: &Node,
+        state: StateReader,
+        memory: Memory,
+        snapshots: &Arc<Snapshots>,
+        ending: &Arc<()>,
+    ) -> Result<Shared> {
+        let activated = self.args.data_dir.join("activated");
+        let is_noted = activated.try_exists().with_context(|| format!("cannot look for {}", activated.display()))?;
+        Ok(Shared {
+            identity: Identity {
+                cluster_id: self.opened.identity.cluster_id,
+                member_id: self.id(),
+                incarnation: self.opened.identity.incarnation,
+                generation: self.opened.generation,
+                name: self.args.name.clone(),
+            },
+            activated,
+            state,
+            status: ArcSwap::from_pointee(NodeStatus {
+                raft: node.status(),
+                at_us: clock::now().0,
+                leader_changes: 0,
+                monitored: Monitored::default(),
+                led_since_us: 0,
+                failover_count: 0,
+                last_failover_ms: 0,
+                is_activated: !self.args.await_activation || is_noted,
+                batch_sizes: BatchSizes::default(),
+                inputs: 0,
+            }),
+            events: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
+            revision_told: AtomicI64::new(0),
+            transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
+            waiters: Waiters::default(),
+            replicas: Waiters::default(),
+            // A number is never used by two runs of this member: an entry of an earlier run may still be applied.
+            numbers: AtomicU64::new(self.boot_nonce >> 2),
+            patience: Patience::of(self.args.election_timeout * 1_000),
+            election_timeout: Duration::from_millis(self.args.election_timeout),
+            flushes: Durations::default(),
+            traffic: Arc::default(),
+            disk: disk::DiskHealth::default(),
+            memory,
+            fullness: disk::Fullness::default(),
+            compacting: tokio::sync::Notify::new(),
+            ending: ending.clone(),
+            leaving: tokio::sync::watch::Sender::new(false),
+            reads: AtomicUsize::new(0),
+            current_at_us: AtomicU64::new(0),
+            snapshots: snapshots.clone(),
+            audit: auditor::AuditFindings::default(),
+            key_changes: KeyChanges::default(),
+        })
+    }
+
+    fn settings(&self, shared: &Shared) -> MemberSettings {
+        MemberSettings {
+            incarnation: self.opened.identity.incarnation,
+            first_token: OWN_TOKENS + (self.boot_nonce >> 2),
+            batches: BatchLimits {
+                requests_max: self.args.max_batch_size,
+                delay_max_us: u64::try_from(self.args.max_batch_delay.as_micros()).unwrap_or(u64::MAX),
+            },
+            space: driver::own_space(shared),
+            #[cfg(feature = "mutants")]
+            mutant: self.args.member_mutant,
+            ..MemberSettings::of(self.args.election_timeout * 1_000)
+        }
+    }
+
+    /// What other members are told of this one, and what it knows of them.
+    fn local(&self, node: &Node, inbox: &Inbox, shared: &Shared, tls: &Tls) -> Result<Local> {
+        let hello = Hello {
+            purpose: ConnectionPurpose::Control,
+            cluster_id: self.opened.identity.cluster_id,
+            incarnation: self.opened.identity.incarnation,
+            member: self.id(),
+            generation: self.opened.generation,
+            boot_nonce: self.boot_nonce,
+            before: *self.opened.log.lineage(),
+            to: MemberId(0),
+            token_hash: bootstrap::token_hash(self.args),
+            version: ClusterVersion::SPOKEN,
+            peer_urls: self.args.initial_advertise_peer_urls.clone(),
+        };
+        let newest = node.status().committed_config;
+        Ok(Local {
+            hello,
+            inbox: inbox.clone(),
+            snapshots: shared.snapshots.clone(),
+            addresses: Mutex::default(),
+            members: Mutex::new((newest.at, newest.config.clone())),
+            identities: Identities::open(self.args.data_dir.join("peers"))?,
+            versions: Arc::default(),
+            traffic: shared.traffic.clone(),
+            peer_restarts: transport::PeerRestarts::default(),
+            plane: tls.peer.clone(),
+            leases: OnceLock::new(),
+            registers: OnceLock::new(),
+            witness: auditor::WitnessSlot::new(),
+        })
+    }
+
+    fn scrubber(&self, inbox: &Inbox, shared: &Arc<Shared>, local: &Arc<Local>, runtime: &Runtime) -> repair::Scrubber {
+        repair::Scrubber {
+            dir: repair::log_dir(&self.args.data_dir),
+            interval: Duration::from_secs(self.args.scrub_interval),
+            identity: self.opened.identity,
+            options: self.args.log_options(self.boot_nonce),
+            inbox: inbox.clone(),
+            shared: shared.clone(),
+            local: local.clone(),
+            runtime: runtime.clone(),
+        }
+    }
+}
+
+fn serve_peers(
+    sockets: Vec<TcpListener>,
+    local: &Arc<Local>,
+    connections: &Connections,
+    runtime: &Runtime,
+) -> Result<()> {
+    for socket in sockets {
+        // The socket belongs to the runtime it is polled by.
+        let (socket, local, seats) = (socket.into_std()?, local.clone(), connections.peers.clone());
+        runtime.spawn(async move {
+            match TcpListener::from_std(socket) {
+                Ok(socket) => transport::serve(socket, local, seats).await,
+                Err(error) => local.inbox.tell(DriverInput::WriteFailed { error: format!("the peer socket: {error}") }),
+            }
+        });
+    }
+    Ok(())
+}
+
+/// What a member does by itself, beside answering.
+fn start_services(
+    args: &Args,
+    handle: &Handle,
+    local: &Arc<Local>,
+    tls: &Tls,
+    leases: &LeaseService,
+    registers: &Registers,
+) -> Result<()> {
+    tokio::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
+    tokio::spawn(compaction::finish(handle.clone()));
+    tokio::spawn(leases.keeper().clone().end_expired());
+    tokio::spawn(registers.clone().follow());
+    // It is set once, here.
+    let _ = local.witness.set(auditor::Witness::new(handle.clone()));
+    if !args.audit_interval.is_zero() {
+        tokio::spawn(auditor::run(handle.clone(), local.clone(), args.audit_interval));
+    }
+    if let Some(retention) = args.compaction.retention()? {
+        tokio::spawn(compaction::by_itself(handle.clone(), retention));
+    }
+    Ok(())
+}
+
+/// Runs until the driver ends, by itself or because it was told to.
+async fn until_the_end(
+    driver: std::thread::JoinHandle<Result<()>>,
+    served: impl Future<Output = Result<()>>,
+    mut interrupts: Interrupts,
+    inbox: &Inbox,
+) -> Result<()> {
+    let told_twice = async {
+        interrupts.next().await;
+        tracing::info!("told to stop");
+        inbox.tell(MemberInput::Stop);
+        // A person who asks twice means it.
+        interrupts.next().await;
+    };
+    tokio::select! {
+        ended = tokio::task::spawn_blocking(move || driver.join()) => {
+            let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
+            // What was answered last is still on its way out.
+            tokio::time::sleep(LAST_ANSWERS).await;
+            result
+        }
+        served = served => served,
+        () = told_twice => Ok(()),
+    }
+}
+
+/// Ends the process some time after it was told to stop, whatever a disk, a name server or a bug keeps it waiting for.
+async fn end_in_any_case(mut interrupts: Interrupts, within: Duration) {
+    interrupts.next().await;
+    tokio::time::sleep(within).await;
+    let ms = within.as_millis();
+    tracing::error!(
+        "still at work {ms} ms after the word to stop: ends at once; nothing that was acknowledged is lost"
+    );
+    tokio::time::sleep(LAST_ANSWERS).await;
+    std::process::exit(1);
+}
+
+struct AllListeners {
+    peer: Vec<TcpListener>,
+    api: api::Listeners,
+}
+
+impl AllListeners {
+    async fn bind(args: &Args) -> Result<AllListeners> {
+        let connections = Connections::within(quorate_process::open_files_max())?;
+        let peer = listen::bind("--listen-peer-urls", &args.listen_peer_urls, args.tls.peer_tls_mode).await?;
+        Ok(AllListeners {
+            peer: peer.into_iter().map(|(socket, _)| socket).collect(),
+            api: api::Listeners {
+                client: listen::bind("--listen-client-urls", &args.listen_client_urls, args.tls.client_tls_mode)
+                    .await?,
+                admin: listen::bind("--listen-admin-urls", &args.listen_admin_urls, args.tls.admin_tls_mode).await?,
+                metrics: listen::bind("--listen-metrics-urls", &args.listen_metrics_urls, None).await?,
+                connections,
+            },
+        })
+    }
+}
+
+struct Interrupts {
+    term: tokio::signal::unix::Signal,
+    int: tokio::signal::unix::Signal,
+}
+
+impl Interrupts {
+    fn new() -> Result<Interrupts> {
+        Ok(Interrupts { term: signal(SignalKind::terminate())?, int: signal(SignalKind::interrupt())? })
+    }
+
+    async fn next(&mut self) {
+        tokio::select! { _ = self.term.recv() => {}, _ = self.int.recv() => {} }
+    }
+
+    /// None: told to stop before the work was done.
+    async fn unless_told<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+        tokio::select! {
+            done = work => done.map(Some),
+            () = self.next() => Ok(None),
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The threads of a member, beside those that serve.
+
+use std::sync::{Arc, mpsc};
+
+use anyhow::{Context, Result};
+use quorate_member::Member;
+use quorate_raft::types::SnapshotMeta;
+use quorate_state::StateWriter;
+
+use crate::config::args::Args;
+use crate::mailbox::inbox::{Inbox, Inputs};
+use crate::replica::driver::{Driver, Outlets};
+use crate::replica::handle::Shared;
+use crate::replica::{apply, checkpoint_thread, log_thread};
+use crate::startup::{halted_file, stall_us};
+use crate::storage::checkpoints::Snapshots;
+use crate::system::{clock, memory};
+use crate::transport::Peers;
+
+/// What the threads of a member have in common.
+pub(crate) struct Threads<'a> {
+    pub args: &'a Args,
+    pub inbox: Inbox,
+    pub shared: Arc<Shared>,
+    pub snapshots: Arc<Snapshots>,
+    pub ending: Arc<()>,
+}
+
+impl Threads<'_> {
+    #[allow(clippy::too_many_arguments, reason = "each part is handed over once, at start")]
+    pub fn start(
+        self,
+        member: Member,
+        inputs: Inputs,
+        peers: Peers,
+        is_activated: bool,
+        log: quorate_log::Log<quorate_log::RealDisk>,
+        state: StateWriter,
+        at_start: &SnapshotMeta,
+    ) -> Result<std::thread::JoinHandle<Result<()>>> {
+        let (log_sender, log_batches) = mpsc::channel();
+        let (apply_sender, apply_inputs) = mpsc::channel();
+        let (checkpoint_sender, checkpoints) = mpsc::channel();
+        let began = Arc::new(log_thread::FlushBegan::default());
+        let stall_us = stall_us(self.args);
+        {
+            let (inbox, began) = (self.inbox.clone(), began.clone());
+            spawn("stall-watch", move || log_thread::watch(&began, stall_us, &inbox))?;
+        }
+        {
+            let shared = self.shared.clone();
+            spawn("memory", move || memory::watch(&shared.memory, || shared.is_ending()))?;
+        }
+        {
+            let (inbox, shared) = (self.inbox.clone(), self.shared.clone());
+            spawn("log", move || log_thread::run(log, &log_batches, &inbox, &began, &shared))?;
+        }
+        {
+            let (inbox, shared, apply) = (self.inbox.clone(), self.shared.clone(), apply_sender.clone());
+            let snapshots = self.snapshots.clone();
+            spawn("checkpoint", move || checkpoint_thread::run(&snapshots, &checkpoints, &inbox, &apply, &shared))?;
+        }
+        let (every, dir) = (self.args.snapshot_count, self.args.data_dir.clone());
+        let applier =
+            apply::Applier::new(at_start, self.inbox.clone(), self.shared.clone(), checkpoint_sender, every, dir);
+        spawn("apply", move || applier.run(state, &apply_inputs))?;
+        let out = Outlets {
+            log: log_sender,
+            apply: apply_sender,
+            peers,
+            shared: self.shared,
+            is_activated,
+            halted: halted_file(self.args),
+        };
+        let ending = self.ending;
+        spawn("driver", move || {
+            let result = Driver::new(member, inputs, Box::new(clock::now), out).run();
+            drop(ending);
+            result
+        })
+    }
+}
+
+/// A panic in any thread ends the whole process: half a member is worse than none.
+pub(crate) fn spawn<T: Send + 'static>(
+    name: &str,
+    body: impl FnOnce() -> T + Send + 'static,
+) -> Result<std::thread::JoinHandle<T>> {
+    let guarded = move || {
+        let bomb = Bomb;
+        let value = body();
+        std::mem::forget(bomb);
+        value
+    };
+    std::thread::Builder::new()
+        .name(name.to_owned())
+        .spawn(guarded)
+        .with_context(|| format!("cannot start thread {name}"))
+}
+
+struct Bomb;
+
+impl Drop for Bomb {
+    fn drop(&mut self) {
+        // The panic itself was printed already.
+        std::process::abort();
+    }
+}

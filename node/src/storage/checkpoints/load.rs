@@ -1,0 +1,348 @@
+//! Reading chains: all of one into a machine, on every core there is, or chunk by chunk.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use quorate_state::snapshot::{self, CHUNK_HEADER_BYTES, ChunkHeader, DecodedChunk, RunPosition};
+use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd};
+
+use super::{Chain, RunFile, RunKind, decode_meta, parse_name};
+
+/// Threads that decode; more than the memory's bandwidth can feed are of no use.
+const DECODERS_MAX: usize = 8;
+/// Chunks read ahead of the decoders: a few megabytes.
+const READ_AHEAD: usize = 16;
+
+/// Reads chunks of one run file one after the other. Checks lengths, not checksums.
+#[derive(Debug)]
+pub(crate) struct RunReader {
+    file: File,
+    place: RunPosition,
+}
+
+impl RunReader {
+    pub(crate) fn open(path: &Path) -> Result<RunReader> {
+        #[cfg(test)]
+        super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+        Ok(RunReader { file, place: RunPosition::default() })
+    }
+
+    /// Goes back to the first chunk.
+    pub(crate) fn rewind(&mut self) -> Result<()> {
+        self.place = RunPosition::default();
+        Ok(self.file.rewind()?)
+    }
+
+    /// Passes over the next `chunks`, looking at their heads only.
+    pub(crate) fn skip(&mut self, chunks: u32) -> Result<()> {
+        for _ in 0..chunks {
+            let (head, _) = self.next_head()?.context("the run has fewer chunks")?;
+            self.file.seek_relative(i64::try_from(head.body_bytes)?)?;
+        }
+        Ok(())
+    }
+
+    /// The next chunk, or none at the end of the file.
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>> {
+        let Some((head, bytes)) = self.next_head()? else { return Ok(None) };
+        let mut chunk = Vec::with_capacity(head.chunk_bytes());
+        chunk.extend_from_slice(&bytes);
+        let read = (&self.file).take(head.body_bytes as u64).read_to_end(&mut chunk)?;
+        if read != head.body_bytes {
+            bail!("the run ends within a chunk");
+        }
+        Ok(Some(chunk))
+    }
+
+    fn next_head(&mut self) -> Result<Option<(ChunkHeader, [u8; CHUNK_HEADER_BYTES])>> {
+        let mut bytes = [0; CHUNK_HEADER_BYTES];
+        match self.file.read(&mut bytes)? {
+            0 => return Ok(None),
+            read => match self.file.read_exact(&mut bytes[read..]) {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!("the run ends within a chunk's head"),
+                result => result?,
+            },
+        }
+        let sequence = self.place.sequence;
+        let damaged = |found| RestoreError::Chunk { sequence, found };
+        let head = ChunkHeader::parse(&bytes).map_err(damaged)?;
+        self.place.take(&head).map_err(damaged)?;
+        Ok(Some((head, bytes)))
+    }
+}
+
+/// How far a run file is right: for each chunk its place, and the bytes up to there.
+pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
+    let mut reader = RunReader::open(path)?;
+    let (mut place, mut bytes) = (RunPosition::default(), 0);
+    while let Ok(Some(chunk)) = reader.next_chunk() {
+        if checkpoints::check(&chunk).is_err() {
+            break;
+        }
+        place = reader.place;
+        bytes += chunk.len() as u64;
+    }
+    Ok((place, bytes))
+}
+
+/// A run in a format of another release. It stays as it is, for a program that can read it.
+#[derive(Debug)]
+pub(crate) struct OtherFormat {
+    path: PathBuf,
+    version: u8,
+}
+
+impl std::fmt::Display for OtherFormat {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let OtherFormat { path, version } = self;
+        let own = checkpoints::FORMAT_VERSION;
+        write!(
+            f,
+            "{} has format version {version}, this program reads version {own}: run the release that wrote it; nothing was changed",
+            path.display()
+        )
+    }
+}
+
+impl std::error::Error for OtherFormat {}
+
+fn of_other_format(path: &Path) -> Option<OtherFormat> {
+    let mut bytes = Vec::new();
+    File::open(path).ok()?.take(checkpoints::CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
+    let version = checkpoints::other_format(&bytes)?;
+    Some(OtherFormat { path: path.to_owned(), version })
+}
+
+/// Runs of one directory as their names tell them, the whole first. Nothing is known of what is in them.
+#[derive(Clone, Debug)]
+pub(super) struct Claimed {
+    dir: PathBuf,
+    runs: Vec<Named>,
+}
+
+impl Claimed {
+    /// None: there is no whole run, so nothing can be made of the others.
+    pub(super) fn list(dir: &Path) -> io::Result<Option<Claimed>> {
+        let (mut whole, mut runs) = (None, Vec::new());
+        for entry in std::fs::read_dir(dir)? {
+            let path = entry?.path();
+            match parse_name(&path) {
+                Some((RunKind::Whole, end)) => whole = Some((end, path)),
+                Some((RunKind::Changes, end)) => runs.push((end, path)),
+                // Unfinished: it promised nothing.
+                None => {}
+            }
+        }
+        let Some(whole) = whole else { return Ok(None) };
+        runs.sort_unstable_by_key(|(end, _)| end.index);
+        runs.insert(0, whole);
+        Ok(Some(Claimed { dir: dir.to_owned(), runs }))
+    }
+
+    /// How far the state goes that it would give.
+    fn end(&self) -> Option<u64> {
+        self.runs.last().map(|(end, _)| end.index)
+    }
+
+    fn load(&self) -> Result<(Chain, Machine)> {
+        let (whole, changes) = self.runs.split_first().context("no run is left")?;
+        let (restored, runs) = load(whole, changes)?;
+        let meta = decode_meta(restored.meta)?;
+        let index = restored.machine.applied_index();
+        if index != meta.index {
+            bail!("the state is at {index}, its position says {}", meta.index);
+        }
+        Ok((Chain { dir: self.dir.clone(), meta, runs }, restored.machine))
+    }
+
+    /// The first run that cannot be read, and why. Where each can, `error` says what is wrong with all of them together.
+    fn find_bad(&self, error: anyhow::Error) -> (usize, anyhow::Error) {
+        let bad = self.runs.iter().enumerate().find_map(|(at, run)| Some((at, check(run).err()?)));
+        bad.unwrap_or((self.runs.len() - 1, error))
+    }
+}
+
+/// A run that could not be read. It stays where it is.
+#[derive(Debug)]
+pub(crate) struct Unreadable {
+    pub path: PathBuf,
+    pub error: anyhow::Error,
+    /// The disk or the machine refused to give it: what is in it may be whole.
+    pub may_pass: bool,
+}
+
+/// Whether reading failed, and not what was read.
+fn is_of_disk(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
+    causes.any(|cause| cause.kind() != ErrorKind::UnexpectedEof)
+}
+
+/// Reads a run to its end.
+fn check((end, path): &Named) -> Result<()> {
+    let mut reader = RunReader::open(path)?;
+    while let Some(chunk) = reader.next_chunk()? {
+        checkpoints::check(&chunk)?;
+    }
+    if !reader.place.is_over || reader.place.crc != end.crc {
+        bail!("it is not the run that its name says");
+    }
+    Ok(())
+}
+
+/// How often a read that fails is tried again before the run counts as unreadable at this start, and the first pause between;
+/// each is twice the one before.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReadPatience {
+    pub tries: u32,
+    pub pause: Duration,
+}
+
+impl ReadPatience {
+    fn wait(&mut self) -> bool {
+        if self.tries == 0 {
+            return false;
+        }
+        std::thread::sleep(self.pause);
+        *self = ReadPatience { tries: self.tries - 1, pause: 2 * self.pause };
+        true
+    }
+}
+
+/// What chains on disk give.
+pub(super) struct Newest {
+    pub loaded: Option<(Chain, Machine)>,
+    pub unreadable: Vec<Unreadable>,
+}
+
+/// Loads the newest state that these chains give, and says what of them could not be read. Changes nothing on disk.
+pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadPatience) -> Result<Newest> {
+    let mut unreadable = Vec::new();
+    loop {
+        let Some(chain) = chains.iter_mut().filter(|chain| !chain.runs.is_empty()).max_by_key(|chain| chain.end())
+        else {
+            return Ok(Newest { loaded: None, unreadable });
+        };
+        let error = match chain.load() {
+            Ok(loaded) => return Ok(Newest { loaded: Some(loaded), unreadable }),
+            Err(error) => error,
+        };
+        if let Some(other) = chain.runs.iter().find_map(|(_, path)| of_other_format(path)) {
+            return Err(other.into());
+        }
+        let (at, error) = chain.find_bad(error);
+        let path = chain.runs[at].1.clone();
+        let may_pass = is_of_disk(&error);
+        if may_pass && patience.wait() {
+            tracing::warn!("{} cannot be read, trying again: {error:#}", path.display());
+            continue;
+        }
+        tracing::error!("{} cannot be read and is left as it is: {error:#}", path.display());
+        // What follows it builds on it.
+        chain.runs.truncate(at);
+        unreadable.push(Unreadable { path, error, may_pass });
+    }
+}
+
+/// Loads the state in `dir` that these runs, which are all there, make.
+pub(super) fn exactly(dir: &Path, runs: &[RunFile]) -> Result<RestoredMachine> {
+    let named = |run: &RunFile| (run.end, dir.join(run.name()));
+    let (whole, changes) = runs.split_first().context("a snapshot without runs")?;
+    let changes: Vec<_> = changes.iter().map(named).collect();
+    Ok(load(&named(whole), &changes)?.0)
+}
+
+type Named = (RunEnd, PathBuf);
+
+/// One thread reads, some decode, this one builds.
+fn load(whole: &Named, changes: &[Named]) -> Result<(RestoredMachine, Vec<RunFile>)> {
+    let decoders = std::thread::available_parallelism().map_or(1, usize::from).min(DECODERS_MAX);
+    let (chunks, to_decode) = sync_channel(READ_AHEAD);
+    let to_decode = Mutex::new(to_decode);
+    let (decoded, done) = sync_channel(READ_AHEAD);
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(move || read(whole, changes, &chunks));
+        let to_decode = &to_decode;
+        for _ in 0..decoders {
+            let decoded = decoded.clone();
+            scope.spawn(move || decode(to_decode, &decoded));
+        }
+        drop(decoded);
+        let restored = build(&done);
+        // Whoever is still at work finds nobody to work for.
+        drop(done);
+        let runs = reader.join().map_err(|_| anyhow::anyhow!("the reading thread panicked"))?;
+        let (restored, mut runs) = match (restored, runs) {
+            (Ok(restored), Ok(runs)) => (restored, runs),
+            (Err(error), Ok(_)) | (Ok(_), Err(error)) => return Err(error),
+            // What came too short came so because the disk gave no more.
+            (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
+            (Err(refused), Err(error)) => return Err(refused.context(error)),
+        };
+        // The whole was read last.
+        runs.rotate_right(1);
+        Ok((restored, runs))
+    })
+}
+
+/// A chunk with its number among all.
+type Numbered<T> = (u64, T);
+
+fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>) -> Result<Vec<RunFile>> {
+    let mut runs = Vec::new();
+    let mut number = 0;
+    for (end, path) in changes.iter().chain([whole]) {
+        let mut reader = RunReader::open(path)?;
+        let mut bytes = 0;
+        while let Some(chunk) = reader.next_chunk().with_context(|| format!("in {}", path.display()))? {
+            bytes += chunk.len() as u64;
+            if chunks.send((number, chunk)).is_err() {
+                bail!("the chunks before were refused");
+            }
+            number += 1;
+        }
+        let RunPosition { sequence, crc, is_over } = reader.place;
+        if !is_over || crc != end.crc {
+            bail!("{} is not the run that its name says", path.display());
+        }
+        let (kind, _) = parse_name(path).context("a run has a name")?;
+        runs.push(RunFile { kind, end: *end, chunks: sequence, bytes });
+    }
+    Ok(runs)
+}
+
+fn decode(
+    chunks: &Mutex<Receiver<Numbered<Vec<u8>>>>,
+    decoded: &SyncSender<Numbered<Result<DecodedChunk, RestoreError>>>,
+) {
+    loop {
+        let next = chunks.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let Ok((number, chunk)) = next else { return };
+        let result = checkpoints::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
+        if decoded.send((number, result)).is_err() {
+            // Takes what the reader still has, so that it does not wait for ever.
+            while chunks.lock().unwrap_or_else(PoisonError::into_inner).recv().is_ok() {}
+            return;
+        }
+    }
+}
+
+fn build(decoded: &Receiver<Numbered<Result<DecodedChunk, RestoreError>>>) -> Result<RestoredMachine> {
+    let mut restorer = Restorer::default();
+    let mut early = BTreeMap::new();
+    let mut next = 0;
+    while let Ok((number, result)) = decoded.recv() {
+        early.insert(number, result?);
+        while let Some(chunk) = early.remove(&next) {
+            restorer.push(chunk)?;
+            next += 1;
+        }
+    }
+    Ok(restorer.finish()?)
+}

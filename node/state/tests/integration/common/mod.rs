@@ -1,0 +1,5 @@
+//! What several test binaries share.
+
+pub mod commands;
+pub mod model;
+pub mod rng;

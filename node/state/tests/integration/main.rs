@@ -1,0 +1,11 @@
+//! The integration tests of this crate, linked as one binary.
+
+mod audited;
+mod codec;
+mod common;
+mod model;
+mod scripts;
+mod sessions;
+mod snapshot;
+mod store;
+mod transactions;

@@ -1,0 +1,422 @@
+//! Three clusters as three machines, with transfers between accounts while messages are lost, doubled and late: no money is made or
+//! lost. Any of them coordinates. Each machine is also restored from its own checkpoint now and then.
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
+
+use std::collections::BTreeMap;
+
+use crate::common::rng::Rng;
+use bytes::{Bytes, BytesMut};
+use quorate_patterns::coordinator::{Attempt, Question, Vote, fate_of, next};
+use quorate_patterns::participant::still_waits;
+use quorate_patterns::{
+    Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, Protocol, TransactionId,
+    TransactionState,
+};
+use quorate_state::{
+    BeginTransaction, ClusterVersion, Command, Compare, CompareResult, CompareTarget, KeyRange, Machine, Put, Range,
+    Response, StateError, TransactionAnswer, TransactionCommand, Txn, TxnOp,
+};
+
+const CLUSTERS: u64 = 3;
+const ACCOUNTS: u64 = 3;
+const START: i64 = 100;
+
+fn history(cluster: u64) -> ClusterHistory {
+    ClusterHistory { cluster, incarnation: 1 }
+}
+
+fn account(number: u64) -> Bytes {
+    Bytes::from(format!("account/{number}"))
+}
+
+fn put(key: &Bytes, amount: i64) -> Put {
+    Put { key: key.clone(), value: amount.to_string().into(), ..Put::default() }
+}
+
+/// Changes an account from one amount to another.
+fn share(key: &Bytes, from: i64, to: i64) -> Txn {
+    let target = CompareTarget::Value(from.to_string().into());
+    let compare = Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target };
+    let read = Range { range: KeyRange::one(key.clone()), ..Range::default() };
+    Txn { compares: vec![compare], success: vec![TxnOp::Range(read), TxnOp::Put(put(key, to))], failure: Vec::new() }
+}
+
+fn encoded(share: &Txn) -> Bytes {
+    let mut out = BytesMut::new();
+    Command::from(share.clone()).encode(&mut out);
+    out.freeze()
+}
+
+struct Clusters {
+    machines: Vec<Machine>,
+    attempts: BTreeMap<TransactionId, Attempt>,
+}
+
+impl Clusters {
+    fn new() -> Clusters {
+        let mut clusters =
+            Clusters { machines: (0..CLUSTERS).map(|_| Machine::new()).collect(), attempts: BTreeMap::new() };
+        for cluster in 0..CLUSTERS {
+            clusters.apply(cluster, &Command::ClusterVersion(ClusterVersion::new(0, 1))).unwrap();
+            for number in 0..ACCOUNTS {
+                clusters.apply(cluster, &put(&account(number), START).into()).unwrap();
+            }
+        }
+        clusters
+    }
+
+    fn apply(&mut self, cluster: u64, command: &Command) -> Result<Response, StateError> {
+        let machine = &mut self.machines[usize::try_from(cluster).unwrap()];
+        machine.apply(machine.applied_index() + 1, 1, Some(command)).outcome
+    }
+
+    fn transact(&mut self, cluster: u64, command: TransactionCommand) -> Result<TransactionAnswer, StateError> {
+        match self.apply(cluster, &Command::Transaction(command))? {
+            Response::Transaction { answer, .. } => Ok(answer),
+            other => panic!("a transaction is answered as one, not {other:?}"),
+        }
+    }
+
+    fn amount(&self, cluster: u64, key: &Bytes) -> i64 {
+        let kv = self.machines[usize::try_from(cluster).unwrap()].view().get(key).unwrap();
+        std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
+    }
+
+    fn begin(&mut self, rng: &mut Rng) {
+        let coordinator = rng.below(CLUSTERS);
+        let from = rng.below(CLUSTERS);
+        let to = (from + 1 + rng.below(CLUSTERS - 1)) % CLUSTERS;
+        let amount = i64::try_from(rng.below(20)).unwrap();
+        let enlisted = [(from, -amount), (to, amount)].map(|(cluster, change)| {
+            let key = account(rng.below(ACCOUNTS));
+            // A client reads first. The compare refuses what has changed since.
+            let now = self.amount(cluster, &key);
+            let operations = encoded(&share(&key, now, now + change));
+            Enlisted { name: cluster.to_string(), history: history(cluster), operations, ..Enlisted::default() }
+        });
+        let begin = BeginTransaction {
+            client_id: None,
+            request_hash: 0,
+            now_ms: 0,
+            lock_wait_ms: 0,
+            protocol: Protocol::TwoPhase,
+            participants: enlisted.to_vec(),
+        };
+        let begun = self.transact(coordinator, TransactionCommand::Begin(begin)).unwrap();
+        let TransactionAnswer::Begun { number } = begun else { panic!("{begun:?}") };
+        let attempt = Attempt { is_from_start: true, ..Attempt::default() };
+        self.attempts.insert(TransactionId { coordinator: history(coordinator), number }, attempt);
+    }
+
+    /// What a leader does next for one transaction. `is_reliable`: no message is lost.
+    fn drive(&mut self, rng: &mut Rng, id: TransactionId, is_reliable: bool) {
+        let coordinator = id.coordinator.cluster;
+        let view = self.machines[usize::try_from(coordinator).unwrap()].view();
+        let Some((record, _)) = view.catalog().transaction(id.number) else { return };
+        let mut attempt = self.attempts.get(&id).cloned().unwrap_or_default();
+        let moves = next(&record, &attempt, !is_reliable && rng.one_in(10));
+        for (at, question) in moves.questions {
+            let one = &record.participants[at];
+            let message = Addressed { id, to: one.history, own: one.history };
+            if !is_reliable && rng.one_in(3) {
+                continue;
+            }
+            let Command::Txn(share) = Command::decode(one.operations.clone()).unwrap() else { panic!("a share") };
+            let command = match question {
+                Question::Accept => panic!("there are two phases"),
+                Question::Prepare => TransactionCommand::Prepare {
+                    message,
+                    now_ms: 0,
+                    began_ms: 0,
+                    waits: false,
+                    share,
+                    acceptors: Vec::new(),
+                },
+                Question::Commit => TransactionCommand::Commit(message),
+                Question::Abort => TransactionCommand::Abort(message),
+            };
+            let answer = self.transact(one.history.cluster, command).unwrap();
+            if !is_reliable && rng.one_in(3) {
+                continue;
+            }
+            match answer {
+                TransactionAnswer::Voted(Ok(read)) => {
+                    assert_eq!(read.len(), 1, "it reads its account");
+                    attempt.hear_vote(at, Vote::Yes(read[0].value.clone()));
+                }
+                TransactionAnswer::Voted(Err(why)) => attempt.hear_vote(at, Vote::No(why.to_string())),
+                TransactionAnswer::Ended(done) => drop(attempt.done.insert(at, done.expect("nobody was restored"))),
+                TransactionAnswer::Begun { .. }
+                | TransactionAnswer::Stepped(_)
+                | TransactionAnswer::TakenOver(_)
+                | TransactionAnswer::Acceptor(_) => panic!("{answer:?}"),
+            }
+        }
+        if let Some(step) = moves.step {
+            self.transact(coordinator, TransactionCommand::Step { number: id.number, step }).unwrap();
+        }
+        self.attempts.insert(id, attempt);
+    }
+
+    fn open(&self) -> Vec<TransactionId> {
+        let open = (0..CLUSTERS).flat_map(|cluster| {
+            let view = self.machines[usize::try_from(cluster).unwrap()].view();
+            let numbers: Vec<u64> = view.catalog().transactions(false, 0).map(|(number, _)| number).collect();
+            numbers.into_iter().map(move |number| TransactionId { coordinator: history(cluster), number })
+        });
+        open.collect()
+    }
+
+    /// A participant in doubt asks by itself.
+    fn ask(&mut self, cluster: u64) {
+        let view = self.machines[usize::try_from(cluster).unwrap()].view();
+        for (id, prepared) in view.catalog().in_doubt(TransactionId::default()) {
+            let coordinator = self.machines[usize::try_from(id.coordinator.cluster).unwrap()].view();
+            let record = coordinator.catalog().transaction(id.number).map(|(record, _)| record);
+            let message = Addressed { id, to: prepared.history, own: history(cluster) };
+            let command = match fate_of(id, id.coordinator, history(cluster), u64::MAX, record.as_ref()) {
+                Fate::Commit => TransactionCommand::Commit(message),
+                Fate::Abort => TransactionCommand::Abort(message),
+                Fate::Undecided => continue,
+                Fate::Unknowable => panic!("nobody was restored"),
+            };
+            self.transact(cluster, command).unwrap();
+        }
+    }
+
+    fn restore(&mut self, cluster: u64) {
+        let machine = &mut self.machines[usize::try_from(cluster).unwrap()];
+        let restored = Machine::restore(machine.view().snapshot_chunks(b"")).unwrap().machine;
+        assert_eq!(restored.state_hash(), machine.state_hash());
+        *machine = restored;
+    }
+
+    fn sum(&self) -> i64 {
+        let accounts = (0..CLUSTERS).flat_map(|cluster| (0..ACCOUNTS).map(move |number| (cluster, account(number))));
+        accounts.map(|(cluster, key)| self.amount(cluster, &key)).sum()
+    }
+}
+
+#[test]
+fn no_money_is_made_or_lost_between_clusters() {
+    let (mut committed, mut aborted, mut refused) = (0, 0, 0);
+    for seed in 0..60 {
+        let mut rng = Rng::new(seed);
+        let mut clusters = Clusters::new();
+        for _ in 0..300 {
+            match rng.below(12) {
+                0 | 1 => clusters.begin(&mut rng),
+                2 => clusters.ask(rng.below(CLUSTERS)),
+                3 if rng.one_in(4) => clusters.restore(rng.below(CLUSTERS)),
+                // Every leader is another one now.
+                4 if rng.one_in(8) => clusters.attempts.clear(),
+                5 => {
+                    // Somebody without a transaction adds nothing to an account, and must not come between.
+                    let (cluster, key) = (rng.below(CLUSTERS), account(rng.below(ACCOUNTS)));
+                    let same = put(&key, clusters.amount(cluster, &key));
+                    match clusters.apply(cluster, &same.into()) {
+                        Err(StateError::KeyLocked(_)) => refused += 1,
+                        written => drop(written.unwrap()),
+                    }
+                }
+                _ => {
+                    let open = clusters.open();
+                    if !open.is_empty() {
+                        let id = open[usize::try_from(rng.below(open.len() as u64)).unwrap()];
+                        clusters.drive(&mut rng, id, false);
+                    }
+                }
+            }
+        }
+        while let Some(id) = clusters.open().first().copied() {
+            clusters.drive(&mut rng, id, true);
+        }
+        assert_eq!(clusters.sum(), i64::try_from(CLUSTERS * ACCOUNTS).unwrap() * START, "seed {seed}");
+        for machine in &clusters.machines {
+            let view = machine.view();
+            assert_eq!(view.catalog().in_doubt(TransactionId::default()).count(), 0, "seed {seed}");
+            for (_, record) in view.catalog().transactions(true, 0) {
+                committed += usize::from(record.state == TransactionState::Committed);
+                aborted += usize::from(record.state == TransactionState::Aborted);
+            }
+        }
+    }
+    println!("{committed} committed, {aborted} aborted, {refused} writes on locked keys refused");
+    assert!(committed > 200 && aborted > 500 && refused > 50, "the test reaches what it is about");
+}
+
+fn samples() -> Vec<TransactionCommand> {
+    let id = TransactionId { coordinator: history(1), number: 300 };
+    let message = Addressed { id, to: history(2), own: history(3) };
+    let one =
+        Enlisted { name: "b".into(), history: history(2), operations: "x".into(), results: "y".into(), revision: -1 };
+    let begin = BeginTransaction {
+        client_id: Some(u128::MAX),
+        request_hash: 7,
+        now_ms: 8,
+        lock_wait_ms: 0,
+        protocol: Protocol::TwoPhase,
+        participants: vec![one; 2],
+    };
+    let step = |step| TransactionCommand::Step { number: 300, step };
+    let ballot = Ballot { round: 1, proposer: 9 };
+    vec![
+        TransactionCommand::Begin(BeginTransaction { client_id: None, ..begin.clone() }),
+        TransactionCommand::Begin(begin),
+        step(CoordinatorStep::Prepare),
+        step(CoordinatorStep::Decide { results: vec!["r".into(), Bytes::new()] }),
+        step(CoordinatorStep::Commit),
+        step(CoordinatorStep::Finish { revisions: vec![1, -1] }),
+        step(CoordinatorStep::Abort { why: "ä".into() }),
+        TransactionCommand::Prepare {
+            message,
+            now_ms: 5,
+            began_ms: 4,
+            waits: true,
+            share: share(&account(1), 1, 2),
+            acceptors: vec![history(4)],
+        },
+        TransactionCommand::Commit(message),
+        TransactionCommand::Abort(message),
+        TransactionCommand::TakeOver(message),
+        TransactionCommand::Promise { message, ballot },
+        TransactionCommand::Accept { message, ballot, commits: true },
+        step(CoordinatorStep::PreCommit),
+        step(CoordinatorStep::Learn { commits: true }),
+    ]
+}
+
+#[test]
+fn every_command_about_a_transaction_comes_back_and_no_prefix_of_it_is_one() {
+    for command in samples() {
+        let command = Command::Transaction(command);
+        let mut out = BytesMut::new();
+        command.encode(&mut out);
+        let bytes = out.freeze();
+        assert_eq!(Command::decode(bytes.clone()), Ok(command));
+        for len in 0..bytes.len() {
+            assert!(Command::decode(bytes.slice(..len)).is_err(), "a prefix of {len} bytes of {bytes:?}");
+        }
+    }
+}
+
+#[test]
+fn what_is_over_is_forgotten_with_later_ones_and_its_client_is_refused() {
+    let mut clusters = Clusters::new();
+    let begin = |ms: u64| {
+        TransactionCommand::Begin(BeginTransaction {
+            client_id: Some(u128::from(ms) << 80),
+            request_hash: 0,
+            now_ms: ms,
+            lock_wait_ms: 0,
+            protocol: Protocol::TwoPhase,
+            participants: vec![Enlisted::default()],
+        })
+    };
+    let mut execute = |ms| {
+        let TransactionAnswer::Begun { number } = clusters.transact(0, begin(ms)).unwrap() else { panic!("begun") };
+        for step in [CoordinatorStep::Abort { why: String::new() }, CoordinatorStep::Finish { revisions: vec![0] }] {
+            clusters.transact(0, TransactionCommand::Step { number, step }).unwrap();
+        }
+        clusters.machines[0].view().catalog().transactions(true, 0).count()
+    };
+    assert_eq!((1..=4_200).map(&mut execute).last(), Some(4_200), "none is older than ten minutes");
+    assert_eq!((700_000..700_200).map(&mut execute).last(), Some(4_096), "more are kept only for ten minutes");
+    assert_eq!(clusters.transact(0, begin(1)), Err(StateError::ClientIdForgotten));
+    assert!(clusters.transact(0, begin(4_200)).is_ok(), "the newest are remembered");
+    assert!(clusters.machines[0].view().catalog().len() < 2 * 4_096 + 50);
+}
+
+#[test]
+fn a_client_whose_clock_is_fast_shuts_out_nobody_and_is_not_served_twice() {
+    let mut clusters = Clusters::new();
+    // Each has read so much that there is room for one.
+    let mut execute = |id_ms: u64, now_ms: u64| {
+        let begin = TransactionCommand::Begin(BeginTransaction {
+            client_id: Some(u128::from(id_ms) << 80),
+            request_hash: 0,
+            now_ms,
+            lock_wait_ms: 0,
+            protocol: Protocol::TwoPhase,
+            participants: vec![Enlisted::default()],
+        });
+        let TransactionAnswer::Begun { number } = clusters.transact(0, begin)? else { panic!("begun") };
+        let results = vec![Bytes::from(vec![b'x'; 6 << 20])];
+        let steps = [
+            CoordinatorStep::Prepare,
+            CoordinatorStep::Decide { results },
+            CoordinatorStep::Commit,
+            CoordinatorStep::Finish { revisions: vec![1] },
+        ];
+        for step in steps {
+            clusters.transact(0, TransactionCommand::Step { number, step }).unwrap();
+        }
+        Ok(clusters.machines[0].view().catalog().transactions(true, 0).count())
+    };
+    assert_eq!(execute(50_000, 1_000), Ok(1), "its clock is 49 s ahead");
+    assert_eq!(execute(1_001, 1_001), Ok(1), "no room for two");
+    assert_eq!(execute(1_002, 1_002), Ok(1), "a clock that is right");
+    assert_eq!(execute(50_000, 1_003), Err(StateError::ClientIdForgotten));
+    assert_eq!(execute(60_000, 60_000), Ok(1));
+    assert_eq!(execute(50_000, 60_001), Err(StateError::ClientIdForgotten), "by its time");
+    assert_eq!(execute(49_999, 60_002), Err(StateError::ClientIdForgotten));
+}
+
+/// Of another cluster's transaction, to the first machine.
+fn to_first(coordinator: u64, number: u64) -> Addressed {
+    let id = TransactionId { coordinator: history(coordinator), number };
+    Addressed { id, to: history(0), own: history(0) }
+}
+
+fn prepare(message: Addressed, began_ms: u64) -> TransactionCommand {
+    let share = share(&account(1), START, START);
+    TransactionCommand::Prepare { message, now_ms: 0, began_ms, waits: true, share, acceptors: Vec::new() }
+}
+
+#[test]
+fn who_waits_is_told_so_from_what_is_noted_until_the_lock_is_free() {
+    let mut clusters = Clusters::new();
+    let (holder, waiting) = (to_first(9, 1), to_first(9, 2));
+    let still_waits = |clusters: &Clusters| still_waits(clusters.machines[0].view().catalog(), waiting.id);
+    clusters.transact(0, prepare(holder, 1)).unwrap();
+    assert_eq!(still_waits(&clusters), None, "it has not asked yet");
+    let answer = clusters.transact(0, prepare(waiting, 2)).unwrap();
+    let no = still_waits(&clusters).expect("it waits");
+    assert_eq!(answer, TransactionAnswer::Voted(Err(no)));
+    clusters.transact(0, TransactionCommand::Abort(holder)).unwrap();
+    assert_eq!(still_waits(&clusters), None, "it is its turn");
+}
+
+#[test]
+fn a_cluster_that_was_restored_says_that_it_has_committed() {
+    let mut clusters = Clusters::new();
+    let message = to_first(9, 1);
+    clusters.transact(0, prepare(message, 1)).unwrap();
+    let committed = clusters.transact(0, TransactionCommand::Commit(message)).unwrap();
+    let own = ClusterHistory { incarnation: 2, ..message.own };
+    let again = clusters.transact(0, TransactionCommand::Commit(Addressed { own, ..message })).unwrap();
+    assert_eq!(again, committed);
+    let unknown = Addressed { own, ..to_first(9, 2) };
+    let refused = clusters.transact(0, TransactionCommand::Commit(unknown)).unwrap();
+    assert!(matches!(refused, TransactionAnswer::Ended(Err(_))), "{refused:?}");
+}
+
+#[test]
+fn new_coordinators_are_taken_however_many_there_were_and_what_has_ended_stays_so() {
+    const MANY: u64 = 600;
+    let mut clusters = Clusters::new();
+    for coordinator in 10..10 + MANY {
+        clusters.transact(0, TransactionCommand::Abort(to_first(coordinator, 7))).unwrap();
+    }
+    clusters.restore(0);
+    for coordinator in [10, 10 + MANY - 1] {
+        let late = clusters.transact(0, prepare(to_first(coordinator, 7), 1)).unwrap();
+        assert_eq!(late, TransactionAnswer::Voted(Err(NoVote::Ended)), "coordinator {coordinator}");
+    }
+    for coordinator in [5_000, 10] {
+        let message = to_first(coordinator, 8);
+        let voted = clusters.transact(0, prepare(message, 1)).unwrap();
+        assert!(matches!(voted, TransactionAnswer::Voted(Ok(_))), "{voted:?}");
+        clusters.transact(0, TransactionCommand::Abort(message)).unwrap();
+    }
+}

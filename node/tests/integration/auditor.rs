@@ -1,0 +1,143 @@
+//! The auditor inside a cluster of real processes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::common::{Cluster, http, until};
+use bytes::Bytes;
+use quorate_state::snapshot::{CHUNK_BYTES, ChunkHeader, Restorer, decode};
+use quorate_state::{Machine, RestoredMachine};
+
+const FLAGS: [&str; 1] = ["--audit-interval=50ms"];
+
+/// Audits made by all members together, as their metrics tell.
+fn checks(cluster: &Cluster) -> u64 {
+    let mut sum = 0;
+    for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
+        let (_, page) = http(member.client_address(), "/metrics").unwrap_or_default();
+        let line = page.lines().find_map(|line| line.strip_prefix("quorate_consistency_checks_total "));
+        sum += line.and_then(|number| number.parse::<u64>().ok()).unwrap_or_default();
+    }
+    sum
+}
+
+/// What a leader's audits found, and how often it found such a thing.
+async fn violation(cluster: &Cluster, kind: &str) -> Option<String> {
+    for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
+        let told = member.status().await.map(|status| status.consistency_violation).unwrap_or_default();
+        let (_, page) = http(member.client_address(), "/metrics").unwrap_or_default();
+        let name = format!("quorate_consistency_violations_total{{type=\"{kind}\"}} ");
+        let count = page.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok());
+        if !told.is_empty() && count.is_some_and(|count| count > 0) {
+            return Some(told);
+        }
+    }
+    None
+}
+
+async fn assert_all_well(cluster: &Cluster) {
+    for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
+        if let Some(status) = member.status().await {
+            assert_eq!(status.consistency_violation, "", "{}", cluster.logs());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_that_keeps_its_promises_is_never_accused_whatever_dies() {
+    let mut cluster = Cluster::start(3, &FLAGS);
+    for round in 0..4 {
+        let leader = cluster.leader().await;
+        let before = checks(&cluster);
+        let watched = &cluster;
+        until("audits go on", || async { (checks(watched) >= before + 10).then_some(()) }).await;
+        assert_all_well(&cluster).await;
+        cluster.members[leader].put_surely("key", &round.to_string()).await;
+        cluster.members[leader].kill();
+        cluster.run(leader, "existing");
+    }
+    assert_all_well(&cluster).await;
+    // Nobody's revision moves for an audit: a first put and three more.
+    let leader = cluster.leader().await;
+    let revision = cluster.members[leader].put("key", "last").await.expect("the leader serves");
+    assert_eq!(revision, 6);
+}
+
+/// The files of a member's newest checkpoint: a whole state, and the changes that follow it.
+fn runs(checkpoints: &Path) -> Vec<PathBuf> {
+    let sorted = |dir: &Path| {
+        let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok).map(|entry| entry.path());
+        let mut paths: Vec<PathBuf> = entries.filter(|path| !path.ends_with("incoming")).collect();
+        paths.sort();
+        paths
+    };
+    sorted(checkpoints).last().map_or_else(Vec::new, |newest| sorted(newest))
+}
+
+fn restored(whole: &Path, changes: &[PathBuf]) -> RestoredMachine {
+    let mut restorer = Restorer::default();
+    for run in changes.iter().map(PathBuf::as_path).chain([whole]) {
+        let mut rest = &fs::read(run).expect("a run")[..];
+        while !rest.is_empty() {
+            let (chunk, behind) = rest.split_at(ChunkHeader::parse(rest).expect("a chunk").chunk_bytes());
+            restorer.push(decode(chunk, 0).expect("a sound chunk")).expect("it follows");
+            rest = behind;
+        }
+    }
+    restorer.finish().expect("a whole state")
+}
+
+/// Takes out of a checkpoint what was written since its first run, and makes every checksum right again.
+fn forget_writes(checkpoints: &Path) {
+    let runs = runs(checkpoints);
+    let (whole, changes) = runs.split_first().expect("a checkpoint");
+    let RestoredMachine { machine: newest, meta } = restored(whole, changes);
+    let mut machine: Machine = restored(whole, &[]).machine;
+    let (index, term) = (newest.applied_index(), newest.view().applied_term());
+    for at in machine.applied_index() + 1..=index {
+        machine.apply(at, term, None);
+    }
+    let mut chunks = machine.view().snapshot_chunks(&meta).of_bytes(CHUNK_BYTES);
+    let bytes: Vec<Bytes> = chunks.by_ref().collect();
+    fs::remove_dir_all(whole.parent().expect("a directory")).expect("it can be removed");
+    let dir = checkpoints.join(format!("{index:020}"));
+    fs::create_dir(&dir).expect("a new directory");
+    let name = format!("{index:020}-{:08x}.whole", chunks.place().crc);
+    fs::write(dir.join(name), bytes.concat()).expect("a new checkpoint");
+}
+
+#[tokio::test]
+async fn a_member_whose_state_went_its_own_way_without_a_sound_is_named() {
+    let mut cluster = Cluster::start(3, &[FLAGS[0], "--snapshot-count=100"]);
+    let leader = cluster.leader().await;
+    for n in 0..300 {
+        cluster.members[leader].put_surely(&format!("k{n}"), "value").await;
+    }
+    let odd = (leader + 1) % 3;
+    let id = until("it says who it is", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
+    let checkpoints = cluster.data_dir(odd).join("snap");
+    until("changes follow the first checkpoint", || async { (runs(&checkpoints).len() > 1).then_some(()) }).await;
+    assert!(cluster.members[odd].terminate());
+    forget_writes(&checkpoints);
+    assert_eq!(violation(&cluster, "divergence").await, None);
+    cluster.run(odd, "existing");
+    let told = until("it is named", || async { violation(&cluster, "divergence").await }).await;
+    assert!(told.ends_with(&format!("the state of {id:x} differs from that of the others")), "{told}");
+}
+
+/// Planted in one member of three: it answers before it has what its client has seen.
+#[cfg(feature = "mutants")]
+#[tokio::test]
+async fn a_planted_stale_answer_is_found_and_its_member_is_named() {
+    let began = std::time::Instant::now();
+    let mut cluster = Cluster::start(3, &FLAGS);
+    let odd = (cluster.leader().await + 1) % 3;
+    let id = until("it says who it is", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
+    cluster.members[odd].kill();
+    assert_eq!(violation(&cluster, "read-your-writes").await, None);
+    cluster.flags.push("--member-mutant=token-not-awaited".to_owned());
+    cluster.run(odd, "existing");
+    let told = until("it is named", || async { violation(&cluster, "read-your-writes").await }).await;
+    assert!(told.starts_with(&format!("member {id:x} showed")), "{told}");
+    println!("killed token-not-awaited {} ms {told}", began.elapsed().as_millis());
+}

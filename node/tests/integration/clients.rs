@@ -1,0 +1,405 @@
+//! People and programs that know etcd: started by its flags alone, called as its clients in other languages call it.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use crate::common::{Cluster, free_port, until};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use tonic::Code;
+use tonic::codec::CompressionEncoding;
+use tonic::transport::{Channel, Endpoint};
+
+// ---- started as etcd is ----------------------------------------------------------------------------------------
+
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A member with these flags and variables alone, in a directory that others use, too.
+fn start(dir: &Path, name: &str, flags: &[String], variables: &[(String, String)]) -> Process {
+    let log = File::create(dir.join(format!("{name}.log"))).expect("a log file");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-node"));
+    command.args(flags).envs(variables.iter().cloned()).current_dir(dir);
+    Process(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("the member starts"))
+}
+
+fn channel(port: u16) -> Channel {
+    Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a valid address").connect_lazy()
+}
+
+async fn voters(port: u16) -> Option<Vec<String>> {
+    let list = pb::MemberListRequest { linearizable: false };
+    let members = ClusterClient::new(channel(port)).member_list(list).await.ok()?.into_inner().members;
+    Some(members.into_iter().filter(|member| !member.is_learner).map(|member| member.name).collect())
+}
+
+#[tokio::test]
+async fn members_start_side_by_side_by_flags_of_etcd_alone_and_one_more_joins_by_what_etcdctl_prints() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    let ports: Vec<(u16, u16)> = (0..4).map(|_| (free_port(), free_port())).collect();
+    let cluster: Vec<String> = (0..3).map(|n| format!("m{n}={}", url(ports[n].1))).collect();
+    let own = |n: usize| {
+        let (client, peer) = (url(ports[n].0), url(ports[n].1));
+        let flags = [
+            ("listen-client-urls", &client),
+            ("advertise-client-urls", &client),
+            ("listen-peer-urls", &peer),
+            // Tests share few cores.
+            ("election-timeout", &"1000".to_owned()),
+            ("heartbeat-interval", &"100".to_owned()),
+        ];
+        flags.map(|(flag, value)| format!("--{flag}={value}")).to_vec()
+    };
+    let mut running: Vec<Process> = (0..3)
+        .map(|n| {
+            let (name, peer) = (format!("m{n}"), url(ports[n].1));
+            let more = [
+                format!("--name={name}"),
+                format!("--data-dir={name}.etcd"),
+                format!("--initial-advertise-peer-urls={peer}"),
+                format!("--initial-cluster={}", cluster.join(",")),
+                "--initial-cluster-token=etcd-cluster-1".to_owned(),
+                "--initial-cluster-state=new".to_owned(),
+            ];
+            start(dir.path(), &name, &[own(n), more.to_vec()].concat(), &[])
+        })
+        .collect();
+    for (client, _) in &ports[..3] {
+        let put = || pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+        until("each member takes a put", || async { KvClient::new(channel(*client)).put(put()).await.ok() }).await;
+        until("each member has told its name", || async {
+            voters(*client).await.filter(|names| names.iter().all(|name| !name.is_empty()))
+        })
+        .await;
+    }
+
+    // What `etcdctl member add m3 --peer-urls=…` asks, and what it makes of the answer.
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![url(ports[3].1)], is_learner: false };
+    let added = until("the member is added", || async {
+        ClusterClient::new(channel(ports[0].0)).member_add(request.clone()).await.ok()
+    })
+    .await
+    .into_inner();
+    let new = added.member.expect("the new member").id;
+    let named = |member: &pb::Member| {
+        let name = if member.id == new { "m3" } else { member.name.as_str() }.to_owned();
+        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}")).collect::<Vec<_>>()
+    };
+    let variables = [
+        ("ETCD_NAME", "m3".to_owned()),
+        ("ETCD_INITIAL_CLUSTER", added.members.iter().flat_map(named).collect::<Vec<_>>().join(",")),
+        ("ETCD_INITIAL_ADVERTISE_PEER_URLS", url(ports[3].1)),
+        ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
+    ];
+    // The token is not printed, and etcd's members do without it.
+    running.push(start(dir.path(), "m3", &own(3), &variables.map(|(name, value)| (name.to_owned(), value))));
+    until("it votes, under its name", || async {
+        voters(ports[0].0).await?.iter().any(|name| name == "m3").then_some(())
+    })
+    .await;
+    let read = || pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let found = until("it serves", || async { KvClient::new(channel(ports[3].0)).range(read()).await.ok() }).await;
+    assert_eq!(found.into_inner().kvs.len(), 1);
+}
+
+#[tokio::test]
+async fn a_unit_that_waits_for_word_is_told_that_the_member_serves() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("notify");
+    let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
+    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
+    let (client, peer) = (free_port(), free_port());
+    let flags =
+        [("client", client), ("peer", peer)].map(|(who, port)| format!("--listen-{who}-urls=http://127.0.0.1:{port}"));
+    let variables = [("NOTIFY_SOCKET".to_owned(), path.display().to_string())];
+    let _running = start(dir.path(), "a", &flags, &variables);
+    let mut word = [0; 64];
+    let length = socket.recv(&mut word).expect("a word");
+    assert_eq!(&word[..length], b"READY=1");
+    let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
+    KvClient::new(channel(client)).put(put).await.expect("it serves");
+}
+
+// ---- called as from other languages ----------------------------------------------------------------------------
+
+async fn ready() -> (Cluster, u16) {
+    let cluster = Cluster::start(1, &[]);
+    cluster.leader().await;
+    let port = cluster.members[0].client_address().port();
+    (cluster, port)
+}
+
+/// What comes back for raw bytes, until the other side has nothing more to say for a while or `is_enough`.
+fn said(port: u16, bytes: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("connects");
+    socket.set_read_timeout(Some(Duration::from_secs(30))).expect("a socket");
+    socket.write_all(bytes).expect("writes");
+    let (mut all, mut part) = (Vec::new(), [0; 4096]);
+    while !is_enough(&all) {
+        match socket.read(&mut part) {
+            Ok(0) | Err(_) => break,
+            Ok(length) => all.extend_from_slice(&part[..length]),
+        }
+    }
+    all
+}
+
+fn over_http1(port: u16, method: &str, path: &str, kind: &str, body: &[u8]) -> (u16, String) {
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
+        body.len()
+    );
+    let answer = String::from_utf8_lossy(&said(port, &[head.as_bytes(), body].concat(), |_| false)).into_owned();
+    let code = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).expect("a status");
+    (code, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
+}
+
+/// A put of `h` = `i`, as gRPC frames it.
+const PUT: &[u8] = b"\0\0\0\0\x06\n\x01h\x12\x01i";
+
+#[tokio::test]
+async fn what_is_refused_is_not_carried_out_and_what_is_not_there_is_404() {
+    let (cluster, port) = ready().await;
+    for kind in ["application/grpc", "application/json"] {
+        let (code, why) = over_http1(port, "POST", "/etcdserverpb.KV/Put", kind, PUT);
+        assert!(code == 404 && why.contains("HTTP/2"), "{code} {why}");
+    }
+    assert_eq!(cluster.members[0].get("h").await.expect("reads"), None, "it was refused");
+    for (path, word) in [
+        ("/", "/health"),
+        ("/healthz", "/healthz"),
+        ("/v3/kv", "no such call"),
+        ("/v2/keys/a", "v2"),
+        ("/readyz/nonsense", "linearizable_read"),
+    ] {
+        let (code, why) = over_http1(port, "GET", path, "text/plain", b"");
+        assert!(code == 404 && why.contains(word), "{path}: {code} {why}");
+    }
+    for path in [
+        "/livez/serializable_read",
+        "/readyz/linearizable_read",
+        "/readyz/serializable_read",
+        "/readyz/non_learner",
+        "/readyz/data_corruption",
+        "/readyz?exclude=linearizable_read&verbose",
+        "/health?serializable=true&exclude=NOSPACE",
+    ] {
+        until(path, || async { (over_http1(port, "GET", path, "", b"").0 == 200).then_some(()) }).await;
+    }
+}
+
+#[tokio::test]
+async fn who_probes_by_options_is_answered_as_who_gets() {
+    let (_cluster, port) = ready().await;
+    for path in ["/", "/health", "/readyz", "/livez/serializable_read", "/version"] {
+        until(path, || async { (over_http1(port, "OPTIONS", path, "", b"").0 == 200).then_some(()) }).await;
+    }
+    for (method, path) in [("GET", "/"), ("OPTIONS", "/healthz"), ("OPTIONS", "/readyz/nonsense")] {
+        assert_eq!(over_http1(port, method, path, "", b"").0, 404, "{method} {path}");
+    }
+}
+
+#[tokio::test]
+async fn health_tells_of_an_alarm_unless_it_is_not_asked_to() {
+    let (cluster, port) = ready().await;
+    let raise = pb::AlarmRequest { action: 1, member_id: 0, alarm: 1 };
+    until("an alarm is raised", || async { cluster.members[0].maintenance().alarm(raise).await.ok() }).await;
+    let health = |query: &str| over_http1(port, "GET", &format!("/health{query}"), "", b"");
+    assert_eq!(health(""), (503, "{\"health\":\"false\",\"reason\":\"ALARM NOSPACE\"}".to_owned()));
+    assert_eq!(health("?exclude=NOSPACE"), (200, "{\"health\":\"true\",\"reason\":\"\"}".to_owned()));
+}
+
+#[tokio::test]
+async fn compressed_calls_are_understood_and_answered_alike() {
+    let (_cluster, port) = ready().await;
+    for encoding in [CompressionEncoding::Gzip, CompressionEncoding::Deflate] {
+        let mut kv = KvClient::new(channel(port)).send_compressed(encoding).accept_compressed(encoding);
+        let value = "x".repeat(100_000);
+        let put = pb::PutRequest { key: "k".into(), value: value.clone().into(), ..Default::default() };
+        kv.put(put).await.expect("a compressed put");
+        let found =
+            kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("a compressed answer");
+        assert_eq!(
+            found.metadata().get("grpc-encoding").map(|name| name.as_bytes()),
+            Some(encoding.to_string().as_bytes())
+        );
+        assert_eq!(found.into_inner().kvs[0].value, value);
+    }
+    // Most libraries say that they could; nobody pays for it unless they do.
+    let mut kv = KvClient::new(channel(port)).accept_compressed(CompressionEncoding::Gzip);
+    let found = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("reads");
+    assert!(found.metadata().get("grpc-encoding").is_none());
+}
+
+/// A frame of HTTP/2.
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    let length = u8::try_from(payload.len()).expect("a small frame");
+    [&[0, 0, length, kind, flags, 0, 0, 0, stream][..], payload].concat()
+}
+
+/// Whether the first stream is over, well or not.
+fn has_ended(mut bytes: &[u8]) -> bool {
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    while let Some((&[high, middle, low, kind, flags, .., stream], _)) = bytes.split_first_chunk::<9>() {
+        if stream == 1 && (kind == RESET || (kind == HEADERS && flags & 1 == 1)) {
+            return true;
+        }
+        let length = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
+        bytes = bytes.get(9 + length..).unwrap_or_default();
+    }
+    false
+}
+
+fn field(name: &str, value: &str) -> Vec<u8> {
+    let length = |text: &str| u8::try_from(text.len()).expect("a short text");
+    [&[0, length(name)], name.as_bytes(), &[length(value)], value.as_bytes()].concat()
+}
+
+#[tokio::test]
+async fn an_authority_that_is_none_is_served() {
+    const SETTINGS: u8 = 4;
+    let (cluster, port) = ready().await;
+    let headers = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/etcdserverpb.KV/Put"),
+        (":authority", "#initially=[http://127.0.0.1:2379]"),
+        ("content-type", "application/grpc"),
+        ("te", "trailers"),
+    ];
+    let headers: Vec<u8> = headers.iter().flat_map(|(name, value)| field(name, value)).collect();
+    let call = [
+        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+        frame(SETTINGS, 0, 0, &[]),
+        frame(1, 4, 1, &headers),
+        frame(0, 1, 1, PUT),
+    ];
+    let sent = tokio::task::spawn_blocking(move || said(port, &call.concat(), has_ended));
+    sent.await.expect("no panic");
+    assert_eq!(cluster.members[0].get("h").await.expect("reads").as_deref(), Some("i"));
+}
+
+/// The sum of a metric over all its labels.
+fn sum(page: &str, metric: &str) -> f64 {
+    let of = |line: &str| line.strip_prefix(metric)?.strip_prefix('{')?.rsplit_once(' ')?.1.parse::<f64>().ok();
+    page.lines().filter_map(of).sum()
+}
+
+#[tokio::test]
+async fn a_leader_tells_how_far_away_the_others_are_and_what_does_not_reach_them() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    let port = cluster.members[leader].client_address().port();
+    let page = || over_http1(port, "GET", "/metrics", "", b"").1;
+    until("both others are measured", async || {
+        let page = page();
+        let counts =
+            page.lines().filter(|line| line.starts_with("etcd_network_peer_round_trip_time_seconds_count{To="));
+        (counts.filter(|line| !line.ends_with(" 0")).count() == 2).then_some(())
+    })
+    .await;
+    let before = page();
+    cluster.members[leader].put_surely("k", &"v".repeat(100_000)).await;
+    let sent = |page: &str| sum(page, "etcd_network_peer_sent_bytes_total");
+    assert!(sent(&page()) >= sent(&before) + 100_000.0, "{before}\n{}", page());
+    assert!(sum(&page(), "etcd_network_peer_received_bytes_total") > 0.0);
+    let failures = |page: &str| sum(page, "etcd_network_peer_sent_failures_total");
+    let before = failures(&page());
+    cluster.members[(leader + 1) % 3].kill();
+    until("what does not reach it is counted", async || (failures(&page()) > before).then_some(())).await;
+}
+
+#[tokio::test]
+async fn dashboards_made_for_etcd_find_their_metrics() {
+    let (cluster, port) = ready().await;
+    cluster.members[0].put_surely("k", "v").await;
+    let mut unknown = tonic::client::Grpc::new(channel(port));
+    unknown.ready().await.expect("connects");
+    let path = axum::http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Get");
+    let codec = tonic_prost::ProstCodec::<pb::PutRequest, pb::PutResponse>::default();
+    let refused =
+        unknown.unary(tonic::Request::new(pb::PutRequest::default()), path, codec).await.expect_err("nobody knows it");
+    assert_eq!(refused.message(), "unknown method Get for service etcdserverpb.KV");
+    let large = pb::PutRequest { key: "k".into(), value: vec![0; 3 << 20].into(), ..Default::default() };
+    let refused = KvClient::new(channel(port)).put(large).await.expect_err("too large to be looked at");
+    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert!(refused.message().starts_with("grpc: received message larger than max (3145"), "{}", refused.message());
+    let too_new = pb::RangeRequest { key: "k".into(), revision: 1_000, ..Default::default() };
+    KvClient::new(channel(port)).range(too_new).await.expect_err("a future revision");
+    let delete = pb::DeleteRangeRequest { key: "k".into(), ..Default::default() };
+    KvClient::new(channel(port)).delete_range(delete).await.expect("deletes");
+    let (_, page) = over_http1(port, "GET", "/metrics", "", b"");
+    for name in [
+        "etcd_server_has_leader 1",
+        "etcd_server_leader_changes_seen_total ",
+        "etcd_server_proposals_failed_total ",
+        "etcd_server_proposals_pending ",
+        "etcd_disk_wal_fsync_duration_seconds_bucket{",
+        "etcd_disk_backend_commit_duration_seconds_bucket{",
+        "etcd_mvcc_db_total_size_in_bytes ",
+        "etcd_mvcc_put_total ",
+        "etcd_mvcc_delete_total 1",
+        "etcd_mvcc_range_total ",
+        "etcd_mvcc_txn_total 0",
+        "etcd_server_quota_backend_bytes ",
+        "etcd_network_client_grpc_received_bytes_total ",
+        "etcd_network_client_grpc_sent_bytes_total ",
+        "grpc_server_started_total{grpc_method=\"Watch\",grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"} 0",
+        "grpc_server_handled_total{grpc_code=\"OutOfRange\",grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 1",
+        "grpc_server_handling_seconds_bucket{grpc_method=\"Put\",",
+        "process_resident_memory_bytes ",
+        "process_open_fds ",
+        "process_max_fds ",
+        "process_start_time_seconds ",
+    ] {
+        assert!(page.lines().any(|line| line.starts_with(name)), "{name} in\n{page}");
+    }
+    for seen in ["etcd_mvcc_put_total 0", "etcd_mvcc_range_total 0"] {
+        assert!(!page.lines().any(|line| line == seen), "{seen} in\n{page}");
+    }
+}
+
+#[tokio::test]
+async fn who_has_no_grpc_calls_by_json() {
+    let (cluster, port) = ready().await;
+    let call =
+        |path: &str, json: &str| over_http1(port, "POST", path, "application/x-www-form-urlencoded", json.as_bytes());
+    let (code, put) = call("/v3/kv/put", r#"{"key": "Zm9v", "value": "YmFy"}"#);
+    assert!(code == 200 && put.contains(r#""revision":"2""#), "{code} {put}");
+    assert_eq!(cluster.members[0].get("foo").await.expect("reads").as_deref(), Some("bar"));
+    let (code, found) = call("/v3alpha/kv/range", r#"{"key": "Zm9v", "limit": "1", "what_older_releases_knew": 1}"#);
+    assert!(code == 200 && found.contains(r#""kvs":[{"key":"Zm9v","create_revision":"2""#), "{code} {found}");
+    for (path, json, wanted, words) in [
+        ("/v3/kv/range", "{}", 400, "key is not provided"),
+        ("/v3/kv/range", r#"{"key": 5}"#, 400, "base64"),
+        ("/v3/kv/put", r#"{"key": "Zm9v", "value": "#, 400, "this is no JSON"),
+        ("/v3/lease/revoke", r#"{"ID": 70}"#, 404, "requested lease not found"),
+        ("/v3/auth/enable", "{}", 501, "is not implemented"),
+    ] {
+        let (code, why) = call(path, json);
+        assert!(code == wanted && why.contains(words), "{path} {json}: {code} {why}");
+    }
+    assert_eq!(cluster.members[0].get("foo").await.expect("reads").as_deref(), Some("bar"));
+    // It says no more than this, and hears of what happens afterwards.
+    let watch = br#"{"create_request": {"key": "Zm9v"}}"#;
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    let head = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", watch.len());
+    socket.write_all(&[head.as_bytes(), watch].concat()).expect("it takes the request");
+    let mut lines = BufReader::new(socket).lines().map(|line| line.expect("it goes on"));
+    assert!(lines.any(|line| line.contains(r#""created":true"#)));
+    cluster.members[0].put("foo", "new").await.expect("a write");
+    assert!(lines.any(|line| line.contains(r#""value":"bmV3""#)));
+}

@@ -1,0 +1,336 @@
+//! Leases, locks and elections on real processes, through any member and across changes of leaders.
+
+#[path = "../../examples/inventory/election.rs"]
+mod election;
+
+use std::time::{Duration, Instant};
+
+use crate::common::{Cluster, Member, until};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v3electionpb::election_client::ElectionClient;
+use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest};
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
+use tokio::task::JoinHandle;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Response, Status};
+
+fn channel(member: &Member) -> Channel {
+    Endpoint::from_shared(format!("http://{}", member.client_address())).expect("a valid address").connect_lazy()
+}
+
+async fn grant(member: &Member, id: i64, ttl: i64) -> Result<i64, Status> {
+    let request = pb::LeaseGrantRequest { ttl, id };
+    Ok(LeaseClient::new(channel(member)).lease_grant(request).await?.into_inner().id)
+}
+
+async fn revoke(member: &Member, id: i64) -> Result<(), Status> {
+    LeaseClient::new(channel(member)).lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
+}
+
+/// One time to live for each id; 0 for leases that are gone.
+async fn keep_alive(member: &Member, ids: impl IntoIterator<Item = i64>) -> Result<Vec<i64>, Status> {
+    let requests: Vec<_> = ids.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }).collect();
+    let wanted = requests.len();
+    let mut answers =
+        LeaseClient::new(channel(member)).lease_keep_alive(futures::stream::iter(requests)).await?.into_inner();
+    let mut ttls = Vec::new();
+    while ttls.len() < wanted {
+        ttls.push(answers.message().await?.ok_or_else(|| Status::unavailable("it ended early"))?.ttl);
+    }
+    Ok(ttls)
+}
+
+async fn time_to_live(member: &Member, id: i64) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+    let request = pb::LeaseTimeToLiveRequest { id, keys: true };
+    Ok(LeaseClient::new(channel(member)).lease_time_to_live(request).await?.into_inner())
+}
+
+async fn put(member: &Member, key: &str, lease: i64) -> Result<(), Status> {
+    let request = pb::PutRequest { key: key.to_owned().into(), lease, ..Default::default() };
+    member.kv().put(request).await.map(drop)
+}
+
+#[tokio::test]
+async fn every_member_takes_every_call_about_leases() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.leader().await;
+    let members = &cluster.members;
+    for (at, member) in members.iter().enumerate() {
+        let id = until("a lease is granted", || async { grant(member, 0, 100).await.ok() }).await;
+        assert!(id > 0);
+        let key = format!("k{at}");
+        put(member, &key, id).await.expect("the lease is there");
+        for other in members {
+            let found = time_to_live(other, id).await.expect("the leader answers");
+            assert!((90..=100).contains(&found.ttl) && found.granted_ttl == 100, "{found:?}");
+            assert_eq!(found.keys, [&key[..]]);
+            assert_eq!(keep_alive(other, [id, 77]).await.expect("the leader answers"), [100, 0]);
+        }
+        assert_eq!(grant(member, id, 100).await.expect_err("it exists").message(), "etcdserver: lease already exists");
+        revoke(member, id).await.expect("it is there");
+        assert_eq!(revoke(member, id).await.expect_err("it is gone").code(), Code::NotFound);
+        assert_eq!(put(member, &key, id).await.expect_err("it is gone").code(), Code::NotFound);
+        assert_eq!(member.get(&key).await.expect("reads"), None);
+        assert_eq!(time_to_live(member, id).await.expect("answered").ttl, -1);
+    }
+    let large = grant(&members[0], 0, 9_000_000_001).await.expect_err("too large");
+    assert_eq!((large.code(), large.message()), (Code::OutOfRange, "etcdserver: too large lease TTL"));
+}
+
+async fn list(member: &Member) -> Option<usize> {
+    let listed = LeaseClient::new(channel(member)).lease_leases(pb::LeaseLeasesRequest {}).await.ok()?;
+    Some(listed.into_inner().leases.len())
+}
+
+#[tokio::test]
+async fn no_lease_ends_early_and_all_end_while_leaders_are_killed() {
+    const LEASES: i64 = 1_000;
+    const KILLS: usize = 4;
+    /// A kill proves nothing if this machine was too slow to renew the leases in time. Then there is another one.
+    const KILLS_MAX: usize = 12;
+    const TTL: Duration = Duration::from_secs(15);
+    let mut cluster = Cluster::start(3, &[]);
+    until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
+    // By the client's own clock a lease lives from the call on that granted or renewed it.
+    let mut promised = Instant::now() + TTL;
+    let ttl = i64::try_from(TTL.as_secs()).expect("short");
+    let granted = futures::future::join_all((1..=LEASES).map(|id| grant(&cluster.members[0], id, ttl))).await;
+    assert!(granted.iter().all(Result::is_ok), "{granted:?}");
+    let mut seen = 0;
+    for _ in 0..KILLS_MAX {
+        let leader = cluster.leader().await;
+        cluster.members[leader].kill();
+        cluster.run(leader, "new");
+        let (called, ttls) = until("all leases are renewed", || async {
+            for member in &cluster.members {
+                let called = Instant::now();
+                if let Ok(ttls) = keep_alive(member, 1..=LEASES).await {
+                    return Some((called, ttls));
+                }
+            }
+            None
+        })
+        .await;
+        if Instant::now() < promised {
+            assert!(!ttls.contains(&0), "a lease ended early: {ttls:?}");
+            seen += 1;
+        } else {
+            // Some may have ended, and rightly so.
+            for (id, _) in (1..).zip(&ttls).filter(|(_, left)| **left == 0) {
+                until("it is granted again", || async { grant(&cluster.members[0], id, ttl).await.ok() }).await;
+            }
+        }
+        promised = called + TTL;
+        if seen == KILLS {
+            break;
+        }
+    }
+    assert_eq!(
+        seen, KILLS,
+        "after {KILLS_MAX} killed leaders: the others took {TTL:?} or longer until all leases were renewed"
+    );
+    until("nobody renews them, and all end", || async { list(&cluster.members[0]).await.filter(|left| *left == 0) })
+        .await;
+}
+
+#[tokio::test]
+async fn abandoned_leases_end_though_no_leader_lives_as_long_as_they_do() {
+    const LEADER_LIVES: Duration = Duration::from_secs(5);
+    let mut cluster = Cluster::start(3, &[]);
+    until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
+    let granted = futures::future::join_all((1..=1_000).map(|id| grant(&cluster.members[0], id, 8))).await;
+    assert!(granted.iter().all(Result::is_ok), "{granted:?}");
+    for _ in 0..12 {
+        let leader = cluster.leader().await;
+        tokio::time::sleep(LEADER_LIVES).await;
+        if list(&cluster.members[leader]).await == Some(0) {
+            return;
+        }
+        cluster.members[leader].kill();
+        cluster.run(leader, "existing");
+    }
+    panic!("{:?} leases are left", list(&cluster.members[0]).await);
+}
+
+fn lock(member: &Member, lease: i64) -> JoinHandle<Result<Response<LockResponse>, Status>> {
+    let mut client = LockClient::new(channel(member));
+    tokio::spawn(async move { client.lock(LockRequest { name: "l".into(), lease }).await })
+}
+
+/// The keys that stand in line, once they are so many.
+async fn in_line(member: &Member, count: i64) -> Vec<KeyValue> {
+    until("they stand in line", || async {
+        let range = pb::RangeRequest { key: "l/".into(), range_end: "l0".into(), ..Default::default() };
+        member.kv().range(range).await.ok().map(Response::into_inner).filter(|found| found.count == count)
+    })
+    .await
+    .kvs
+}
+
+#[tokio::test]
+async fn a_lock_goes_to_who_waited_longest_and_never_to_one_whose_lease_has_ended() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.leader().await;
+    let members = &cluster.members;
+    for id in 1..=4 {
+        until("a lease is granted", || async { grant(&members[0], id, 600).await.ok() }).await;
+    }
+    let lock = |at: usize, lease: i64| lock(&members[at % 3], lease);
+    let in_line = |count: i64| in_line(&members[0], count);
+    let first = lock(0, 1).await.expect("no panic").expect("nobody has it").into_inner();
+    assert_eq!(first.key, "l/1");
+    let second = lock(1, 2);
+    in_line(2).await;
+    let third = lock(2, 3);
+    in_line(3).await;
+    let given_up = lock(0, 4);
+    in_line(4).await;
+    given_up.abort();
+    in_line(3).await;
+
+    // It hears that at once, not only when its turn would have come.
+    revoke(&members[0], 2).await.expect("it is there");
+    let refused = second.await.expect("no panic").expect_err("its lease has ended");
+    assert_eq!(refused.message(), "mutex: session is expired");
+    assert!(!third.is_finished());
+    LockClient::new(channel(&members[2])).unlock(UnlockRequest { key: first.key }).await.expect("unlocked");
+    assert_eq!(third.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
+    let none = lock(0, 99).await.expect("no panic").expect_err("there is no such lease");
+    assert_eq!(none.code(), Code::NotFound);
+}
+
+/// Clients that hear nothing ask another member, with the same lease.
+#[tokio::test]
+async fn a_second_call_of_a_lease_owns_its_place_in_line() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    for id in 1..=3 {
+        until("a lease is granted", || async { grant(&cluster.members[leader], id, 600).await.ok() }).await;
+    }
+    let taken_over = async |member: &Member, count: i64, key: &str| {
+        until("the second call has made the place its own", || async {
+            let keys = in_line(member, count).await;
+            keys.iter().any(|kv| kv.key == key && kv.mod_revision > kv.create_revision).then_some(())
+        })
+        .await;
+    };
+    let members = &cluster.members;
+    let held = lock(&members[leader], 1).await.expect("no panic").expect("nobody has it").into_inner();
+    let early = lock(&members[first], 2);
+    in_line(&members[leader], 2).await;
+    let behind = lock(&members[leader], 3);
+    in_line(&members[leader], 3).await;
+    members[first].signal("STOP");
+    early.abort();
+    let late = lock(&members[second], 2);
+    taken_over(&members[leader], 3, "l/2").await;
+    LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: held.key }).await.expect("unlocked");
+    assert_eq!(late.await.expect("no panic").expect("its turn").into_inner().key, "l/2");
+
+    members[first].signal("CONT");
+    members[first].put_surely("awake", "v").await;
+    // Long enough for what it would do to the place of a call that was given up meanwhile.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
+    assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from who has it");
+    assert!(!behind.is_finished());
+
+    // Nobody stands before a key that the first call has put there, and that call hears nothing of it.
+    LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/2".into() }).await.expect("unlocked");
+    assert_eq!(behind.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
+    let early = lock(&members[first], 2);
+    in_line(&members[leader], 2).await;
+    members[first].signal("STOP");
+    LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/3".into() }).await.expect("unlocked");
+    assert_eq!(lock(&members[second], 2).await.expect("no panic").expect("its turn").into_inner().key, "l/2");
+    early.abort();
+    members[first].signal("CONT");
+    members[first].put_surely("awake", "v").await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    in_line(&members[leader], 1).await;
+    let behind = lock(&members[leader], 3);
+    in_line(&members[leader], 2).await;
+    assert!(!behind.is_finished(), "the lock is taken from who has it");
+
+    // The member of the first call never wakes up, and the second one is given up.
+    let early = lock(&members[first], 1);
+    in_line(&members[leader], 3).await;
+    cluster.members[first].kill();
+    assert!(early.await.expect("no panic").is_err());
+    let members = &cluster.members;
+    let late = lock(&members[second], 1);
+    taken_over(&members[leader], 3, "l/1").await;
+    late.abort();
+    in_line(&members[leader], 2).await;
+}
+
+#[tokio::test]
+async fn one_candidate_after_the_other_is_elected_and_observers_hear_it() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.leader().await;
+    let members = &cluster.members;
+    for id in 1..=2 {
+        until("a lease is granted", || async { grant(&members[0], id, 600).await.ok() }).await;
+    }
+    let election = |at: usize| ElectionClient::new(channel(&members[at]));
+    let name = || LeaderRequest { name: "e".into() };
+    let campaign = |at: usize, lease: i64| {
+        let (mut client, value) = (election(at), format!("v{lease}"));
+        tokio::spawn(async move {
+            let request = CampaignRequest { name: "e".into(), lease, value: value.into() };
+            client.campaign(request).await.map(|elected| elected.into_inner().leader.expect("a key"))
+        })
+    };
+    assert_eq!(election(0).leader(name()).await.expect_err("nobody").message(), "election: no leader");
+    let mut observed = election(1).observe(name()).await.expect("a stream").into_inner();
+    let first = campaign(0, 1).await.expect("no panic").expect("nobody else");
+    assert_eq!((&first.key[..], first.lease), (&b"e/1"[..], 1));
+    let second = campaign(2, 2);
+    let mut hears = async |value: &'static str| {
+        let kv = observed.message().await.expect("it goes on").expect("a leader").kv.expect("its key");
+        assert_eq!(kv.value, value);
+    };
+    hears("v1").await;
+    let proclaim = |value: &str| ProclaimRequest { leader: Some(first.clone()), value: value.to_owned().into() };
+    election(1).proclaim(proclaim("w")).await.expect("it leads");
+    hears("w").await;
+    assert!(!second.is_finished());
+    election(0).resign(ResignRequest { leader: Some(first.clone()) }).await.expect("it led");
+    assert_eq!(second.await.expect("no panic").expect("its turn").key, "e/2");
+    hears("v2").await;
+    assert_eq!(election(0).proclaim(proclaim("x")).await.expect_err("it resigned").message(), "election: not leader");
+}
+
+#[tokio::test]
+async fn who_cannot_renew_its_lease_stops_acting_before_another_one_is_elected() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    let [own, other] = [1, 2].map(|further| &cluster.members[(leader + further) % 3]);
+    let first = until("it is elected", || async { election::campaign(channel(own), "e", "first").await.ok() }).await;
+    assert!(first.may_act());
+    let second = tokio::spawn(election::campaign(channel(other), "e", "second"));
+    own.signal("STOP");
+    let stopped = Instant::now();
+    while first.may_act() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert!(
+        stopped.elapsed() > Duration::from_secs(4),
+        "it stopped after {:?}, with the lease renewed",
+        stopped.elapsed()
+    );
+    assert!(!second.is_finished(), "two were elected");
+    let second = second.await.expect("no panic").expect("it is elected once the lease has ended");
+    own.signal("CONT");
+    assert!(second.may_act() && !first.may_act());
+    let mut write = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
+    write.metadata_mut().insert(election::FENCE, first.fence.clone());
+    assert_eq!(other.kv().put(write).await.expect_err("it is late").code(), Code::FailedPrecondition);
+    second.resign().await.expect("it was elected");
+    let third = election::campaign(channel(other), "e", "third");
+    tokio::time::timeout(Duration::from_secs(5), third).await.expect("at once").expect("nobody else is there");
+}

@@ -1,0 +1,161 @@
+//! What the machine around a member does to it: whoever reads its log, limits of the process, other users.
+
+use std::fs::{self, File, Permissions};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use crate::common::{Cluster, until};
+use quorate_proto::etcdserverpb::PutRequest;
+
+/// One member that is not started yet.
+fn alone(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(0, flags);
+    cluster.add();
+    cluster
+}
+
+async fn stops_well(cluster: &mut Cluster, what: &str) {
+    cluster.members[0].tell_to_stop();
+    loop {
+        if let Some(ended) = cluster.members[0].ended() {
+            return assert!(ended.success(), "{what}: {ended}");
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_serves_and_stops_whatever_becomes_of_its_log() {
+    let file = |path: &str| File::options().write(true).open(path).expect("a device");
+    let (unread, pipe) = std::io::pipe().expect("a pipe");
+    let (gone_soon, of_gone) = std::io::pipe().expect("a pipe");
+    let mut gone_soon = Some(gone_soon);
+    let cases: [(&str, Stdio); 3] =
+        [("a full disk", file("/dev/full").into()), ("nobody reads", pipe.into()), ("the reader goes", of_gone.into())];
+    for (what, log) in cases {
+        // Enough to fill a pipe.
+        let mut cluster = alone(&["--log-level", "trace"]);
+        cluster.run_under(0, "new", ":", log);
+        cluster.members[0].put_surely("k", "before").await;
+        if what == "the reader goes" {
+            drop(gone_soon.take());
+        }
+        for n in 0..200 {
+            cluster.members[0].put_surely("k", &n.to_string()).await;
+        }
+        stops_well(&mut cluster, what).await;
+    }
+    drop(unread);
+}
+
+/// As who rotates its log may do.
+#[tokio::test]
+async fn a_signal_that_means_nothing_ends_nobody() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.members[0].put_surely("k", "before").await;
+    for name in ["USR1", "USR2"] {
+        cluster.members[0].signal(name);
+        for n in 0..20 {
+            cluster.members[0].put_surely("k", &n.to_string()).await;
+        }
+    }
+    assert!(cluster.members[0].ended().is_none());
+    stops_well(&mut cluster, "after signals").await;
+}
+
+fn everything_in(dir: &Path) -> Vec<PathBuf> {
+    let mut all = vec![dir.to_owned()];
+    for entry in fs::read_dir(dir).expect("listable") {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() { all.extend(everything_in(&path)) } else { all.push(path) }
+    }
+    all
+}
+
+#[tokio::test]
+async fn nobody_else_on_the_machine_reads_what_a_member_keeps() {
+    for umask in ["0", "0777"] {
+        let mut cluster = alone(&["--snapshot-count", "5"]);
+        for is_older in [false, true] {
+            let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
+            cluster.run_under(0, "new", &format!("umask {umask}"), log.into());
+            for n in 0..20 {
+                cluster.members[0].put_surely(&format!("k{n}"), "v").await;
+            }
+            let snap = cluster.data_dir(0).join("snap");
+            until("a checkpoint is there", || async { (everything_in(&snap).len() > 2).then_some(()) }).await;
+            stops_well(&mut cluster, umask).await;
+            for path in everything_in(&cluster.data_dir(0)) {
+                let mode = fs::metadata(&path).expect("it is there").permissions().mode() & 0o777;
+                let wanted = if path.is_dir() { 0o700 } else { 0o600 };
+                assert_eq!(mode, wanted, "umask {umask}, older {is_older}: {} is {mode:o}", path.display());
+                // As releases before this one left them.
+                let open = if path.is_dir() { 0o755 } else { 0o644 };
+                fs::set_permissions(&path, Permissions::from_mode(open)).expect("ours");
+            }
+        }
+    }
+}
+
+/// What a client says first and then nothing more: the preface of HTTP/2 and empty settings.
+const IDLE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+#[tokio::test]
+async fn more_clients_than_open_files_are_sent_away_and_the_member_goes_on() {
+    let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
+    let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
+    cluster.run_under(0, "new", "ulimit -n 128", log.into());
+    cluster.members[0].put_surely("k", "v").await;
+    let mut kv = cluster.members[0].kv();
+    let mut put = async || {
+        let request = PutRequest { key: "k".into(), value: vec![b'v'; 50_000].into(), ..Default::default() };
+        kv.put(request).await
+    };
+    put().await.expect("a connection is open");
+    let address = cluster.members[0].client_address();
+    let idle: Vec<TcpStream> = (0..200)
+        .map(|_| {
+            let mut idle = TcpStream::connect(address).expect("the kernel takes it");
+            // Some are closed by now.
+            let _ = idle.write_all(IDLE);
+            idle
+        })
+        .collect();
+    until("somebody is refused", || async {
+        cluster.log(0).contains("connections of client are refused").then_some(())
+    })
+    .await;
+    // New segments and checkpoints need files.
+    for _ in 0..120 {
+        put().await.expect("who is in is served");
+    }
+    let mut probe = TcpStream::connect(address).expect("the kernel takes it");
+    probe.write_all(b"GET /livez HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").expect("it is heard");
+    let mut answer = String::new();
+    probe.read_to_string(&mut answer).expect("it is answered");
+    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    assert!(cluster.members[0].status().await.is_some(), "whoever runs the cluster is answered");
+    drop(idle);
+    cluster.members[0].put_surely("k", "others come in again").await;
+    assert!(cluster.members[0].is_running());
+}
+
+#[tokio::test]
+async fn a_limit_on_the_size_of_files_costs_checkpoints_and_not_the_member() {
+    let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
+    let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
+    // In units of 512 bytes: two segments.
+    cluster.run_under(0, "new", "ulimit -f 4096", log.into());
+    for n in 0..120 {
+        cluster.members[0].put_surely(&format!("k{n}"), &"v".repeat(50_000)).await;
+    }
+    until("a checkpoint is too long", || async { cluster.log(0).contains("no room for a checkpoint").then_some(()) })
+        .await;
+    cluster.members[0].put_surely("k", "the log goes on").await;
+    stops_well(&mut cluster, "a limit").await;
+    cluster.run(0, "new");
+    cluster.await_count(0, 121).await;
+}

@@ -1,0 +1,107 @@
+//! What members hold in memory, and what they take when it is full. Nothing here is a matter of time.
+
+use crate::common::{Cluster, Member, until};
+use futures::future::join_all;
+use quorate_proto::etcdserverpb as pb;
+use tonic::Code;
+
+const MIB: i64 = 1 << 20;
+
+async fn size(member: &Member) -> Option<i64> {
+    Some(member.maintenance().status(pb::StatusRequest {}).await.ok()?.into_inner().db_size)
+}
+
+async fn alarms(member: &Member) -> Option<usize> {
+    Some(member.maintenance().alarm(pb::AlarmRequest::default()).await.ok()?.into_inner().alarms.len())
+}
+
+async fn compact(member: &Member, revision: i64) {
+    let request = pb::CompactionRequest { revision, physical: false };
+    member.kv().compact(request).await.expect("compacts");
+}
+
+/// Resident memory of a member, as its metrics have it.
+fn resident(member: &Member) -> Option<i64> {
+    use std::io::{Read, Write};
+    let mut stream = std::net::TcpStream::connect(member.admin_address()).ok()?;
+    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").ok()?;
+    let mut page = String::new();
+    stream.read_to_string(&mut page).ok()?;
+    let bytes = page.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "))?;
+    bytes.trim().parse().ok()
+}
+
+#[tokio::test]
+async fn the_quota_holds_on_every_member_whatever_comes_at_once() {
+    const QUOTA: i64 = 3_000_000;
+    let cluster = Cluster::start(3, &["--quota-backend-bytes", "3000000"]);
+    for member in &cluster.members {
+        member.put_surely("a", "b").await;
+    }
+    let value = "x".repeat(100_000);
+    let puts = (0..90).map(|n| {
+        let (member, value) = (&cluster.members[n % 3], &value);
+        async move { member.put(&format!("k{n:02}"), value).await }
+    });
+    let answers = join_all(puts).await;
+    let full =
+        answers.iter().filter_map(|answer| answer.as_ref().err()).filter(|e| e.code() == Code::ResourceExhausted);
+    assert!(full.count() >= 60, "{answers:?}");
+    for member in &cluster.members {
+        assert!(size(member).await.expect("answers") <= QUOTA);
+        until("the alarm is told by every member", || async { alarms(member).await.filter(|n| *n > 0) }).await;
+        assert_eq!(member.put("a", "b").await.expect_err("nothing grows").code(), Code::ResourceExhausted);
+    }
+
+    let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    let deleted = cluster.members[1].kv().delete_range(all).await.expect("deletes go on").into_inner();
+    compact(&cluster.members[2], deleted.header.expect("a header").revision).await;
+    for member in &cluster.members {
+        until("the alarm goes by itself", || async { alarms(member).await.filter(|n| *n == 0) }).await;
+        member.put_surely("a", "b").await;
+    }
+}
+
+#[tokio::test]
+async fn a_compaction_gives_memory_back_while_nobody_writes() {
+    let cluster = Cluster::start(1, &["--snapshot-catchup-entries", "5"]);
+    let member = &cluster.members[0];
+    member.put_surely("a", "b").await;
+    let small = |n: i64| pb::RequestOp {
+        request: Some(pb::request_op::Request::RequestPut(pb::PutRequest {
+            key: format!("s{n}").into(),
+            ..Default::default()
+        })),
+    };
+    for _ in 0..40 {
+        let txn = pb::TxnRequest { success: (0..128).map(small).collect(), ..Default::default() };
+        member.kv().txn(txn).await.expect("writes");
+    }
+    let value = "x".repeat(1_000_000);
+    let mut revision = 0;
+    for _ in 0..80 {
+        revision = member.put("large", &value).await.expect("writes");
+    }
+    assert!(size(member).await.expect("answers") > 80 * 1_000_000);
+    assert!(resident(member).expect("it is told") > 80 * MIB);
+    compact(member, revision).await;
+    until("the state is small", || async { size(member).await.filter(|size| *size < 2 * MIB) }).await;
+    until("the process is small", || async { resident(member).filter(|bytes| *bytes < 60 * MIB) }).await;
+}
+
+#[tokio::test]
+async fn history_goes_by_itself_when_it_is_as_old_as_asked() {
+    let cluster = Cluster::start(3, &["--auto-compaction-retention", "1s"]);
+    cluster.members[0].put_surely("a", "first").await;
+    let newest = cluster.members[0].put("a", "second").await.expect("writes");
+    let old = |at: usize| {
+        let request =
+            pb::RangeRequest { key: "a".into(), revision: newest - 1, serializable: true, ..Default::default() };
+        let mut kv = cluster.members[at].kv();
+        async move { kv.range(request).await.err().filter(|refused| refused.code() == Code::OutOfRange) }
+    };
+    for at in 0..3 {
+        until("the first version is compacted", || old(at)).await;
+        assert_eq!(cluster.members[at].get("a").await.expect("reads").as_deref(), Some("second"));
+    }
+}

@@ -1,0 +1,248 @@
+//! Synchronous replication on real processes: who is named when a member is down, and writes that are executed later or never.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::common::{Cluster, Member, until};
+use quorate_proto::admin::v1::{ConfigureRequest, Replication};
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
+use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
+use tonic::{Code, Request, Response, Status};
+
+/// How often a leader is killed between the two entries of a write: more with this variable.
+const KILLS: (&str, usize) = ("TEST_KILLS", 4);
+
+fn asking<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
+    let mut request = Request::new(message);
+    for (name, value) in headers {
+        request.metadata_mut().insert(*name, value.parse().expect("plain text"));
+    }
+    request
+}
+
+async fn put(member: &Member, key: &str, headers: &[(&'static str, &str)]) -> Result<Response<PutResponse>, Status> {
+    let message = PutRequest { key: key.to_owned().into(), value: "v".into(), ..PutRequest::default() };
+    member.kv().put(asking(message, headers)).await
+}
+
+fn trailer(response: &Response<PutResponse>, name: &str) -> Option<String> {
+    response.metadata().get(name).map(|value| value.to_str().expect("plain text").to_owned())
+}
+
+async fn configure(member: &Member, settings: &[(&str, &str)]) {
+    let settings = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let request = ConfigureRequest { settings };
+    until("settings are changed", || async { member.admin().configure(request.clone()).await.ok() }).await;
+}
+
+/// What the leader says about the cluster's policy, once that is so.
+async fn standing(cluster: &Cluster, is_so: impl Fn(&Replication) -> bool) -> Replication {
+    until("the leader says how replication stands", || async {
+        for member in &cluster.members {
+            let standing = member.status().await.and_then(|status| status.replication);
+            if let Some(standing) = standing.filter(|standing| is_so(standing)) {
+                return Some(standing);
+            }
+        }
+        None
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_write_names_who_acknowledged_it_and_who_did_not() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    // The version that all members understand is agreed on soon after the start.
+    let first =
+        until("all acknowledge", || async { put(&cluster.members[leader], "a", &[("quorate-ack", "all")]).await.ok() });
+    let acked = trailer(&first.await, "quorate-acked").expect("it says who");
+    assert!(["m0", "m1", "m2"].iter().all(|name| acked.contains(&format!("{name}="))), "{acked}");
+    let plain = put(&cluster.members[leader], "a", &[]).await.expect("a majority is there");
+    assert_eq!(trailer(&plain, "quorate-acked"), None);
+    let serving = put(&cluster.members[(leader + 1) % 3], "a", &[("quorate-ack", "ANY 2 (m0, m1)")]).await;
+    assert!(trailer(&serving.expect("both are there"), "quorate-acked").is_some());
+    let mistyped = [("quorate-ack", "ANY 2 (m0, zone-z)"), ("quorate-ack-timeout", "300ms")];
+    let refused = put(&cluster.members[leader], "a", &mistyped).await.expect_err("nobody is there");
+    assert!(refused.message().ends_with("; no member is in zone-z: there are m0, m1, m2"), "{refused:?}");
+
+    let down = (leader + 2) % 3;
+    cluster.members[down].kill();
+    let headers = [("quorate-ack", "ALL"), ("quorate-ack-timeout", "700ms")];
+    for at in [leader, (leader + 1) % 3] {
+        let key = format!("k{at}");
+        let refused = put(&cluster.members[at], &key, &headers).await.expect_err("one member is down");
+        let why = format!("replication: 2/3 replicas acknowledged; missing: m{down}; the write is committed");
+        assert_eq!((refused.code(), refused.message()), (Code::Unknown, &why[..]));
+        assert_eq!(cluster.members[at].get(&key).await.expect("reads"), Some("v".to_owned()), "it is committed");
+        let rolling_back = [headers[0], headers[1], ("quorate-on-timeout", "rollback")];
+        let refused = put(&cluster.members[at], "dropped", &rolling_back).await.expect_err("one member is down");
+        let why = format!("replication: 2/3 replicas acknowledged; missing: m{down}; the write was rolled back");
+        assert_eq!((refused.code(), refused.message()), (Code::Aborted, &why[..]));
+        assert_eq!(cluster.members[at].get("dropped").await.expect("reads"), None, "it never was");
+    }
+    // Without a time of its own, a request is answered before its client gives up.
+    let message = PutRequest { key: "a".into(), ..PutRequest::default() };
+    let mut impatient = asking(message, &[("quorate-ack", "ALL")]);
+    impatient.set_timeout(Duration::from_secs(2));
+    let refused = cluster.members[leader].kv().put(impatient).await.expect_err("one member is down");
+    assert!(refused.message().starts_with("replication: 2/3 replicas acknowledged"), "{refused:?}");
+    let acked = refused.metadata().get("quorate-acked").expect("it says who has it").to_str().expect("plain text");
+    assert!(acked.contains(&format!("m{leader}")) && !acked.contains(&format!("m{down}")), "{acked}");
+    let held =
+        put(&cluster.members[leader], "kept", &[("quorate-ack", "any 2 (*)"), ("quorate-on-timeout", "rollback")]);
+    assert!(trailer(&held.await.expect("two are there"), "quorate-acked").is_some());
+    assert_eq!(cluster.members[leader].get("kept").await.expect("reads"), Some("v".to_owned()));
+}
+
+#[tokio::test]
+async fn what_cannot_be_honoured_is_refused_before_anything_happens() {
+    let cluster = Cluster::start(1, &[]);
+    cluster.leader().await;
+    let member = &cluster.members[0];
+    for (headers, part) in [
+        ([("quorate-ack", "ANY 2 (a")], "quorate-ack: \"ANY 2 (a\": column 9: go on with a comma"),
+        ([("quorate-ack-timeout", "never")], "quorate-ack-timeout"),
+        ([("quorate-on-timeout", "undo")], "use report or rollback"),
+        ([("quorate-on-timeout", "Rollback")], "asks for a MAJORITY only"),
+        ([("quorate-ack-timeout", "1s")], "asks for a MAJORITY only"),
+    ] {
+        let refused = put(member, "a", &headers).await.expect_err(part);
+        assert!(refused.code() == Code::InvalidArgument && refused.message().contains(part), "{refused:?}");
+    }
+    assert_eq!(member.get("a").await.expect("reads"), None);
+    let reads_only = member.kv().txn(asking(TxnRequest::default(), &[("quorate-ack", "ALL")])).await;
+    assert!(reads_only.expect_err("nothing is written").message().contains("only reads"));
+    let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+    let refused = member.kv().range(asking(range, &[("quorate-ack", "ALL")])).await.expect_err("a read");
+    assert!(refused.message().contains("KV.Range does not honour it"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_named_member_that_is_down_blocks_or_is_left_out_as_the_settings_say() {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    let down = (leader + 1) % 3;
+    let policy = format!("FIRST 2 (m{down}, m{leader})");
+    configure(&cluster.members[leader], &[("synchronous", &policy), ("synchronous-timeout", "700ms")]).await;
+    put(&cluster.members[leader], "a", &[]).await.expect("both are there");
+    assert!(standing(&cluster, |standing| standing.satisfied).await.missing.is_empty());
+
+    cluster.members[down].kill();
+    let blocked = put(&cluster.members[leader], "b", &[]).await.expect_err("it is named");
+    let why = format!("replication: 1/2 replicas acknowledged; missing: m{down}; the write is committed");
+    assert_eq!(blocked.message(), why);
+    let blocked = standing(&cluster, |standing| !standing.satisfied).await;
+    assert_eq!((blocked.degraded, blocked.missing), (false, vec![format!("m{down}")]));
+    assert!(blocked.behind.iter().any(|lag| lag.failure_domain == format!("m{down}") && lag.entries > 0));
+
+    configure(&cluster.members[leader], &[("on-unavailable", "degrade")]).await;
+    let degraded = put(&cluster.members[leader], "c", &[]).await.expect("it is not waited for");
+    assert_eq!(trailer(&degraded, "quorate-degraded"), Some(format!("m{down}")));
+    assert!(standing(&cluster, |standing| !standing.satisfied).await.degraded);
+
+    cluster.run(down, "new");
+    standing(&cluster, |standing| standing.satisfied && !standing.degraded).await;
+    let again = until("it acknowledges again", || async {
+        let response = put(&cluster.members[leader], "d", &[]).await.ok()?;
+        trailer(&response, "quorate-degraded").is_none().then_some(response)
+    });
+    assert!(trailer(&again.await, "quorate-acked").is_some_and(|acked| acked.contains(&format!("m{down}"))));
+}
+
+/// Whether this member shows a key, without asking anybody.
+async fn shows(member: &Member, key: &str) -> bool {
+    let range = RangeRequest { key: key.to_owned().into(), serializable: true, ..RangeRequest::default() };
+    member.kv().range(range).await.is_ok_and(|found| found.into_inner().count > 0)
+}
+
+/// A write waits for a member that hangs, and the leader is killed meanwhile. Whoever leads next executes the write or drops it, and
+/// what the client hears, what anybody read meanwhile and what is there in the end agree.
+#[tokio::test]
+async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() {
+    let kills = std::env::var(KILLS.0).ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS.1);
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().await;
+    until("all acknowledge", || async { put(&cluster.members[leader], "a", &[("quorate-ack", "all")]).await.ok() })
+        .await;
+    let mut ends = [0; 3];
+    for kill in 0..kills {
+        let leader = cluster.leader().await;
+        let (taker, hanging) = ((leader + 1) % 3, (leader + 2) % 3);
+        let key = format!("kill{kill}");
+        // Either all come back in time, or one stays away for longer than that.
+        let comes_back = kill % 2 == 0;
+        let timeout = if comes_back { "60s" } else { "1s" };
+        cluster.members[hanging].signal("STOP");
+        let before = until("it runs", || cluster.members[taker].status()).await.applied_index;
+        let (is_over, was_seen) = (AtomicBool::new(false), AtomicBool::new(false));
+        let headers = [("quorate-ack", "ALL"), ("quorate-ack-timeout", timeout), ("quorate-on-timeout", "rollback")];
+        let kv = cluster.members[taker].kv();
+        let message = PutRequest { key: key.clone().into(), value: "v".into(), ..PutRequest::default() };
+        let writing = tokio::spawn({
+            let (mut kv, request) = (kv, asking(message, &headers));
+            async move { kv.put(request).await }
+        });
+        until("the write is kept", || async {
+            cluster.members[taker].status().await.filter(|status| status.applied_index > before)
+        })
+        .await;
+        cluster.members[leader].kill();
+        cluster.members[hanging].signal("CONT");
+        if comes_back {
+            cluster.run(leader, "new");
+        }
+        let looking = async {
+            while !is_over.load(Ordering::Relaxed) {
+                for at in [taker, hanging] {
+                    let sees = shows(&cluster.members[at], &key).await;
+                    was_seen.fetch_or(sees, Ordering::Relaxed);
+                }
+            }
+        };
+        let answered = async {
+            let answer = writing.await.expect("no panic");
+            is_over.store(true, Ordering::Relaxed);
+            answer
+        };
+        let (answer, ()) = tokio::join!(answered, looking);
+        if !comes_back {
+            cluster.run(leader, "new");
+        }
+        let is_there =
+            until("it can be read", || async { cluster.members[taker].get(&key).await.ok() }).await.is_some();
+        let end = match &answer {
+            Ok(_) => 0,
+            Err(status) if status.code() == Code::Aborted => 1,
+            Err(_) => 2,
+        };
+        ends[end] += 1;
+        assert!(end != 0 || is_there, "kill {kill}: acknowledged and gone");
+        assert!(end != 1 || !is_there, "kill {kill}: said to be rolled back, and it is there: {answer:?}");
+        assert!(is_there || !was_seen.load(Ordering::Relaxed), "kill {kill}: it was read, and is gone: {answer:?}");
+    }
+    println!("{kills} leaders killed: {} writes executed, {} rolled back, {} unknown", ends[0], ends[1], ends[2]);
+    assert!(ends[0] > 0 && ends[1] > 0, "both happen: {ends:?}");
+}
+
+#[tokio::test]
+async fn a_member_that_was_frozen_heeds_the_settings_of_today() {
+    let cluster = Cluster::start(3, &[]);
+    let leader = &cluster.members[cluster.leader().await];
+    let follower = &cluster.members[(cluster.leader().await + 1) % 3];
+    until("all acknowledge", || async { put(leader, "a", &[("quorate-ack", "ALL")]).await.ok() }).await;
+    follower.signal("STOP");
+    // It has a while to do before it comes to the entry that changes the settings.
+    for round in 0..100 {
+        let puts = (0..100).map(|n| PutRequest { key: format!("{round}/{n}").into(), ..PutRequest::default() });
+        let operations = puts.map(|put| RequestOp { request: Some(RequestPut(put)) }).collect();
+        leader.kv().txn(TxnRequest { success: operations, ..TxnRequest::default() }).await.expect("it is written");
+    }
+    configure(leader, &[("synchronous", "ALL"), ("synchronous-timeout", "60s")]).await;
+    // What it knew two seconds ago it takes for current.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    follower.signal("CONT");
+    let put = put(follower, "b", &[]).await.expect("all are there");
+    let acked = trailer(&put, "quorate-acked").expect("the settings ask for all replicas");
+    assert!(["m0", "m1", "m2"].iter().all(|name| acked.contains(&format!("{name}="))), "{acked}");
+}

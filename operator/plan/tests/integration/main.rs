@@ -1,0 +1,10 @@
+//! The integration tests of this crate, linked as one binary.
+
+mod cores;
+mod enumeration;
+mod hostile;
+mod mutants;
+mod script;
+mod scripts;
+mod status;
+mod world;

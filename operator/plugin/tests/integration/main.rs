@@ -1,0 +1,6 @@
+//! The integration tests of this crate, linked as one binary.
+
+mod ask;
+mod docs;
+mod requests;
+mod screens;
