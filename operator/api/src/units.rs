@@ -51,23 +51,7 @@ pub fn quantity_bytes(text: &str) -> Option<u64> {
 
 /// Milliseconds of a duration as Go and Kubernetes write it, such as `150ms`, `10m` or `1h30m0s`; absent when it is not one.
 pub fn duration_ms(text: &str) -> Option<u64> {
-    let (mut rest, mut sum_ms) = (text, 0_u64);
-    loop {
-        let (number, behind) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
-        let (unit, more) = behind.split_at(behind.bytes().take_while(u8::is_ascii_alphabetic).count());
-        let factor: u64 = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            _ => return None,
-        };
-        sum_ms = sum_ms.checked_add(number.parse::<u64>().ok()?.checked_mul(factor)?)?;
-        if more.is_empty() {
-            return Some(sum_ms);
-        }
-        rest = more;
-    }
+    u64::try_from(quorate_duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
 }
 
 /// Milliseconds since the Unix epoch of a time that `rfc3339` wrote; absent when it is not one.

@@ -373,18 +373,9 @@ pub struct WaitArgs {
     pub timeout: Duration,
 }
 
-/// Reads `90s`, `10m`, `2h`; a bare number is seconds.
+/// A duration, or a number of seconds without a unit.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
-        "" | "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => 86_400,
-        _ => return Err(format!("{text:?} is no duration; write 90s, 10m or 2h")),
-    };
-    let count: u64 = digits.parse().map_err(|_| format!("{text:?} is no duration; write 90s, 10m or 2h"))?;
-    Ok(Duration::from_secs(count.saturating_mul(unit)))
+    text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text).map_err(|error| error.to_string()))
 }
 
 #[cfg(test)]
