@@ -319,6 +319,11 @@ impl Handle {
         &self.shared.identity
     }
 
+    /// The incarnation of the applied state. A restore changes it while the member runs.
+    pub fn incarnation(&self) -> u64 {
+        self.overview().catalog().incarnation()
+    }
+
     /// How long a request is held before it is answered with [`CallError::Timeout`].
     pub fn request_timeout(&self) -> Duration {
         Duration::from_micros(self.shared.patience.whole_us)

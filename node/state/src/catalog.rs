@@ -35,6 +35,8 @@ pub enum Table {
     Registers = 8,
     /// What was left of leases that nobody renewed.
     LeaseRemainders = 9,
+    /// The incarnation that the latest restore began.
+    History = 10,
 }
 
 /// All entries at one applied index. A clone is O(1).

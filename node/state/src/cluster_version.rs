@@ -20,7 +20,7 @@ impl ClusterVersion {
     }
 
     /// What this program understands. A test holds it equal to the package's version.
-    pub const SPOKEN: ClusterVersion = ClusterVersion::new(0, 1);
+    pub const SPOKEN: ClusterVersion = ClusterVersion::new(0, 2);
 }
 
 impl fmt::Display for ClusterVersion {
@@ -52,6 +52,8 @@ pub enum Feature {
     LeaseRemainders,
     /// A restored cluster goes on from a higher revision.
     RevisionBumps,
+    /// A backup is installed as one state, which begins a new incarnation.
+    Restore,
 }
 
 impl Feature {
@@ -68,6 +70,7 @@ impl Feature {
             | Feature::Audit
             | Feature::LeaseRemainders
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
+            Feature::Restore => ClusterVersion::new(0, 2),
         }
     }
 }

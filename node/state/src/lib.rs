@@ -74,6 +74,7 @@ pub mod command;
 pub mod error;
 pub mod guard;
 mod hash;
+pub mod history;
 pub mod lease;
 mod lease_remainder;
 mod live;
