@@ -9,7 +9,10 @@
 
 {{- /* The operator's image, which members of new clusters run too. */ -}}
 {{- define "quorate.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $tag := .Values.image.tag -}}
+{{- /* An unquoted number in a values file is a float, which would print as 2.0261225e+07. */ -}}
+{{- if or (kindIs "float64" $tag) (kindIs "int64" $tag) }}{{ $tag = $tag | int64 | toString }}{{ end -}}
+{{ .Values.image.repository }}:{{ $tag | default .Chart.AppVersion }}
 {{- end }}
 
 {{- /* An API server refuses a label with the + that tools put into a chart's version. */ -}}

@@ -1,3 +1,4 @@
+{{- include "quorate.fillDefaults" . -}}
 {{- if lt (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime) }}
 {{- fail (printf "authorityLifetime is %d, shorter than the certificateLifetime of %d: an authority must last at least as long as what it signs" (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime)) }}
 {{- end }}
