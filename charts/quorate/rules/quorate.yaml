@@ -16,8 +16,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.name }} answers no linearizable request"
-          description: "No linearizable read has gone through for 30 s. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` says what is missing."
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} is unavailable"
+          description: "No linearizable read has succeeded for 30 s. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` says what is missing."
           runbook_url: docs/alerts.md#quoratenotavailable
       - alert: QuorateNoLeader
         expr: quorate_operator_leader_serving == 0 and quorate_operator_voters > 0
@@ -37,8 +37,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No member of {{ $labels.namespace }}/{{ $labels.name }} knows a leader, and no operator says more"
-          description: "The members say so themselves. Writes fail. Look at the pods: `kubectl get pods -n {{ $labels.namespace }} -l quorate.dev/cluster={{ $labels.name }} -o wide`."
+          summary: "No member of {{ $labels.namespace }}/{{ $labels.name }} has a leader, and no operator reports on the cluster"
+          description: "Writes fail. Check the pods: `kubectl get pods -n {{ $labels.namespace }} -l quorate.dev/cluster={{ $labels.name }} -o wide`."
           runbook_url: docs/alerts.md#quoratemembersleaderless
       - alert: QuorateNoMargin
         expr: quorate_operator_quorum_tolerates < 1 and quorate_operator_voters > 2
@@ -46,7 +46,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.name }} survives no further failure"
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} cannot tolerate another failure"
           description: "Only as many voters are caught up as a quorum needs, for 10 min. The next failure stops writes. Bring the missing voter back or replace it: `kubectl quorate replace {{ $labels.name }} MEMBER -n {{ $labels.namespace }}`."
           runbook_url: docs/alerts.md#quoratenomargin
       - alert: QuorateMemberBehind
@@ -56,7 +56,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.member }} is {{ $value }} entries behind its leader"
-          description: "It does not count for the quorum's margin. Look at its disk and its network."
+          description: "It does not count toward failure tolerance. Check its disk and network."
           runbook_url: docs/alerts.md#quoratememberbehind
       - alert: QuorateStepStuck
         expr: max by (namespace, name, reason) (quorate_operator_step_waiting) == 1
@@ -65,7 +65,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.name }} waits for {{ $labels.reason }} for 30 min"
-          description: "The operator has a step to take and may not take it. `kubectl quorate plan {{ $labels.name }} -n {{ $labels.namespace }}` shows the numbers."
+          description: "The operator cannot take its next step. `kubectl quorate plan {{ $labels.name }} -n {{ $labels.namespace }}` shows why."
           runbook_url: docs/alerts.md#quoratestepstuck
       - alert: QuorateBlocked
         expr: max by (namespace, name, reason) (quorate_operator_blocked{reason!~"Paused|MemberFenced"}) == 1
@@ -73,8 +73,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.name }} needs a person: {{ $labels.reason }}"
-          description: "Nothing more is done until somebody acts. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` names the remedy."
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} requires manual intervention: {{ $labels.reason }}"
+          description: "The operator cannot continue. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` names the remedy."
           runbook_url: docs/alerts.md#quorateblocked
       - alert: QuoratePauseForgotten
         expr: max by (namespace, name, reason) (quorate_operator_blocked{reason=~"Paused|MemberFenced"}) == 1
@@ -82,8 +82,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.name }} is held back for a day: {{ $labels.reason }}"
-          description: "Somebody asked for it, and meanwhile nothing is repaired. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` says what is held up."
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} has been paused or fenced for a day: {{ $labels.reason }}"
+          description: "Repairs may be waiting. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` says what is held up."
           runbook_url: docs/alerts.md#quoratepauseforgotten
       - alert: QuorateLeaderUnsteady
         expr: increase(quorate_operator_failovers[15m]) > 4
@@ -101,14 +101,14 @@ groups:
           severity: warning
         annotations:
           summary: "No member of {{ $labels.namespace }}/{{ $labels.name }} has answered the operator for {{ $value | humanizeDuration }}"
-          description: "The status shows what was, not what is. The cluster may well serve: if it does not, QuorateNotAvailable says so. Look at the network between the operator and port 2381 of the members."
+          description: "The status is stale; clients may be unaffected. Check the network between the operator and port 2381 of the members."
           runbook_url: docs/alerts.md#quoratestatusold
       - alert: QuorateInvariantViolated
         expr: increase(quorate_operator_invariant_violations_total[10m]) > 0
         labels:
           severity: critical
         annotations:
-          summary: "Members said what must never be: {{ $labels.invariant }}"
+          summary: "Members reported an invariant violation: {{ $labels.invariant }}"
           description: "Stop changing the cluster and make a support bundle: `kubectl quorate report CLUSTER -n NAMESPACE`; the operator's log names the cluster."
           runbook_url: docs/alerts.md#quorateinvariantviolated
   - name: quorate-operator
@@ -119,8 +119,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No operator of Quorate is heard"
-          description: "Clusters serve on, but nobody repairs them or renews their certificates. `kubectl get pods -A -l app.kubernetes.io/name=quorate-operator` shows whether it runs; if it does, it is not scraped."
+          summary: "Prometheus has no metrics from the Quorate operator"
+          description: "Clusters keep serving, but repairs and certificate renewals need the operator. `kubectl get pods -A -l app.kubernetes.io/name=quorate-operator` shows whether it runs; if it does, it is not scraped."
           runbook_url: docs/alerts.md#quorateoperatorabsent
       - alert: QuorateClusterUnattended
         expr: >-
@@ -131,8 +131,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No operator looks after {{ $labels.namespace }}/{{ $labels.name }}"
-          description: "{{ $value }} members run, and the operator that is heard says nothing of them. It watches another namespace, waits for its Lease, or the ConsistentCluster is gone."
+          summary: "No operator manages {{ $labels.namespace }}/{{ $labels.name }}"
+          description: "{{ $value }} members are running, but the operator does not report them. It watches another namespace, waits for its Lease, or the ConsistentCluster is gone."
           runbook_url: docs/alerts.md#quorateclusterunattended
       - alert: QuorateReconcileErrors
         expr: sum by (reason) (increase(quorate_operator_reconcile_errors_total[10m])) > 10
@@ -140,7 +140,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The operator fails again and again: {{ $labels.reason }}"
+          summary: "The operator fails repeatedly: {{ $labels.reason }}"
           description: "Its log says why: `kubectl logs -n <its namespace> deployment/quorate-operator`."
           runbook_url: docs/alerts.md#quoratereconcileerrors
   - name: quorate-members
@@ -152,7 +152,7 @@ groups:
           severity: warning
         annotations:
           summary: "The volume of {{ $labels.instance }} is nearly full"
-          description: "Writes that grow the state are refused while the leader has no room, or so many voters that the rest is no majority. Raise spec.storage.size, or compact."
+          description: "Writes that grow the state fail if the leader or too many voters run out of space. Raise spec.storage.size, or compact."
           runbook_url: docs/alerts.md#quoratedisklow
       - alert: QuorateDiskStalled
         expr: quorate_disk_stalled == 1
@@ -160,7 +160,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A flush on {{ $labels.instance }} does not end"
+          summary: "A flush on {{ $labels.instance }} is hanging"
           description: "The member cannot acknowledge anything. Its disk or its storage network hangs."
           runbook_url: docs/alerts.md#quoratediskstalled
       - alert: QuorateDiskSlow
@@ -178,8 +178,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} damaged log segments it could not mend"
-          description: "No other member could give the bytes that the checksum proves. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
+          summary: "{{ $labels.instance }} has {{ $value }} damaged log segments that it could not repair"
+          description: "No peer had entries that match the stored checksums. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
           runbook_url: docs/alerts.md#quoratedatadamaged
       - alert: QuorateConsistencyViolated
         expr: increase(quorate_consistency_violations_total[15m]) > 0
@@ -195,7 +195,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Writes to {{ $labels.instance }} do not reach everybody whom spec.replication asks for"
+          summary: "Writes to {{ $labels.instance }} do not reach all replicas that spec.replication requires"
           description: "They wait for the failure domains that are missing, or go on without them. The condition ReplicationSatisfied names them."
           runbook_url: docs/alerts.md#quoratereplicationdegraded
       - alert: QuorateReplicationLag
@@ -205,7 +205,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.member }} lacks entries that are {{ $value | humanizeDuration }} old"
-          description: "{{ $labels.instance }} leads and cannot hand them over. If it is lost now, this replica is no help. A new member is behind until it has copied everything."
+          description: "{{ $labels.instance }} is the leader. If it fails now, this replica cannot take over. A new member is behind until it has copied everything."
           runbook_url: docs/alerts.md#quoratereplicationlag
       - alert: QuorateElectionStorm
         expr: increase(quorate_election_storm_total[5m]) > 0
@@ -222,7 +222,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} waits for another cluster to end a transaction for {{ $value | humanizeDuration }}"
-          description: "It has promised to commit or to abort, and the cluster that decides does not answer. The keys of the transaction are locked meanwhile. `kubectl quorate tx list -n NAMESPACE` names them."
+          description: "The transaction is prepared, and its coordinator does not respond. The keys of the transaction are locked meanwhile. `kubectl quorate tx list -n NAMESPACE` names them."
           runbook_url: docs/alerts.md#quoratetransactionsindoubt
       - alert: QuorateRegistersLost
         expr: quorate_registers_silent > 0
@@ -230,7 +230,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} lost its quorum registers and answers for none"
+          summary: "{{ $labels.instance }} lost its quorum registers and no longer serves them"
           description: "For registers it counts as down, so one more member that fails may leave them without a quorum. `kubectl quorate replace CLUSTER MEMBER -n NAMESPACE` makes a new member from the others."
           runbook_url: docs/alerts.md#quorateregisterslost
       - alert: QuorateQuotaNearlyUsed
@@ -257,8 +257,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The {{ $labels.plane }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "It should have been renewed after two thirds of its life. The condition TLSReady of the cluster says what keeps it."
+          summary: "The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "It should have been renewed after two thirds of its life. The condition TLSReady of the cluster says what prevents renewal."
           runbook_url: docs/alerts.md#quoratecertificateends
       - alert: QuorateCertificateEndsToday
         expr: quorate_tls_certificate_not_after_seconds - time() < 86400
@@ -266,7 +266,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The {{ $labels.plane }} certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The {{ $labels.plane }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "From then on new connections fail, and a member that restarts does not come back."
           runbook_url: docs/alerts.md#quoratecertificateendstoday
       - alert: QuorateOutOfMemory
@@ -277,6 +277,6 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.pod }} was killed for want of memory"
-          description: "All members hold the same state: the others are next. Raise spec.resources.limits.memory, or lower spec.options.quotaBackendBytes and compact."
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} was killed for lack of memory"
+          description: "All members hold the same state, so the others are also at risk. Raise spec.resources.limits.memory, or lower spec.options.quotaBackendBytes and compact."
           runbook_url: docs/alerts.md#quorateoutofmemory

@@ -20,8 +20,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, namespace: shop, name: orders }
             exp_annotations:
-              summary: "shop/orders answers no linearizable request"
-              description: "No linearizable read has gone through for 30 s. `kubectl quorate status orders -n shop` says what is missing."
+              summary: "shop/orders is unavailable"
+              description: "No linearizable read has succeeded for 30 s. `kubectl quorate status orders -n shop` says what is missing."
               runbook_url: docs/alerts.md#quoratenotavailable
       - alertname: QuorateNoLeader
         eval_time: 2m
@@ -56,7 +56,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: shop, name: orders }
             exp_annotations:
-              summary: "shop/orders survives no further failure"
+              summary: "shop/orders cannot tolerate another failure"
               description: "Only as many voters are caught up as a quorum needs, for 10 min. The next failure stops writes. Bring the missing voter back or replace it: `kubectl quorate replace orders MEMBER -n shop`."
               runbook_url: docs/alerts.md#quoratenomargin
   - name: what a person asked for needs no person
@@ -74,8 +74,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: shop, name: carts, reason: CanaryFailed }
             exp_annotations:
-              summary: "shop/carts needs a person: CanaryFailed"
-              description: "Nothing more is done until somebody acts. `kubectl quorate status carts -n shop` names the remedy."
+              summary: "shop/carts requires manual intervention: CanaryFailed"
+              description: "The operator cannot continue. `kubectl quorate status carts -n shop` names the remedy."
               runbook_url: docs/alerts.md#quorateblocked
       - { alertname: QuorateStepStuck, eval_time: 20m, exp_alerts: [] }
       - alertname: QuorateStepStuck
@@ -84,7 +84,7 @@ tests:
           - exp_labels: { severity: warning, namespace: shop, name: carts, reason: NoMargin }
             exp_annotations:
               summary: "shop/carts waits for NoMargin for 30 min"
-              description: "The operator has a step to take and may not take it. `kubectl quorate plan carts -n shop` shows the numbers."
+              description: "The operator cannot take its next step. `kubectl quorate plan carts -n shop` shows why."
               runbook_url: docs/alerts.md#quoratestepstuck
   - name: numbers of members
     interval: 1m
@@ -224,8 +224,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, namespace: shop, name: orders }
             exp_annotations:
-              summary: "No member of shop/orders knows a leader, and no operator says more"
-              description: "The members say so themselves. Writes fail. Look at the pods: `kubectl get pods -n shop -l quorate.dev/cluster=orders -o wide`."
+              summary: "No member of shop/orders has a leader, and no operator reports on the cluster"
+              description: "Writes fail. Check the pods: `kubectl get pods -n shop -l quorate.dev/cluster=orders -o wide`."
               runbook_url: docs/alerts.md#quoratemembersleaderless
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"}) by (alertname, severity)
@@ -280,7 +280,7 @@ tests:
         eval_time: 3m
         exp_samples:
           - { labels: '{instance="a"}', value: 1 }
-  - name: a member that was killed for want of memory, and another that was restarted
+  - name: a member that was killed for lack of memory, and another that was restarted
     interval: 1m
     input_series:
       - series: 'kube_pod_container_status_restarts_total{namespace="shop",pod="orders-b7xk2-0",container="member"}'
@@ -325,7 +325,7 @@ tests:
           - exp_labels: { severity: warning, instance: a, member: orders-b7xk2 }
             exp_annotations:
               summary: "orders-b7xk2 lacks entries that are 1m 51s old"
-              description: "a leads and cannot hand them over. If it is lost now, this replica is no help. A new member is behind until it has copied everything."
+              description: "a is the leader. If it fails now, this replica cannot take over. A new member is behind until it has copied everything."
               runbook_url: docs/alerts.md#quoratereplicationlag
   - name: a storm of elections is told of, and single ones are not
     interval: 15s
