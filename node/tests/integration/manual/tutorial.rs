@@ -1,0 +1,60 @@
+//! Runs the tutorial's `sh` blocks in one shell. A `text` block is the exact output of the block before it.
+//!
+//! The built programs replace the installation step, and free ports replace the fixed ones.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::{read, root};
+use crate::common::free_port;
+
+const HOST: &str = "127.0.0.1:";
+/// Stops at the first failure and leaves no member running.
+const PRELUDE: &str = "set -eu\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\nhash curl\n";
+/// Only a hang reaches this limit.
+const LIMIT: &str = "300s";
+
+fn with_free_ports(page: &str) -> String {
+    let mut ports = BTreeMap::new();
+    let mut parts = page.split(HOST);
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (fixed, rest) = part.split_at(part.bytes().take_while(u8::is_ascii_digit).count());
+        let port = *ports.entry(fixed).or_insert_with(free_port);
+        text.push_str(&format!("{HOST}{port}{rest}"));
+    }
+    text
+}
+
+#[test]
+fn the_tutorial_prints_what_it_shows() {
+    let page = with_free_ports(&read(&root().join("docs/tutorial.md")));
+    let (mut script, mut expected) = (PRELUDE.to_owned(), Vec::new());
+    for (number, block) in page.split("```").skip(1).step_by(2).enumerate() {
+        match block.split_once('\n').expect("a code block has lines") {
+            ("sh", commands) => script.push_str(&format!("exec > {number}.out\n{commands}")),
+            ("text", output) => expected.push((format!("{}.out", number - 1), output)),
+            (language, _) => assert_eq!((number, language), (0, "console"), "only the installation is skipped"),
+        }
+    }
+    assert!(expected.len() >= 5, "found only {} outputs", expected.len());
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let programs = Path::new(env!("CARGO_BIN_EXE_quorate-node")).parent().expect("a directory");
+    let run = Command::new("timeout")
+        .args([LIMIT, "bash", "-xc", script.as_str()])
+        .current_dir(dir.path())
+        .env_clear()
+        .env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH").expect("PATH is set")))
+        // Tests share few cores, and a starved leader must not lose an election.
+        .env("QUORATE_ELECTION_TIMEOUT", "1000")
+        .stdin(Stdio::null())
+        .output()
+        .expect("bash runs");
+    let trace = String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "the tutorial failed ({}):\n{trace}", run.status);
+    for (file, output) in expected {
+        assert_eq!(read(&dir.path().join(file)), output, "{trace}");
+    }
+}
