@@ -157,7 +157,7 @@ impl ChainReader {
                     self.at += 1;
                     continue;
                 };
-                checkpoints::check(&chunk).with_context(|| format!("chunk {} in {}", self.number, path.display()))?;
+                snapshot::check(&chunk).with_context(|| format!("chunk {} in {}", self.number, path.display()))?;
                 let number = self.number;
                 self.number += 1;
                 return Ok((self, Some((number, chunk.into()))));

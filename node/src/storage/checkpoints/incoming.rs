@@ -131,7 +131,7 @@ impl IncomingSnapshot {
 
     /// Takes the next chunk, if it is the next and right.
     pub(crate) fn push(&mut self, chunk: &[u8]) -> Result<(), PushError> {
-        let head = checkpoints::check(chunk)?;
+        let head = snapshot::check(chunk)?;
         let snapshots = self.snapshots.clone();
         let mut slot = snapshots.slot();
         if slot.ticket != self.ticket {

@@ -83,7 +83,7 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
     let mut reader = RunReader::open(path)?;
     let (mut place, mut bytes) = (RunPosition::default(), 0);
     while let Ok(Some(chunk)) = reader.next_chunk() {
-        if checkpoints::check(&chunk).is_err() {
+        if snapshot::check(&chunk).is_err() {
             break;
         }
         place = reader.place;
@@ -102,7 +102,7 @@ pub(crate) struct OtherFormat {
 impl std::fmt::Display for OtherFormat {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let OtherFormat { path, version } = self;
-        let own = checkpoints::FORMAT_VERSION;
+        let own = snapshot::FORMAT_VERSION;
         write!(
             f,
             "{} has format version {version}, this program reads version {own}: run the release that wrote it; nothing was changed",
@@ -115,8 +115,8 @@ impl std::error::Error for OtherFormat {}
 
 fn of_other_format(path: &Path) -> Option<OtherFormat> {
     let mut bytes = Vec::new();
-    File::open(path).ok()?.take(checkpoints::CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
-    let version = checkpoints::other_format(&bytes)?;
+    File::open(path).ok()?.take(snapshot::CHUNK_BYTES_MAX as u64).read_to_end(&mut bytes).ok()?;
+    let version = snapshot::other_format(&bytes)?;
     Some(OtherFormat { path: path.to_owned(), version })
 }
 
@@ -188,7 +188,7 @@ fn is_of_disk(error: &anyhow::Error) -> bool {
 fn check((end, path): &Named) -> Result<()> {
     let mut reader = RunReader::open(path)?;
     while let Some(chunk) = reader.next_chunk()? {
-        checkpoints::check(&chunk)?;
+        snapshot::check(&chunk)?;
     }
     if !reader.place.is_over || reader.place.crc != end.crc {
         bail!("it is not the run that its name says");
@@ -324,7 +324,7 @@ fn decode(
     loop {
         let next = chunks.lock().unwrap_or_else(PoisonError::into_inner).recv();
         let Ok((number, chunk)) = next else { return };
-        let result = checkpoints::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
+        let result = snapshot::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
         if decoded.send((number, result)).is_err() {
             // Takes what the reader still has, so that it does not wait for ever.
             while chunks.lock().unwrap_or_else(PoisonError::into_inner).recv().is_ok() {}

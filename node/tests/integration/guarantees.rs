@@ -1,0 +1,1 @@
+//! Every write path against every guarantee.

@@ -1,0 +1,1 @@
+//! Requests that exceed a memory budget.

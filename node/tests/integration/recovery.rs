@@ -1,0 +1,1 @@
+//! Restore and recovery from a data directory.
