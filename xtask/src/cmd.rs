@@ -25,6 +25,13 @@ pub fn target_dir() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map(PathBuf::from).unwrap_or_else(|| cache_dir().join("target"))
 }
 
+/// The path of a report that a test run produces. Reports are not committed.
+pub fn report_path(name: &str) -> Result<PathBuf> {
+    let dir = root().join("target/reports");
+    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    Ok(dir.join(name))
+}
+
 /// A cargo command in the workspace root with the shared target directory.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
@@ -65,6 +72,18 @@ pub struct Programs {
 }
 
 impl Programs {
+    /// The programs in the directory that an environment variable names, if it is set.
+    pub fn prebuilt(variable: &str) -> Result<Option<Programs>> {
+        let Some(dir) = std::env::var_os(variable).filter(|dir| !dir.is_empty()).map(PathBuf::from) else {
+            return Ok(None);
+        };
+        if !dir.is_dir() {
+            bail!("{variable} is {dir:?}: name a directory of statically linked programs, or unset it to build them");
+        }
+        eprintln!("[build] using the programs in {} ({variable})", dir.display());
+        Ok(Some(Programs { dir: std::path::absolute(dir)? }))
+    }
+
     pub fn node(&self) -> PathBuf {
         self.dir.join("quorate-node")
     }
@@ -90,20 +109,9 @@ impl Programs {
     }
 }
 
-/// Builds the named packages in release, statically linked.
-///
-/// `--target` is given although it is the host's: without it the static flag would reach procedural macros, which
-/// must stay dynamic.
+/// Builds the named packages in release, statically linked. `QUORATE_PROGRAMS` names a directory to use instead.
 pub fn build_programs(packages: &[&str]) -> Result<Programs> {
     build(packages, &[], &packages.join(", "))
-}
-
-/// Builds `quorate-node-previous`: another version, and without what this release adds. `packages` are those of the build
-/// beside it, so that what both depend on is compiled once.
-pub fn build_previous_node(packages: &[&str]) -> Result<PathBuf> {
-    let bin = "quorate-node-previous";
-    let flags = ["--features", "quorate-node/previous", "--bin", bin];
-    Ok(build(packages, &flags, bin)?.dir.join(bin))
 }
 
 /// Builds the member program and one of `node/examples`; gives the paths of both.
@@ -114,21 +122,27 @@ pub fn build_example(name: &str) -> Result<(PathBuf, PathBuf)> {
 }
 
 fn build(packages: &[&str], flags: &[&str], what: &str) -> Result<Programs> {
-    let triple = host_triple()?;
+    if let Some(programs) = Programs::prebuilt("QUORATE_PROGRAMS")? {
+        return Ok(programs);
+    }
     let started = Instant::now();
     eprintln!("[build] {what} (release, static) …");
-    let mut command = cargo();
-    command.args(["build", "--release", "--locked", "--target", &triple]);
-    for package in packages {
-        command.args(["-p", package]);
-    }
-    command.args(flags).env("RUSTFLAGS", "-C target-feature=+crt-static");
-    run(&mut command)?;
+    run(static_build(packages)?.args(flags))?;
     eprintln!("[build] done in {} s", started.elapsed().as_secs());
-    Ok(Programs { dir: target_dir().join(triple).join("release") })
+    Ok(Programs { dir: target_dir().join(host_triple()?).join("release") })
 }
 
-fn host_triple() -> Result<String> {
+/// The cargo command for a statically linked release build.
+pub fn static_build(packages: &[&str]) -> Result<Command> {
+    let mut command = cargo();
+    // Without `--target`, the static flag would also apply to procedural macros, which must be dynamic.
+    command.args(["build", "--release", "--locked", "--target", &host_triple()?]);
+    command.args(packages.iter().flat_map(|package| ["-p", *package]));
+    command.env("RUSTFLAGS", "-C target-feature=+crt-static");
+    Ok(command)
+}
+
+pub fn host_triple() -> Result<String> {
     let version = output(Command::new("rustc").arg("-vV"))?;
     let line = version.lines().find_map(|l| l.strip_prefix("host: ")).context("`rustc -vV` names no host")?;
     Ok(line.to_owned())

@@ -357,13 +357,13 @@ fn ready_nodes(kubectl: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes the image: the last stage of the Dockerfile alone, from programs compiled outside. The node may be another build.
-pub fn build_image(programs: &Programs, node: &Path, image: &str) -> Result<()> {
+/// Makes the image: the last stage of the Dockerfile alone, from programs compiled outside.
+pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     let engine = Engine::ensure()?;
     step("kind", &format!("building {image}"), || {
         let context = image_context(&[
             (&programs.operator(), "quorate-operator"),
-            (node, "quorate-node"),
+            (&programs.node(), "quorate-node"),
             (&programs.transactions(), "quorate-tx"),
             (&programs.backup(), "quorate-backup"),
             (&programs.plugin(), "kubectl-quorate"),

@@ -12,8 +12,6 @@ use crate::{kind, tools};
 
 /// The image tag the suite builds and loads; the chart is told to use it.
 const IMAGE: &str = "quorate:dev";
-/// The same with the node of the release before, from which members are upgraded.
-const PREVIOUS_IMAGE: &str = "quorate:previous";
 /// The image of the end-to-end driver, with etcdctl beside it.
 const DRIVER_IMAGE: &str = "quorate-e2e:dev";
 /// Where the chart is installed.
@@ -38,7 +36,7 @@ pub struct E2eArgs {
     /// Leave kind running afterwards
     #[arg(long)]
     keep: bool,
-    /// Every scenario on Kubernetes instead of those a change must pass; writes docs/scenarios.md, with --only the rows that were run
+    /// Every scenario on Kubernetes instead of those a change must pass; without --only, writes target/reports/scenarios.md
     #[arg(long)]
     all: bool,
     /// On Kubernetes only scenarios whose name contains one of these words, comma separated
@@ -58,12 +56,6 @@ enum Which {
 }
 
 impl E2eArgs {
-    /// Scenarios that upgrade from another build are among those that may run.
-    fn needs_previous(&self) -> bool {
-        let kubernetes = matches!(self.which, Which::Kubernetes | Which::Both) && !self.current_context;
-        kubernetes && self.only.as_ref().map_or(self.all, |words| self.all && words.contains("builds"))
-    }
-
     /// The part that `cargo xtask test` runs.
     fn on_kind() -> E2eArgs {
         E2eArgs { which: Which::Kubernetes, current_context: false, keep: false, all: false, only: None }
@@ -197,12 +189,7 @@ fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     if !args.current_context {
         kind::down_if_left(TEST_NAMESPACE)?;
     }
-    let previous = if args.needs_previous() { Some(cmd::build_previous_node(&PROGRAMS)?) } else { None };
     let target = TestCluster::bring_up(programs, &tools, args.current_context)?;
-    if let (Some(node), Some(cluster)) = (previous, &target.kind) {
-        kind::build_image(programs, &node, PREVIOUS_IMAGE)?;
-        cluster.load_image(PREVIOUS_IMAGE)?;
-    }
     let audit_from = target.audit_log_bytes();
     // Installed, then upgraded, as a person's second install would be.
     let install = || target.install_chart(&["certManager=true"]);
@@ -257,7 +244,7 @@ impl TestCluster {
             return Ok(TestCluster { kubeconfig, kubectl, helm, kind: None });
         }
         let cluster = kind::up()?;
-        kind::build_image(programs, &programs.node(), IMAGE)?;
+        kind::build_image(programs, IMAGE)?;
         cluster.load_image(IMAGE)?;
         if programs.e2e().exists() {
             kind::build_driver_image(&programs.e2e(), tools, DRIVER_IMAGE)?;
@@ -313,13 +300,13 @@ impl TestCluster {
                 command.env("DOCKER_HOST", host);
             }
         }
-        if args.needs_previous() {
-            command.args(["--previous-image", PREVIOUS_IMAGE]);
-        }
         command.arg("--plugin").arg(programs.plugin());
         command.arg("--helm").arg(&self.helm).args(["--chart", "charts/quorate"]);
         if args.all {
-            command.args(["--all", "--table", "docs/scenarios.md"]);
+            command.arg("--all");
+        }
+        if args.all && args.only.is_none() {
+            command.arg("--table").arg(cmd::report_path("scenarios.md")?);
         }
         if let Some(only) = &args.only {
             command.args(["--only", only]);
