@@ -89,6 +89,79 @@ fn pure_crates_hold_no_clock_no_randomness_no_async_and_no_hash_order() {
     }
 }
 
+/// The modules of `node/src`, lowest first, each with the names that the crate root exports for it.
+const NODE_LAYERS: [&[&str]; 13] = [
+    &["system", "hash", "random"],
+    &["tls"],
+    &["dial"],
+    &["config", "Args"],
+    &["storage"],
+    &["mailbox"],
+    &["transport"],
+    &["replica"],
+    &["features"],
+    &["recovery"],
+    &["api"],
+    &["startup", "run"],
+    &["fuzzing"],
+];
+
+#[test]
+fn node_modules_import_only_from_lower_layers() {
+    let src = root().join("node/src");
+    let layer = |name: &str| NODE_LAYERS.iter().position(|names| names.contains(&name));
+    let (mut checked, mut upward) = (0, Vec::new());
+    for file in rust_files(&src) {
+        let path = file.strip_prefix(&src).expect("under node/src").display().to_string();
+        let module: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        if ["lib", "main", "bin"].contains(&module[0]) {
+            continue;
+        }
+        let own = layer(module[0]).unwrap_or_else(|| panic!("add {} to NODE_LAYERS", module[0]));
+        let text = std::fs::read_to_string(&file).expect("source files are text");
+        let absolute = names_after("crate::", &text);
+        // In an inline module the same path ends below the crate root, so only names of layers count.
+        let mut relative = names_after(&"super::".repeat(module.len()), &text);
+        relative.retain(|name| layer(name).is_some());
+        for name in absolute.into_iter().chain(relative) {
+            checked += 1;
+            if layer(&name).is_none_or(|other| other > own) {
+                upward.push(format!("{path} imports {name}"));
+            }
+        }
+    }
+    assert!(checked > 100, "only {checked} imports were found");
+    assert!(upward.is_empty(), "move the shared item to a lower layer, or pass a callback:\n{}", upward.join("\n"));
+}
+
+/// The first segment of every path that follows `prefix`, including each path of a `{…}` group.
+fn names_after(prefix: &str, source: &str) -> Vec<String> {
+    let code: String = source.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+    let name =
+        |path: &str| path.trim_start().chars().take_while(|c| c.is_alphanumeric() || "_*".contains(*c)).collect();
+    let mut names: Vec<String> = Vec::new();
+    for rest in code.split(prefix).skip(1) {
+        names.push(name(rest));
+        let mut depth = 0;
+        for (at, c) in rest.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (0, _) => break,
+                (1, '{' | ',') => names.push(name(&rest[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+#[test]
+fn imports_are_found_in_groups_and_expressions() {
+    let source = "use crate::{\n a::{x, y},\n b,\n};\n// crate::comment\nlet n = crate::c::f(p, q);";
+    assert_eq!(names_after("crate::", source), ["a", "b", "c"]);
+}
+
 #[test]
 fn every_script_lies_where_a_test_reads_it() {
     for (_, dir) in PURE {

@@ -1,6 +1,9 @@
 //! The shell of one member: threads, sockets, files. Decisions about consensus are the core's, about data the machine's.
 //!
 //! `driver` is the only loop over the core; see its header for who talks to whom.
+//!
+//! A module imports only from those before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`, `dial`,
+//! `config`, `storage`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
 
 pub mod api;
 pub mod config;
@@ -17,10 +20,10 @@ pub mod tls;
 mod transport;
 
 use anyhow::{Context, Result};
-use ring::rand::{SecureRandom, SystemRandom};
 
 pub use config::args::Args;
-pub use startup::bootstrap::hash;
+pub use system::ids::hash;
+use system::ids::random;
 
 /// Runs a member until it is told to stop, or until it may not speak any more (an error).
 pub fn run(args: Args) -> Result<()> {
@@ -46,11 +49,4 @@ fn runtime(name: &str, threads: usize) -> Result<tokio::runtime::Runtime> {
     let built =
         tokio::runtime::Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build();
     built.context("cannot start the threads that serve")
-}
-
-fn random() -> Result<u64> {
-    let mut bytes = [0; 8];
-    let drawn = SystemRandom::new().fill(&mut bytes);
-    drawn.map_err(|_| anyhow::anyhow!("the operating system gives no random numbers"))?;
-    Ok(u64::from_le_bytes(bytes))
 }

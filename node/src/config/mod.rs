@@ -1,6 +1,8 @@
 //! Flags of a member and settings of a cluster.
 
 pub mod args;
+pub mod compaction;
 pub(crate) mod consistency;
 pub(crate) mod settings;
 pub(crate) mod synchronous;
+pub(crate) mod urls;

@@ -7,84 +7,24 @@
 //! The judge is pure. Rounds never overlap, so the order of calls needs no clock.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use quorate_member::ReadLevel;
 use quorate_raft::RoleName;
-use quorate_raft::types::{Index, MemberId, Time};
+use quorate_raft::types::{Index, MemberId};
 use quorate_state::{AuditMark, Command, Feature};
 use tokio::time::{sleep, timeout};
 
+use crate::replica::findings::{AuditViolation, ViolationKind};
 use crate::replica::handle::Handle;
 use crate::system::clock;
+use crate::transport::frame::{AuditAnswer, AuditQuestion};
 use crate::transport::{Local, ask_auditor};
 
 /// Who does not answer within this is left out of the round: to be silent is no lie.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A violation is told for so long, unless there is another one.
-const TOLD_FOR_US: u64 = 600_000_000;
-/// Marks whose hash a member remembers. Reads follow their mark at once.
-const HASHES_KEPT: usize = 8;
-
-/// What a member is asked to do as any client might.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AuditQuestion {
-    Write {
-        round: u64,
-    },
-    /// What does a linearizable read see? `index` is that of the mark whose hash is wanted.
-    Read {
-        index: Index,
-    },
-    /// What does a read see that must follow this index?
-    ReadAfter {
-        index: Index,
-    },
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AuditAnswer {
-    /// It cannot tell now.
-    Unavailable,
-    Written {
-        mark: AuditMark,
-    },
-    Seen {
-        mark: Option<AuditMark>,
-        state_hash: Option<u64>,
-    },
-}
-
-/// What an audit found that must never be.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum ViolationKind {
-    Linearizability,
-    ReadYourWrites,
-    Divergence,
-}
-
-impl ViolationKind {
-    pub const ALL: [ViolationKind; 3] =
-        [ViolationKind::Linearizability, ViolationKind::ReadYourWrites, ViolationKind::Divergence];
-
-    /// As metrics call it.
-    pub fn name(self) -> &'static str {
-        match self {
-            ViolationKind::Linearizability => "linearizability",
-            ViolationKind::ReadYourWrites => "read-your-writes",
-            ViolationKind::Divergence => "divergence",
-        }
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct AuditViolation {
-    pub kind: ViolationKind,
-    pub text: String,
-}
 
 /// The answers of one round, with who was asked what.
 pub(crate) type RoundAnswer = (MemberId, AuditQuestion, AuditAnswer);
@@ -127,99 +67,28 @@ fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<Aud
     Some(AuditViolation { kind: ViolationKind::Divergence, text })
 }
 
-/// What this member's audits found since its start.
-#[derive(Debug, Default)]
-pub struct AuditFindings {
-    pub checks: AtomicU64,
-    last_check: Mutex<Option<Time>>,
-    violations: [AtomicU64; ViolationKind::ALL.len()],
-    last: Mutex<Option<(Time, String)>>,
-    /// Of the whole state, right after the entry of a mark.
-    hashes: Mutex<Vec<(Index, u64)>>,
-}
-
-impl AuditFindings {
-    pub fn violations(&self, kind: ViolationKind) -> u64 {
-        self.violations[kind as usize].load(Ordering::Relaxed)
-    }
-
-    /// The newest violation in words; empty when there was none of late.
-    pub(crate) fn last(&self, now: Time) -> String {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.as_ref().filter(|(at, _)| now.since(*at) < TOLD_FOR_US).map(|(_, text)| text.clone()).unwrap_or_default()
-    }
-
-    /// Since the last audit; [`u64::MAX`] if there was none.
-    pub(crate) fn age_ms(&self, now: Time) -> u64 {
-        let last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
-        last.map_or(u64::MAX, |at| now.since(at) / 1_000)
-    }
-
-    fn note_check(&self, now: Time) {
-        self.checks.fetch_add(1, Ordering::Relaxed);
-        *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
-    }
-
-    fn note(&self, violation: &AuditViolation) {
-        tracing::error!(kind = violation.kind.name(), "the auditor found a violation: {}", violation.text);
-        self.violations[violation.kind as usize].fetch_add(1, Ordering::Relaxed);
-        let told = Some((clock::now(), violation.text.clone()));
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = told;
-    }
-
-    pub(crate) fn note_hash(&self, index: Index, hash: u64) {
-        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
-        if hashes.len() == HASHES_KEPT {
-            hashes.remove(0);
+/// Answers an audit request on this member.
+pub(crate) async fn answer(handle: Handle, question: AuditQuestion) -> AuditAnswer {
+    let (overview, index) = match question {
+        AuditQuestion::Write { round } => {
+            let written = handle.propose(&Command::Audit { round }).await;
+            let mark = handle.overview().catalog().audit_mark();
+            return match (written, mark) {
+                (Ok(applied), Some(mark)) if applied.outcome.is_ok() && mark.round == round => {
+                    AuditAnswer::Written { mark }
+                }
+                _ => AuditAnswer::Unavailable,
+            };
         }
-        hashes.push((index, hash));
-    }
-
-    fn hash_at(&self, index: Index) -> Option<u64> {
-        let hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
-        hashes.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
-    }
-}
-
-/// Answers for this member.
-#[derive(Debug)]
-pub(crate) struct Witness {
-    handle: Handle,
-}
-
-/// Set once this member runs.
-pub(crate) type WitnessSlot = OnceLock<Witness>;
-
-impl Witness {
-    pub(crate) fn new(handle: Handle) -> Witness {
-        Witness { handle }
-    }
-
-    pub(crate) async fn answer(&self, question: AuditQuestion) -> AuditAnswer {
-        let handle = &self.handle;
-        let (overview, index) = match question {
-            AuditQuestion::Write { round } => {
-                let written = handle.propose(&Command::Audit { round }).await;
-                let mark = handle.overview().catalog().audit_mark();
-                return match (written, mark) {
-                    (Ok(applied), Some(mark)) if applied.outcome.is_ok() && mark.round == round => {
-                        AuditAnswer::Written { mark }
-                    }
-                    _ => AuditAnswer::Unavailable,
-                };
-            }
-            AuditQuestion::Read { index } => (handle.linearizable_overview().await.ok(), index),
-            AuditQuestion::ReadAfter { index } => {
-                (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index)
-            }
-        };
-        match overview {
-            None => AuditAnswer::Unavailable,
-            Some(overview) => AuditAnswer::Seen {
-                mark: overview.catalog().audit_mark(),
-                state_hash: handle.audit_findings().hash_at(index),
-            },
-        }
+        AuditQuestion::Read { index } => (handle.linearizable_overview().await.ok(), index),
+        AuditQuestion::ReadAfter { index } => (handle.overview_at(ReadLevel::From { from: index }).await.ok(), index),
+    };
+    match overview {
+        None => AuditAnswer::Unavailable,
+        Some(overview) => AuditAnswer::Seen {
+            mark: overview.catalog().audit_mark(),
+            state_hash: handle.audit_findings().hash_at(index),
+        },
     }
 }
 
@@ -242,7 +111,7 @@ async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round:
     let ask = async |member: MemberId, question: AuditQuestion| {
         let answer = async {
             if member == handle.identity().member_id {
-                return Witness::new(handle.clone()).answer(question).await;
+                return answer(handle.clone(), question).await;
             }
             ask_auditor(local, member, question).await.unwrap_or_else(|error| {
                 tracing::debug!(%member, "left out of an audit: {error:#}");
@@ -310,12 +179,5 @@ mod tests {
         assert_eq!(of(&[5, 9, 5]), ["at entry 50 the state of 2 differs from that of the others"]);
         assert_eq!(of(&[5, 9]), ["at entry 50 the state of 1, 2 differs from that of the others"]);
         assert!(of(&[5, 5, 5]).is_empty());
-    }
-
-    #[test]
-    fn only_the_newest_hashes_are_kept() {
-        let findings = AuditFindings::default();
-        (1..=20).for_each(|index| findings.note_hash(index, index * 10));
-        assert_eq!((findings.hash_at(20), findings.hash_at(1)), (Some(200), None));
     }
 }

@@ -7,14 +7,12 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
-use clap::ValueEnum;
 use futures::future::join_all;
 use quorate_raft::RoleName;
 use quorate_state::Command;
 use tokio::time::{Instant, sleep};
 
-use crate::config::args::units;
+use crate::config::compaction::Retention;
 use crate::replica::handle::Handle;
 
 /// Entries that go on with a compaction, proposed at one time: some thousand changes, a few milliseconds.
@@ -26,59 +24,6 @@ const LOOKS: u32 = 10;
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(360);
 const REVISIONS_LOOK: Duration = Duration::from_secs(10);
-const HOUR: Duration = Duration::from_secs(3600);
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CompactionMode {
-    Periodic,
-    Revision,
-}
-
-#[derive(clap::Args, Clone, Debug)]
-pub struct CompactionArgs {
-    /// Unit of --auto-compaction-retention: `periodic` for a time, `revision` for a number of revisions
-    #[arg(long, value_enum, default_value = "periodic")]
-    pub auto_compaction_mode: CompactionMode,
-    /// How much history of keys is kept: a time such as 10m, a plain number of hours, or a number of revisions. Older versions are
-    /// removed automatically. 0 turns this off
-    #[arg(long, default_value = "0")]
-    pub auto_compaction_retention: String,
-}
-
-/// What the leader keeps.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Retention {
-    Time(Duration),
-    Revisions(i64),
-}
-
-impl CompactionArgs {
-    /// None: nothing is compacted without being asked.
-    ///
-    /// # Errors
-    /// The sentence names the flag, the value and the remedy.
-    pub fn retention(&self) -> Result<Option<Retention>> {
-        let text = self.auto_compaction_retention.trim();
-        let number = text.parse::<u32>().ok();
-        let retention = match (self.auto_compaction_mode, number) {
-            _ if text.is_empty() || number == Some(0) => return Ok(None),
-            (CompactionMode::Periodic, Some(hours)) => Retention::Time(HOUR * hours),
-            (CompactionMode::Revision, Some(revisions)) => Retention::Revisions(i64::from(revisions)),
-            (CompactionMode::Periodic, None) => match units::duration(text) {
-                Ok(time) if time.is_zero() => return Ok(None),
-                Ok(time) => Retention::Time(time),
-                Err(_) => bail!(
-                    "--auto-compaction-retention is {text:?}: give hours such as 1, a time such as 10m or 1h30m, or 0 for never"
-                ),
-            },
-            (CompactionMode::Revision, None) => bail!(
-                "--auto-compaction-retention is {text:?} with --auto-compaction-mode=revision: give a number of revisions such as \
-                 1000, or set the mode to periodic"
-            ),
-        };
-        Ok(Some(retention))
-    }
-}
 
 /// Which revision to compact to. Pure; every member keeps count, so that whoever comes to lead can go on.
 #[derive(Debug)]
@@ -157,39 +102,6 @@ pub(crate) async fn finish(handle: Handle) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn retention(mode: CompactionMode, text: &str) -> Result<Option<Retention>> {
-        CompactionArgs { auto_compaction_mode: mode, auto_compaction_retention: text.to_owned() }.retention()
-    }
-
-    #[test]
-    fn flags_mean_what_they_mean_in_etcd() {
-        let minutes = |n: u64| Some(Retention::Time(Duration::from_secs(60 * n)));
-        for (text, wanted) in
-            [("0", None), ("", None), ("0s", None), ("1", minutes(60)), ("10m", minutes(10)), ("1h30m", minutes(90))]
-        {
-            assert_eq!(retention(CompactionMode::Periodic, text).expect(text), wanted, "{text}");
-        }
-        assert_eq!(retention(CompactionMode::Revision, "1000").expect("a number"), Some(Retention::Revisions(1000)));
-        assert_eq!(retention(CompactionMode::Revision, "0").expect("a number"), None);
-    }
-
-    #[test]
-    fn what_cannot_be_read_is_refused_with_flag_value_and_remedy() {
-        for (mode, text) in [
-            (CompactionMode::Periodic, "-1"),
-            (CompactionMode::Periodic, "10 minutes"),
-            (CompactionMode::Periodic, "5d"),
-            (CompactionMode::Periodic, "h"),
-            (CompactionMode::Revision, "10m"),
-        ] {
-            let error = retention(mode, text).expect_err(text).to_string();
-            assert!(
-                error.contains("--auto-compaction-retention") && error.contains(text) && error.contains("give"),
-                "{error}"
-            );
-        }
-    }
 
     #[test]
     fn a_period_is_kept_whole_and_little_more() {

@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::handle::{CallError, Handle};
 use crate::system::clock;
+use crate::transport::frame::LeaseAnswer;
+pub(crate) use crate::transport::frame::LeaseQuestion;
 use crate::transport::{LeaderLink, Local};
 
 /// How often a leader looks for leases that have expired.
@@ -25,22 +27,6 @@ const ENDED_AT_ONCE: usize = 500;
 const PROOF_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// Between two tries to find a leader that answers.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LeaseQuestion {
-    /// Begin the lease's time anew, and say how long it is.
-    KeepAlive(i64),
-    TimeToLive(i64),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LeaseAnswer {
-    /// Somebody else may know.
-    NotLeading,
-    /// There is no such lease, or it is about to end.
-    NotFound,
-    Lives(LeaseTime),
-}
 
 /// The leader's part.
 #[derive(Debug)]
@@ -129,8 +115,7 @@ struct LeaseServiceInner {
 impl LeaseService {
     pub(crate) fn new(handle: Handle, local: Arc<Local>) -> LeaseService {
         let keeper = Arc::new(LeaseKeeper { handle, lessor: Mutex::default() });
-        // It is set once, here.
-        let _ = local.leases.set(keeper.clone());
+        local.handlers.leases.set(keeper.clone(), |keeper, question| async move { keeper.answer(question).await });
         LeaseService(Arc::new(LeaseServiceInner { keeper, leader: LeaderLink::new(local) }))
     }
 

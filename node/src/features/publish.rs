@@ -36,7 +36,7 @@ pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<Strin
             continue;
         }
         // Members that start together compete; the loser of a compare-and-set looks again.
-        if let Err(error) = handle.change(Some(at), Change::UpdateInfo { id: own, info: wanted }).await {
+        if let Err(error) = handle.change_now(Some(at), Change::UpdateInfo { id: own, info: wanted }).await {
             tracing::debug!("own name and client URLs not published yet: {error}");
         }
     }

@@ -10,17 +10,14 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
 
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
-use quorate_patterns::TransactionState;
 use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Token};
-use quorate_state::{
-    Applied, ClusterVersion, Command, KeyValue, Machine, Response, StateTurn, StateWriter, TransactionAnswer,
-    TransactionCommand, View,
-};
+use quorate_state::{Applied, ClusterVersion, Command, KeyValue, Machine, StateTurn, StateWriter, View};
 use tokio::sync::oneshot;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
-use crate::replica::handle::{Shared, TransactionNews};
+use crate::replica::shared::Shared;
+use crate::replica::transaction_news::{TransactionNews, transaction_news};
 use crate::storage::checkpoints::{Checkpoint, Staged, beside};
 use crate::storage::versions;
 
@@ -78,20 +75,6 @@ struct Owed {
     answers: Vec<(Token, Applied)>,
     batches: Vec<EventBatch>,
     transactions: Vec<TransactionNews>,
-}
-
-/// What an entry has done to the record of a transaction.
-fn transaction_news(at: Index, command: &Command, applied: &Applied) -> Option<TransactionNews> {
-    let Ok(Response::Transaction { answer, .. }) = &applied.outcome else { return None };
-    match (command, answer) {
-        (Command::Transaction(TransactionCommand::Begin(_)), TransactionAnswer::Begun { number }) if *number == at => {
-            Some(TransactionNews::Changed { at, number: at, state: TransactionState::Initiated })
-        }
-        (Command::Transaction(TransactionCommand::Step { number, .. }), TransactionAnswer::Stepped(Some(state))) => {
-            Some(TransactionNews::Changed { at, number: *number, state: *state })
-        }
-        _ => None,
-    }
 }
 
 impl Applier {

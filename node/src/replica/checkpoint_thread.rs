@@ -6,7 +6,7 @@ use quorate_member::MemberInput;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
-use crate::replica::handle::Shared;
+use crate::replica::shared::Shared;
 use crate::storage::checkpoints::{Checkpoint, Snapshots};
 
 /// Writes checkpoints in the background. A checkpoint beyond the local durable index waits: the leader may commit

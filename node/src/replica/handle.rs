@@ -4,304 +4,43 @@
 //! this member, and answered by the machine. [`CallError::Unknown`] means it may or may not take effect; every other
 //! error means it certainly did not.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::BytesMut;
-use quorate_member::monitoring::Monitored;
-use quorate_member::{
-    BatchSizes, MemberInput, Patience, ReadLevel, ReplicationDemand, ReplicationReport, encode_proposal,
-};
-use quorate_patterns::TransactionState;
+use quorate_member::{MemberInput, ReadLevel, ReplicationDemand, ReplicationReport, encode_proposal};
 use quorate_raft::RoleName;
 use quorate_raft::io::{Change, ReadMode};
 use quorate_raft::types::{ConfigId, Index, MemberId, Term, Token};
-use quorate_state::{Applied, Command, Event, EventKind, Overview, PendingWrite, StateReader, View};
+use quorate_state::{Applied, Command, Overview, PendingWrite, View};
 use tokio::sync::{broadcast, oneshot};
 
-use crate::features::auditor::AuditFindings;
+use super::findings::AuditFindings;
+use super::status::KeyChanges;
+use super::waiters::{Answered, GiveUp};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::storage::checkpoints::Snapshots;
 use crate::storage::disk::{DiskHealth, Fullness};
 use crate::system::clock;
 use crate::system::durable_file::write_durably;
+use crate::system::durations::Durations;
 use crate::system::memory::Memory;
 use crate::transport::Traffic;
 
+pub(crate) use super::shared::Shared;
+pub use super::status::{Identity, NodeStatus};
+pub(crate) use super::transaction_news::TransactionNews;
 pub use crate::mailbox::channels::EventBatch;
 pub use quorate_member::CallError;
 
 /// Batches of watch events that a slow subscriber may lag behind before it must read history from a view.
 pub const EVENT_BATCHES_BUFFERED: usize = 4096;
-/// Requests that wait for an answer at one time; more are refused at once.
-const REQUESTS_WAITING_MAX: usize = 100_000;
 /// Requests end in the driver after the time they have; this long after it nobody waits for the driver any more.
 const DRIVER_LATE: Duration = Duration::from_secs(1);
 
-/// What a member says about itself. Instants are microseconds of the driver's clock.
-#[derive(Clone, Debug)]
-pub struct NodeStatus {
-    pub raft: quorate_raft::Status,
-    /// When this was taken.
-    pub at_us: u64,
-    pub leader_changes: u64,
-    pub monitored: Monitored,
-    /// When this member last became leader; it may have stopped leading since.
-    pub led_since_us: u64,
-    pub failover_count: u64,
-    pub last_failover_ms: u64,
-    pub is_activated: bool,
-    pub batch_sizes: BatchSizes,
-    /// Inputs handled so far: moves while the driver lives.
-    pub inputs: u64,
-}
-
-/// What never changes while a member runs.
-#[derive(Clone, Debug)]
-pub struct Identity {
-    pub cluster_id: u64,
-    pub member_id: MemberId,
-    pub incarnation: u64,
-    pub generation: u64,
-    pub name: String,
-}
-
-type Answered<T> = oneshot::Receiver<Result<T, CallError>>;
-type Awaiting<T> = BTreeMap<Token, oneshot::Sender<Result<T, CallError>>>;
-
-/// Who waits for a write to be applied here. Shared, because the apply thread answers them itself: a way back through the driver
-/// would cost each write two wake-ups. What state a write is in is known to the driver's member alone.
-#[derive(Debug)]
-pub(crate) struct Waiters<T>(Mutex<Awaiting<T>>);
-
-impl<T> Default for Waiters<T> {
-    fn default() -> Waiters<T> {
-        Waiters(Mutex::default())
-    }
-}
-
-impl<T> Waiters<T> {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Awaiting<T>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn expect(&self, token: Token) -> Result<Answered<T>, CallError> {
-        let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.lock();
-        if waiting.len() >= REQUESTS_WAITING_MAX {
-            return Err(CallError::TooManyRequests);
-        }
-        waiting.insert(token, sender);
-        Ok(receiver)
-    }
-
-    /// Answers whoever waits. The caller may have given up; nobody else waits for this answer.
-    pub(crate) fn answer(&self, token: Token, answer: Result<T, CallError>) {
-        let sender = self.lock().remove(&token);
-        sender.map(|sender| sender.send(answer));
-    }
-
-    pub(crate) fn fail(&self, token: Token, error: CallError) {
-        self.answer(token, Err(error));
-    }
-
-    /// The driver is gone, and whoever still waits never reached it.
-    pub(crate) fn end(&self) {
-        for sender in std::mem::take(&mut *self.lock()).into_values() {
-            let _ = sender.send(Err(CallError::Stopped));
-        }
-    }
-}
-
-/// Tells the driver when the caller of a write went away before its answer came.
-struct GiveUp<'a, T> {
-    waiters: &'a Waiters<T>,
-    inbox: &'a Inbox,
-    token: Token,
-}
-
-impl<T> Drop for GiveUp<'_, T> {
-    fn drop(&mut self) {
-        if self.waiters.lock().remove(&self.token).is_some() {
-            self.inbox.tell(MemberInput::GiveUp { token: self.token });
-        }
-    }
-}
-
-/// About transactions that this cluster coordinates.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum TransactionNews {
-    /// The entry at `at` has brought a record to this state, or left it there.
-    Changed { at: Index, number: u64, state: TransactionState },
-    /// A snapshot replaced all records: what had changed is not told one by one.
-    Jumped,
-}
-
 /// Of a member that can serve: an election timeout, within these bounds.
 const PROBE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
-
-/// State that threads share for reading.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub identity: Identity,
-    /// The durable note that clients may be served.
-    pub activated: PathBuf,
-    /// Reads the newest state.
-    pub state: StateReader,
-    pub status: ArcSwap<NodeStatus>,
-    pub events: broadcast::Sender<Arc<EventBatch>>,
-    /// Whatever events there were up to this revision have been sent, or came in a snapshot and never will be.
-    pub revision_told: AtomicI64,
-    /// What happens to the records of transactions.
-    pub transactions: broadcast::Sender<TransactionNews>,
-    pub waiters: Waiters<Applied>,
-    /// Who waits for the replicas of a write. None: nobody can tell who holds it.
-    pub replicas: Waiters<Option<ReplicationReport>>,
-    pub numbers: AtomicU64,
-    pub patience: Patience,
-    pub election_timeout: Duration,
-    pub flushes: Durations,
-    pub traffic: Arc<Traffic>,
-    pub disk: DiskHealth,
-    pub memory: Memory,
-    pub fullness: Fullness,
-    /// Told with each turn that a compaction has not been carried out to its end.
-    pub compacting: tokio::sync::Notify,
-    /// Held by the driver while it runs.
-    pub ending: Arc<()>,
-    /// True once this member stops and leads no more, or was removed: clients are sent to other members.
-    pub leaving: tokio::sync::watch::Sender<bool>,
-    /// Reads that wait for a view.
-    pub reads: AtomicUsize,
-    /// When the newest read began that held all that was acknowledged anywhere. 0: none since the start.
-    pub current_at_us: AtomicU64,
-    pub snapshots: Arc<Snapshots>,
-    pub audit: AuditFindings,
-    pub key_changes: KeyChanges,
-}
-
-/// One read that waits.
-struct Reading<'a>(&'a AtomicUsize);
-
-impl Drop for Reading<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Shared {
-    /// The process is about to end: nobody waits for anything.
-    pub fn is_ending(&self) -> bool {
-        Arc::strong_count(&self.ending) == 1
-    }
-
-    /// Waits until clients are to be sent away.
-    pub(crate) async fn left(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
-    }
-
-    /// Of a member that has just started on an empty volume.
-    #[cfg(test)]
-    pub(crate) fn of(node: &quorate_raft::Node, volume: &std::path::Path) -> Shared {
-        let status = NodeStatus {
-            raft: node.status(),
-            at_us: 0,
-            leader_changes: 0,
-            monitored: Monitored::default(),
-            led_since_us: 0,
-            failover_count: 0,
-            last_failover_ms: 0,
-            is_activated: true,
-            batch_sizes: BatchSizes::default(),
-            inputs: 0,
-        };
-        let (member_id, state) = (node.id(), quorate_state::StateWriter::new(quorate_state::Machine::new()).reader());
-        Shared {
-            identity: Identity { cluster_id: 1, member_id, incarnation: 1, generation: 1, name: String::new() },
-            activated: volume.join("activated"),
-            state,
-            status: ArcSwap::from_pointee(status),
-            events: broadcast::channel(1).0,
-            revision_told: AtomicI64::new(0),
-            transactions: broadcast::channel(1).0,
-            waiters: Waiters::default(),
-            replicas: Waiters::default(),
-            numbers: AtomicU64::new(1),
-            patience: Patience::of(150_000),
-            election_timeout: Duration::from_millis(150),
-            flushes: Durations::default(),
-            traffic: Arc::default(),
-            disk: DiskHealth::default(),
-            memory: Memory::open(volume, 0),
-            fullness: Fullness::default(),
-            compacting: tokio::sync::Notify::new(),
-            ending: Arc::default(),
-            leaving: tokio::sync::watch::Sender::new(false),
-            reads: AtomicUsize::new(0),
-            current_at_us: AtomicU64::new(0),
-            snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
-            audit: AuditFindings::default(),
-            key_changes: KeyChanges::default(),
-        }
-    }
-
-    fn reading(&self) -> Result<Reading<'_>, CallError> {
-        let reading = Reading(&self.reads);
-        if self.reads.fetch_add(1, Ordering::Relaxed) >= REQUESTS_WAITING_MAX {
-            return Err(CallError::TooManyRequests);
-        }
-        Ok(reading)
-    }
-}
-
-/// Upper bounds of the buckets of [`Durations`], in microseconds: each about twice the one before.
-pub const DURATION_BUCKETS_US: [u64; 17] = [
-    125, 250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_000_000, 2_000_000,
-    4_000_000, 8_000_000,
-];
-
-/// How long something took, each time since the start.
-#[derive(Debug, Default)]
-pub struct Durations {
-    pub count: AtomicU64,
-    pub sum_us: AtomicU64,
-    pub buckets: [AtomicU64; DURATION_BUCKETS_US.len()],
-}
-
-impl Durations {
-    pub(crate) fn record(&self, took_us: u64) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(took_us, Ordering::Relaxed);
-        if let Some(at) = DURATION_BUCKETS_US.iter().position(|bound| took_us <= *bound) {
-            self.buckets[at].fetch_add(1, Ordering::Relaxed);
-        }
-    }
-}
-
-/// Changes of keys that this member has applied since its start, whoever asked for them.
-#[derive(Debug, Default)]
-pub(crate) struct KeyChanges {
-    pub puts: AtomicU64,
-    pub deletes: AtomicU64,
-}
-
-impl KeyChanges {
-    pub(crate) fn note(&self, events: &[Event]) {
-        for event in events {
-            let count = match event.kind {
-                EventKind::Put => &self.puts,
-                EventKind::Delete => &self.deletes,
-            };
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-}
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
@@ -526,10 +265,7 @@ impl Handle {
     }
 
     /// A membership change, compared with `expect`. Any member takes it and asks the leader.
-    pub async fn change(&self, expect: Option<ConfigId>, change: Change) -> Result<ConfigId, CallError> {
-        self.change_after_registers(expect, change).await
-    }
-
+    /// A change that removes a voter must go through `registers::change_members` instead.
     pub(crate) async fn change_now(&self, expect: Option<ConfigId>, change: Change) -> Result<ConfigId, CallError> {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(DriverInput::Change { expect, change, sender })?;

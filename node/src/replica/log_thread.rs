@@ -11,7 +11,7 @@ use quorate_raft::types::{Record, Time, WriteSeq};
 
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::replica::handle::Shared;
+use crate::replica::shared::Shared;
 use crate::system::clock;
 
 /// After this long without a write the tail is sealed with a durable watermark and old segments are tended to.

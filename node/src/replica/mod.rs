@@ -3,6 +3,11 @@
 pub(crate) mod apply;
 pub(crate) mod checkpoint_thread;
 pub(crate) mod driver;
+pub(crate) mod findings;
 pub mod handle;
 pub(crate) mod log_thread;
 pub(crate) mod repair;
+mod shared;
+pub(crate) mod status;
+mod transaction_news;
+pub(crate) mod waiters;

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::replica::handle::Shared;
+use crate::replica::shared::Shared;
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Hello};
 

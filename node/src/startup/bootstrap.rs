@@ -11,6 +11,8 @@ use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered,
 use tokio::sync::watch;
 
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
+use crate::config::urls::{authority, parse_cluster};
+use crate::hash;
 use crate::replica::repair;
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
@@ -32,31 +34,6 @@ pub(crate) struct OpenedDirectory {
     pub generation: u64,
     /// Members known before the log says so: those a joiner was told of.
     pub known: Membership,
-}
-
-/// FNV-1a over the parts, finished with a mix. Never 0, which means "nobody".
-pub fn hash(parts: &[&str]) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325u64;
-    for part in parts {
-        for byte in part.bytes().chain([0xff]) {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-    hash = (hash ^ (hash >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    (hash ^ (hash >> 29)).max(1)
-}
-
-/// NAME=URL pairs; a name may come more than once.
-pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
-    let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for pair in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
-        let (name, url) =
-            pair.split_once('=').with_context(|| format!("--initial-cluster: {pair:?} is not NAME=PEER-URL"))?;
-        transport::authority(url).with_context(|| format!("--initial-cluster: member {name:?}"))?;
-        members.entry(name.to_owned()).or_default().push(url.to_owned());
-    }
-    ensure!(!members.is_empty(), "--initial-cluster is empty: write NAME=PEER-URL for each member");
-    Ok(members)
 }
 
 fn sorted(urls: &[String]) -> Vec<&str> {
@@ -261,8 +238,7 @@ async fn create(
 
 /// Whether two members' URLs have an address in common. The scheme is how it is spoken to, not where it is.
 fn are_of_one(some: &[String], others: &[String]) -> bool {
-    let addresses =
-        |urls: &[String]| urls.iter().filter_map(|url| transport::authority(url).ok()).collect::<BTreeSet<String>>();
+    let addresses = |urls: &[String]| urls.iter().filter_map(|url| authority(url).ok()).collect::<BTreeSet<String>>();
     !addresses(some).is_disjoint(&addresses(others))
 }
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use tokio::net::{TcpListener, TcpSocket, lookup_host};
 
+use crate::config::urls::authority;
 use crate::tls::{self, Mode};
-use crate::transport::authority;
 
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: u32 = 1024;

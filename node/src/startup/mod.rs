@@ -8,13 +8,12 @@ pub(crate) mod listen;
 pub(crate) mod threads;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use arc_swap::ArcSwap;
-use quorate_member::monitoring::Monitored;
-use quorate_member::{BatchLimits, BatchSizes, Member, MemberInput, MemberSettings, OWN_TOKENS, Patience};
+use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, Patience};
 use quorate_raft::settings::LeaseSettings;
 use quorate_raft::types::{MemberId, SnapshotMeta};
 use quorate_raft::{Node, Settings};
@@ -32,17 +31,20 @@ use crate::features::{auditor, compaction};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox;
 use crate::mailbox::inbox::Inbox;
-use crate::replica::handle::{
-    Durations, EVENT_BATCHES_BUFFERED, Handle, Identity, KeyChanges, NodeStatus, Shared, Waiters,
-};
+use crate::replica::findings::AuditFindings;
+use crate::replica::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared};
+use crate::replica::status::KeyChanges;
+use crate::replica::waiters::Waiters;
 use crate::replica::{driver, repair};
 use crate::startup::bootstrap::OpenedDirectory;
-use crate::startup::threads::{Threads, spawn};
+use crate::startup::threads::Threads;
 use crate::storage::checkpoints::{Snapshots, Unreadable};
 use crate::storage::vote_promise::VotePromise;
 use crate::storage::{checkpoints, disk, versions};
 use crate::system::connections::Connections;
+use crate::system::durations::Durations;
 use crate::system::memory::Memory;
+use crate::system::threads::spawn;
 use crate::system::{clock, durable_file};
 use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, Peers};
@@ -55,7 +57,7 @@ const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let mut interrupts = take_directory(&args)?;
-    let tls = Tls::from_args(&args)?;
+    let tls = args.open_tls()?;
     let Some(listeners) = interrupts.unless_told(AllListeners::bind(&args)).await? else { return Ok(()) };
     tokio::spawn(tls.clone().keep_fresh());
     // Gigabytes, or a disk that does not answer.
@@ -280,6 +282,7 @@ impl Origin<'_> {
     ) -> Result<Shared> {
         let activated = self.args.data_dir.join("activated");
         let is_noted = activated.try_exists().with_context(|| format!("cannot look for {}", activated.display()))?;
+        let is_activated = !self.args.await_activation || is_noted;
         Ok(Shared {
             identity: Identity {
                 cluster_id: self.opened.identity.cluster_id,
@@ -290,18 +293,7 @@ impl Origin<'_> {
             },
             activated,
             state,
-            status: ArcSwap::from_pointee(NodeStatus {
-                raft: node.status(),
-                at_us: clock::now().0,
-                leader_changes: 0,
-                monitored: Monitored::default(),
-                led_since_us: 0,
-                failover_count: 0,
-                last_failover_ms: 0,
-                is_activated: !self.args.await_activation || is_noted,
-                batch_sizes: BatchSizes::default(),
-                inputs: 0,
-            }),
+            status: ArcSwap::from_pointee(NodeStatus::at_start(node.status(), clock::now().0, is_activated)),
             events: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             revision_told: AtomicI64::new(0),
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
@@ -322,7 +314,7 @@ impl Origin<'_> {
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
             snapshots: snapshots.clone(),
-            audit: auditor::AuditFindings::default(),
+            audit: AuditFindings::default(),
             key_changes: KeyChanges::default(),
         })
     }
@@ -369,9 +361,7 @@ impl Origin<'_> {
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),
             plane: tls.peer.clone(),
-            leases: OnceLock::new(),
-            registers: OnceLock::new(),
-            witness: auditor::WitnessSlot::new(),
+            handlers: transport::PeerHandlers::default(),
         })
     }
 
@@ -421,8 +411,7 @@ fn start_services(
     tokio::spawn(compaction::finish(handle.clone()));
     tokio::spawn(leases.keeper().clone().end_expired());
     tokio::spawn(registers.clone().follow());
-    // It is set once, here.
-    let _ = local.witness.set(auditor::Witness::new(handle.clone()));
+    local.handlers.audits.set(handle.clone(), auditor::answer);
     if !args.audit_interval.is_zero() {
         tokio::spawn(auditor::run(handle.clone(), local.clone(), args.audit_interval));
     }

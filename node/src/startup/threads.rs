@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, mpsc};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use quorate_member::Member;
 use quorate_raft::types::SnapshotMeta;
 use quorate_state::StateWriter;
@@ -14,6 +14,7 @@ use crate::replica::handle::Shared;
 use crate::replica::{apply, checkpoint_thread, log_thread};
 use crate::startup::{halted_file, stall_us};
 use crate::storage::checkpoints::Snapshots;
+use crate::system::threads::spawn;
 use crate::system::{clock, memory};
 use crate::transport::Peers;
 
@@ -78,31 +79,5 @@ impl Threads<'_> {
             drop(ending);
             result
         })
-    }
-}
-
-/// A panic in any thread ends the whole process: half a member is worse than none.
-pub(crate) fn spawn<T: Send + 'static>(
-    name: &str,
-    body: impl FnOnce() -> T + Send + 'static,
-) -> Result<std::thread::JoinHandle<T>> {
-    let guarded = move || {
-        let bomb = Bomb;
-        let value = body();
-        std::mem::forget(bomb);
-        value
-    };
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(guarded)
-        .with_context(|| format!("cannot start thread {name}"))
-}
-
-struct Bomb;
-
-impl Drop for Bomb {
-    fn drop(&mut self) {
-        // The panic itself was printed already.
-        std::process::abort();
     }
 }

@@ -3,5 +3,8 @@
 pub(crate) mod clock;
 pub(crate) mod connections;
 pub(crate) mod durable_file;
+pub(crate) mod durations;
+pub(crate) mod ids;
 pub mod memory;
 pub(crate) mod notify;
+pub(crate) mod threads;

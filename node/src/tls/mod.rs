@@ -38,8 +38,6 @@ use speech::Speech;
 pub use speech::Version;
 pub(crate) use stream::Stream;
 
-use crate::Args;
-
 /// How often the files are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// So many complaints about callers are told in so long a time; the others are counted.
@@ -347,9 +345,15 @@ pub(crate) fn mode_of(flag: Option<Mode>, url: &str) -> Mode {
     flag.unwrap_or_else(|| Mode::of_url(url))
 }
 
+/// The URLs on which each plane listens.
+pub(crate) struct ListenUrls<'a> {
+    pub client: Vec<&'a String>,
+    pub peer: Vec<&'a String>,
+    pub admin: Vec<&'a String>,
+}
+
 impl Tls {
-    pub fn from_args(args: &Args) -> Result<Tls> {
-        let tls = &args.tls;
+    pub(crate) fn open(tls: &TlsArgs, urls: ListenUrls<'_>) -> Result<Tls> {
         let cluster = tls.tls_cluster.as_ref();
         let client = Flags {
             role: Role::Client,
@@ -361,7 +365,7 @@ impl Tls {
             common_names: &tls.client_cert_allowed_cn,
             mode: tls.client_tls_mode,
             speech: Speech::with_clients(tls)?,
-            urls: args.listen_client_urls.iter().chain(&args.listen_metrics_urls).collect(),
+            urls: urls.client,
         };
         let peer = Flags {
             role: Role::Peer,
@@ -373,7 +377,7 @@ impl Tls {
             common_names: &tls.peer_cert_allowed_cn,
             mode: tls.peer_tls_mode,
             speech: Speech::newest(false),
-            urls: args.listen_peer_urls.iter().collect(),
+            urls: urls.peer,
         };
         let admin = Flags {
             role: Role::Admin,
@@ -385,7 +389,7 @@ impl Tls {
             common_names: &tls.admin_cert_allowed_cn,
             mode: tls.admin_tls_mode,
             speech: Speech::newest(true),
-            urls: args.listen_admin_urls.iter().collect(),
+            urls: urls.admin,
         };
         let participants = Arc::default();
         Ok(Tls {

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use quorate_raft::types::MemberId;
 
 use super::Local;
-use super::frame::{ConnectionPurpose, Frame, Hello};
+use super::frame::{AuditAnswer, AuditQuestion, ConnectionPurpose, Frame, Hello};
 use super::link::{connect, read_frame, write_frame};
-use crate::features::auditor::{AuditAnswer, AuditQuestion};
 use crate::tls::Stream;
 
 pub(crate) async fn ask_auditor(local: &Arc<Local>, to: MemberId, question: AuditQuestion) -> Result<AuditAnswer> {
@@ -20,7 +19,7 @@ pub(crate) async fn ask_auditor(local: &Arc<Local>, to: MemberId, question: Audi
 }
 
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
-    let witness = local.witness.get().context("this member has only begun to start")?;
+    let handler = local.handlers.audits.get()?;
     let Frame::AuditAsked(question) = read_frame(stream).await? else { bail!("it asks otherwise") };
-    write_frame(stream, &Frame::AuditAnswer(witness.answer(question).await)).await
+    write_frame(stream, &Frame::AuditAnswer(handler(question).await)).await
 }

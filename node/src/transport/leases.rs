@@ -3,13 +3,12 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use quorate_raft::types::MemberId;
 
 use super::Local;
-use super::frame::{ConnectionPurpose, Frame};
+use super::frame::{ConnectionPurpose, Frame, LeaseAnswer, LeaseQuestion};
 use super::questions::{self, Inquiry, QuestionLink};
-use crate::features::leases::{LeaseAnswer, LeaseQuestion};
 use crate::tls::Stream;
 
 #[derive(Debug)]
@@ -72,6 +71,6 @@ impl LeaderLink {
 
 /// Answers until the other side has no more questions.
 pub(super) async fn answer(stream: Stream, local: &Local) -> Result<()> {
-    let keeper = local.leases.get().context("this member has only begun to start")?;
-    questions::answer::<AboutLeases, _>(stream, |question| async move { Ok(keeper.answer(question).await) }).await
+    let handler = local.handlers.leases.get()?;
+    questions::answer::<AboutLeases, _>(stream, |question| async move { Ok(handler(question).await) }).await
 }

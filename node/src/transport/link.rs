@@ -1,7 +1,7 @@
 //! Connections this member dials.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello};
 use super::shared::SharedSocket;
 use super::{ConnectionLine, FrameWriter, Local, Queued, Refused};
+use crate::config::urls::authority;
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{Mode, Plane, Stream};
 
@@ -30,22 +31,6 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 const REFUSED_PAUSE: Duration = Duration::from_secs(3);
 /// Frames joined into one write.
 const WRITE_BYTES: usize = 1 << 20;
-
-/// `host:port` of a peer or client URL, as it can be looked up.
-pub(crate) fn authority(url: &str) -> Result<String> {
-    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-    let rest = rest.with_context(|| {
-        format!("URL {url:?} starts neither with http:// nor with https://: write https://HOST:PORT")
-    })?;
-    let parts = rest.trim_end_matches('/').rsplit_once(':');
-    let Some((host, port)) = parts.filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) else {
-        bail!("URL {url:?} names no port: write https://HOST:PORT");
-    };
-    // Some installers put every address into brackets, and only those of IPv6 are looked up so.
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let host = bare.filter(|bare| bare.parse::<Ipv4Addr>().is_ok()).unwrap_or(host);
-    Ok(format!("{host}:{port}"))
-}
 
 /// Reads one frame.
 pub(crate) async fn read_frame(stream: &mut (impl AsyncReadExt + Unpin)) -> Result<Frame> {
@@ -290,15 +275,6 @@ mod tests {
     use super::*;
     use crate::tls::Role;
     use tokio::net::TcpListener;
-
-    #[test]
-    fn an_address_of_ipv4_may_stand_in_brackets() {
-        for (url, wanted) in
-            [("https://[10.0.0.1]:2379/", "10.0.0.1:2379"), ("http://[::1]:2379", "[::1]:2379"), ("http://h:1", "h:1")]
-        {
-            assert_eq!(authority(url).expect("valid"), wanted);
-        }
-    }
 
     #[tokio::test]
     async fn an_address_that_takes_connections_and_never_answers_keeps_nobody_from_the_next() {

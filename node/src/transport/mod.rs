@@ -9,6 +9,7 @@
 
 mod audits;
 pub mod frame;
+mod handlers;
 mod identities;
 mod leases;
 mod link;
@@ -23,7 +24,7 @@ mod traffic;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use bytes::{Bytes, BytesMut};
@@ -37,19 +38,17 @@ use tokio::task::AbortHandle;
 pub(crate) use audits::ask_auditor;
 use frame::FRAME_HEADER_BYTES;
 pub use frame::{ConnectionPurpose, Frame, Hello};
+pub(crate) use handlers::PeerHandlers;
 pub use identities::Refused;
 pub(crate) use identities::{Identities, reread_identities};
 pub(crate) use leases::LeaderLink;
-pub(crate) use link::{addresses, ask_members, authority, read_frame};
+pub(crate) use link::{addresses, ask_members, read_frame};
 pub(crate) use listener::serve;
 pub(crate) use peer_restarts::PeerRestarts;
 pub(crate) use registers::RegisterLinks;
 pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
-use crate::features::auditor::WitnessSlot;
-use crate::features::leases::LeaseKeeper;
-use crate::features::registers::RegisterDesk;
 use crate::mailbox::inbox::Inbox;
 use crate::storage::checkpoints::Snapshots;
 use crate::storage::versions::ConnectedVersions;
@@ -82,10 +81,7 @@ pub(crate) struct Local {
     pub peer_restarts: PeerRestarts,
     /// How to dial, and whom to let in.
     pub plane: Arc<Plane>,
-    /// Set once this member runs.
-    pub leases: OnceLock<Arc<LeaseKeeper>>,
-    pub registers: OnceLock<RegisterDesk>,
-    pub witness: WitnessSlot,
+    pub handlers: PeerHandlers,
 }
 
 impl Local {
@@ -388,9 +384,7 @@ pub(crate) mod testing {
             traffic: Arc::default(),
             peer_restarts: PeerRestarts::default(),
             plane: Arc::new(Plane::plain(Role::Peer)),
-            leases: OnceLock::new(),
-            registers: OnceLock::new(),
-            witness: WitnessSlot::new(),
+            handlers: PeerHandlers::default(),
         }
     }
 }

@@ -66,8 +66,8 @@ impl RegisterLinks {
 
 /// Answers until the other side has no more questions. A member that lost its registers closes the connection instead.
 pub(super) async fn answer(mut stream: Stream, local: &Local, from: MemberId) -> Result<()> {
-    let desk = local.registers.get().context("this member has only begun to start")?;
+    let handler = local.handlers.registers.get()?;
     questions::introduce(local, ConnectionPurpose::Registers, from, &mut stream).await?;
-    let reply = |asked| async move { desk.ask(asked).await.context("this member does not answer for registers") };
+    let reply = |asked| async move { handler(asked).await.context("this member does not answer for registers") };
     questions::answer::<AboutRegisters, _>(stream, reply).await
 }

@@ -10,8 +10,8 @@ use quorate_raft::wire::Msg;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{InspectReader, InspectWriter};
 
-use crate::replica::handle::Durations;
 use crate::system::clock;
+use crate::system::durations::Durations;
 
 /// Of every other member.
 #[derive(Debug, Default)]

@@ -11,6 +11,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
+use crate::features::registers::change_members;
 use crate::replica::handle::CallError;
 
 /// A learner is promoted when it is at most this many entries behind.
@@ -43,7 +44,7 @@ pub(crate) async fn ask_for_vote(api: Api) {
         if !api.config().learners.contains(&id) {
             continue;
         }
-        match api.handle().change(None, Change::Promote { id, lag_max: PROMOTE_LAG_MAX }).await {
+        match change_members(api.handle(), None, Change::Promote { id, lag_max: PROMOTE_LAG_MAX }).await {
             Ok(_) => tracing::info!("caught up: this member votes from now on"),
             Err(error) => tracing::debug!("no vote yet: {error}"),
         }
@@ -70,7 +71,7 @@ impl Api {
         let began = Instant::now();
         let due = began + self.handle().request_timeout();
         loop {
-            let error = match self.handle().change(None, change.clone()).await {
+            let error = match change_members(self.handle(), None, change.clone()).await {
                 Ok(at) => {
                     self.await_config(at, due).await;
                     return Ok(());

@@ -13,12 +13,13 @@ use quorate_raft::types::{MemberId, MemberInfo};
 
 use crate::api::monitoring::health;
 use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
-use crate::features::auditor::{AuditFindings, ViolationKind};
 use crate::features::registers::Registers;
 use crate::features::transactions::unix_ms;
-use crate::replica::handle::{DURATION_BUCKETS_US, Durations, NodeStatus};
+use crate::replica::findings::{AuditFindings, ViolationKind};
+use crate::replica::handle::NodeStatus;
 use crate::storage::disk::DiskHealth;
 use crate::system::clock;
+use crate::system::durations::{DURATION_BUCKETS_US, Durations};
 use crate::tls::Plane;
 use crate::transport::PeerTraffic;
 

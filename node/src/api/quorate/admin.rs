@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::api::request::status;
 use crate::api::{Api, VERSION, is_learner};
 use crate::config::settings::REGISTER_QUORUM;
+use crate::features::registers::change_members;
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 use crate::tls::Plane;
@@ -112,7 +113,7 @@ impl Api {
         self.leading()?;
         let expect = from_wire(expect)?;
         tracing::info!(?change, ?expect, "the operator asks for a change of the configuration");
-        let at = self.handle().change(Some(expect), change).await.map_err(status::of_call)?;
+        let at = change_members(self.handle(), Some(expect), change).await.map_err(status::of_call)?;
         Ok(Response::new(pb::ChangeResponse { member_id: member, config_at: Some(to_wire(at)) }))
     }
 }

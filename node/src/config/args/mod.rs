@@ -14,8 +14,10 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, Error, FromArgMatches, Parser, ValueEnum};
 
-use crate::features::compaction::CompactionArgs;
+use crate::config::compaction::CompactionArgs;
+use crate::config::urls::{authority, parse_cluster};
 pub use crate::tls::TlsArgs;
+use crate::tls::{ListenUrls, Tls};
 use given::Around;
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +37,7 @@ pub enum ClusterState {
 #[derive(Parser, Debug, Clone)]
 #[command(
     name = "quorate-node",
-    version = crate::api::VERSION,
+    version,
     after_help = "A cluster of three on one machine (m2 and m3 alike, with ports 3379, 3380 and 4379, 4380):\n  \
         quorate-node --name m1 --listen-client-urls http://127.0.0.1:2379 --listen-peer-urls http://127.0.0.1:2380 \\\n    \
         --initial-cluster m1=http://127.0.0.1:2380,m2=http://127.0.0.1:3380,m3=http://127.0.0.1:4380\n\n\
@@ -254,7 +256,7 @@ impl Args {
             self.snapshot_count = SNAPSHOT_COUNT_DEFAULT;
         }
         if !is_given("initial_advertise_peer_urls") {
-            let members = crate::startup::bootstrap::parse_cluster(&self.initial_cluster).unwrap_or_default();
+            let members = parse_cluster(&self.initial_cluster).unwrap_or_default();
             let named = members.get(&self.name).cloned();
             self.initial_advertise_peer_urls = named.unwrap_or_else(|| reachable(&self.listen_peer_urls));
         }
@@ -266,6 +268,16 @@ impl Args {
             self.advertise_client_urls = reachable(&self.listen_client_urls);
         }
         self.listen_metrics_urls.append(&mut self.listen_client_http_urls);
+    }
+
+    /// Loads the certificates of all listeners.
+    pub(crate) fn open_tls(&self) -> Result<Tls> {
+        let urls = ListenUrls {
+            client: self.listen_client_urls.iter().chain(&self.listen_metrics_urls).collect(),
+            peer: self.listen_peer_urls.iter().collect(),
+            admin: self.listen_admin_urls.iter().collect(),
+        };
+        Tls::open(&self.tls, urls)
     }
 
     pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {
@@ -341,7 +353,7 @@ impl Args {
         }
         for (flag, urls) in flags {
             for url in urls {
-                if let Err(error) = crate::transport::authority(url) {
+                if let Err(error) = authority(url) {
                     bail!("{flag}: {error:#}");
                 }
             }

@@ -79,7 +79,7 @@ impl RegisterDesk {
             why_silent: OnceLock::new(),
         });
         let desk = RegisterDesk { questions, told: told.clone() };
-        crate::startup::threads::spawn("registers", move || match files.open(owner, bytes_max) {
+        crate::system::threads::spawn("registers", move || match files.open(owner, bytes_max) {
             Ok(keeper) => told.serve(keeper, &waiting),
             Err(error) => told.fall_silent(&format!("{error:#}")),
         })?;

@@ -123,35 +123,33 @@ impl Registers {
     }
 }
 
-impl Handle {
-    /// Carries out a change of the members once the registers survive it: those that are still on their way from the members of an
-    /// earlier configuration must not lose too many of these.
-    pub(crate) async fn change_after_registers(
-        &self,
-        expect: Option<ConfigId>,
-        change: Change,
-    ) -> Result<ConfigId, CallError> {
-        let Some(leaving) = epoch::leaving(&change) else { return self.change_now(expect, change).await };
-        let began = Instant::now();
-        loop {
-            let overview = self.linearizable_overview().await?;
-            let newest = self.status().raft.committed_config.clone();
-            let mut left: BTreeSet<MemberId> = newest.config.voters.clone();
-            left.remove(&leaving);
-            let is_late = began.elapsed() >= self.request_timeout();
-            if epoch_of(&overview).outlives(&left) {
-                // What was looked at must be what is changed.
-                let changed = self.change_now(Some(expect.unwrap_or(newest.at)), change.clone()).await;
-                let has_moved = matches!(&changed, Err(CallError::Refused(Refusal::ConfigMismatch { .. })));
-                if expect.is_some() || !has_moved || is_late {
-                    return changed;
-                }
-            } else if is_late {
-                tracing::warn!(%leaving, "a voter stays because it holds registers that have not arrived at their new members yet; if those that have not \
-                     answered are gone for good, set {REGISTERS_LOST}ID to yes for each");
-                return Err(CallError::Refused(Refusal::ChangeInFlight));
+/// Carries out a change of the members once the registers survive it: those that are still on their way from the members of an
+/// earlier configuration must not lose too many of these.
+pub(crate) async fn change_members(
+    handle: &Handle,
+    expect: Option<ConfigId>,
+    change: Change,
+) -> Result<ConfigId, CallError> {
+    let Some(leaving) = epoch::leaving(&change) else { return handle.change_now(expect, change).await };
+    let began = Instant::now();
+    loop {
+        let overview = handle.linearizable_overview().await?;
+        let newest = handle.status().raft.committed_config.clone();
+        let mut left: BTreeSet<MemberId> = newest.config.voters.clone();
+        left.remove(&leaving);
+        let is_late = began.elapsed() >= handle.request_timeout();
+        if epoch_of(&overview).outlives(&left) {
+            // What was looked at must be what is changed.
+            let changed = handle.change_now(Some(expect.unwrap_or(newest.at)), change.clone()).await;
+            let has_moved = matches!(&changed, Err(CallError::Refused(Refusal::ConfigMismatch { .. })));
+            if expect.is_some() || !has_moved || is_late {
+                return changed;
             }
-            sleep(CHANGE_POLL).await;
+        } else if is_late {
+            tracing::warn!(%leaving, "a voter stays because it holds registers that have not arrived at their new members yet; if those that have not \
+                     answered are gone for good, set {REGISTERS_LOST}ID to yes for each");
+            return Err(CallError::Refused(Refusal::ChangeInFlight));
         }
+        sleep(CHANGE_POLL).await;
     }
 }

@@ -21,7 +21,7 @@ use crate::system::clock;
 use crate::transport::{Local, RegisterLinks};
 
 pub(crate) use desk::{DeskFiles, RegisterDesk};
-pub(crate) use epochs::surplus_quorums;
+pub(crate) use epochs::{change_members, surplus_quorums};
 
 /// A call that has reached no quorum by then will not.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,8 +70,7 @@ struct RegistersInner {
 
 impl Registers {
     pub(crate) fn new(handle: Handle, local: Arc<Local>, desk: RegisterDesk) -> Registers {
-        // It is set once, here.
-        let _ = local.registers.set(desk.clone());
+        local.handlers.registers.set(desk.clone(), |desk, asked| async move { desk.ask(asked).await });
         let calls = (handle.memory().bounds().memory_bytes / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
         let calls = Semaphore::new(usize::try_from(calls).expect("a few"));
         let links = RegisterLinks::new(local);

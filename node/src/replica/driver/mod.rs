@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput, PeerInput};
 use crate::mailbox::inbox::Inputs;
-use crate::replica::handle::Shared;
+use crate::replica::shared::Shared;
 use crate::storage::checkpoints::Staged;
 use crate::transport::{ANSWER_BYTES_MAX, Peers};
 

@@ -7,7 +7,7 @@ use quorate_raft::io::RaftEvent;
 use quorate_raft::types::Time;
 
 use super::Driver;
-use crate::replica::handle::NodeStatus;
+use crate::replica::status::NodeStatus;
 
 /// The status is published this often while there is something to do.
 const STATUS_EVERY_US: u64 = 20_000;

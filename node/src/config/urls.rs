@@ -1,0 +1,49 @@
+//! Member URLs and the `--initial-cluster` list.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result, bail, ensure};
+
+/// `host:port` of a peer or client URL, as it can be looked up.
+pub(crate) fn authority(url: &str) -> Result<String> {
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    let rest = rest.with_context(|| {
+        format!("URL {url:?} starts neither with http:// nor with https://: write https://HOST:PORT")
+    })?;
+    let parts = rest.trim_end_matches('/').rsplit_once(':');
+    let Some((host, port)) = parts.filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) else {
+        bail!("URL {url:?} names no port: write https://HOST:PORT");
+    };
+    // Some installers put every address into brackets, and only those of IPv6 are looked up so.
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host = bare.filter(|bare| bare.parse::<Ipv4Addr>().is_ok()).unwrap_or(host);
+    Ok(format!("{host}:{port}"))
+}
+
+/// NAME=URL pairs; a name may come more than once.
+pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
+    let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for pair in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
+        let (name, url) =
+            pair.split_once('=').with_context(|| format!("--initial-cluster: {pair:?} is not NAME=PEER-URL"))?;
+        authority(url).with_context(|| format!("--initial-cluster: member {name:?}"))?;
+        members.entry(name.to_owned()).or_default().push(url.to_owned());
+    }
+    ensure!(!members.is_empty(), "--initial-cluster is empty: write NAME=PEER-URL for each member");
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_of_ipv4_may_stand_in_brackets() {
+        for (url, wanted) in
+            [("https://[10.0.0.1]:2379/", "10.0.0.1:2379"), ("http://[::1]:2379", "[::1]:2379"), ("http://h:1", "h:1")]
+        {
+            assert_eq!(authority(url).expect("valid"), wanted);
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! Audit results, and the state hashes that the apply thread records for the auditor.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use quorate_raft::types::{Index, Time};
+
+use crate::system::clock;
+
+/// A violation is told for so long, unless there is another one.
+const TOLD_FOR_US: u64 = 600_000_000;
+
+/// Marks whose hash a member remembers. Reads follow their mark at once.
+const HASHES_KEPT: usize = 8;
+
+/// What an audit found that must never be.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ViolationKind {
+    Linearizability,
+    ReadYourWrites,
+    Divergence,
+}
+
+impl ViolationKind {
+    pub const ALL: [ViolationKind; 3] =
+        [ViolationKind::Linearizability, ViolationKind::ReadYourWrites, ViolationKind::Divergence];
+
+    /// As metrics call it.
+    pub fn name(self) -> &'static str {
+        match self {
+            ViolationKind::Linearizability => "linearizability",
+            ViolationKind::ReadYourWrites => "read-your-writes",
+            ViolationKind::Divergence => "divergence",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AuditViolation {
+    pub kind: ViolationKind,
+    pub text: String,
+}
+
+/// What this member's audits found since its start.
+#[derive(Debug, Default)]
+pub struct AuditFindings {
+    pub checks: AtomicU64,
+    last_check: Mutex<Option<Time>>,
+    violations: [AtomicU64; ViolationKind::ALL.len()],
+    last: Mutex<Option<(Time, String)>>,
+    /// Of the whole state, right after the entry of a mark.
+    hashes: Mutex<Vec<(Index, u64)>>,
+}
+
+impl AuditFindings {
+    pub fn violations(&self, kind: ViolationKind) -> u64 {
+        self.violations[kind as usize].load(Ordering::Relaxed)
+    }
+
+    /// The newest violation in words; empty when there was none of late.
+    pub(crate) fn last(&self, now: Time) -> String {
+        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        last.as_ref().filter(|(at, _)| now.since(*at) < TOLD_FOR_US).map(|(_, text)| text.clone()).unwrap_or_default()
+    }
+
+    /// Since the last audit; [`u64::MAX`] if there was none.
+    pub(crate) fn age_ms(&self, now: Time) -> u64 {
+        let last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
+        last.map_or(u64::MAX, |at| now.since(at) / 1_000)
+    }
+
+    pub(crate) fn note_check(&self, now: Time) {
+        self.checks.fetch_add(1, Ordering::Relaxed);
+        *self.last_check.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+    }
+
+    pub(crate) fn note(&self, violation: &AuditViolation) {
+        tracing::error!(kind = violation.kind.name(), "the auditor found a violation: {}", violation.text);
+        self.violations[violation.kind as usize].fetch_add(1, Ordering::Relaxed);
+        let told = Some((clock::now(), violation.text.clone()));
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = told;
+    }
+
+    pub(crate) fn note_hash(&self, index: Index, hash: u64) {
+        let mut hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        if hashes.len() == HASHES_KEPT {
+            hashes.remove(0);
+        }
+        hashes.push((index, hash));
+    }
+
+    pub(crate) fn hash_at(&self, index: Index) -> Option<u64> {
+        let hashes = self.hashes.lock().unwrap_or_else(PoisonError::into_inner);
+        hashes.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_hashes_are_kept() {
+        let findings = AuditFindings::default();
+        (1..=20).for_each(|index| findings.note_hash(index, index * 10));
+        assert_eq!((findings.hash_at(20), findings.hash_at(1)), (Some(200), None));
+    }
+}

@@ -1,0 +1,126 @@
+//! State shared between the driver, the log and apply threads, and the services.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use quorate_member::{CallError, Patience, ReplicationReport};
+use quorate_state::{Applied, StateReader};
+use tokio::sync::broadcast;
+
+use super::findings::AuditFindings;
+use super::status::{Identity, KeyChanges, NodeStatus};
+use super::transaction_news::TransactionNews;
+use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
+use crate::mailbox::channels::EventBatch;
+use crate::storage::checkpoints::Snapshots;
+use crate::storage::disk::{DiskHealth, Fullness};
+use crate::system::durations::Durations;
+use crate::system::memory::Memory;
+use crate::transport::Traffic;
+
+/// State that threads share for reading.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub identity: Identity,
+    /// The durable note that clients may be served.
+    pub activated: PathBuf,
+    /// Reads the newest state.
+    pub state: StateReader,
+    pub status: ArcSwap<NodeStatus>,
+    pub events: broadcast::Sender<Arc<EventBatch>>,
+    /// Whatever events there were up to this revision have been sent, or came in a snapshot and never will be.
+    pub revision_told: AtomicI64,
+    /// What happens to the records of transactions.
+    pub transactions: broadcast::Sender<TransactionNews>,
+    pub waiters: Waiters<Applied>,
+    /// Who waits for the replicas of a write. None: nobody can tell who holds it.
+    pub replicas: Waiters<Option<ReplicationReport>>,
+    pub numbers: AtomicU64,
+    pub patience: Patience,
+    pub election_timeout: Duration,
+    pub flushes: Durations,
+    pub traffic: Arc<Traffic>,
+    pub disk: DiskHealth,
+    pub memory: Memory,
+    pub fullness: Fullness,
+    /// Told with each turn that a compaction has not been carried out to its end.
+    pub compacting: tokio::sync::Notify,
+    /// Held by the driver while it runs.
+    pub ending: Arc<()>,
+    /// True once this member stops and leads no more, or was removed: clients are sent to other members.
+    pub leaving: tokio::sync::watch::Sender<bool>,
+    /// Reads that wait for a view.
+    pub reads: AtomicUsize,
+    /// When the newest read began that held all that was acknowledged anywhere. 0: none since the start.
+    pub current_at_us: AtomicU64,
+    pub snapshots: Arc<Snapshots>,
+    pub audit: AuditFindings,
+    pub key_changes: KeyChanges,
+}
+
+/// One read that waits.
+pub(super) struct Reading<'a>(&'a AtomicUsize);
+
+impl Drop for Reading<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Shared {
+    /// The process is about to end: nobody waits for anything.
+    pub fn is_ending(&self) -> bool {
+        Arc::strong_count(&self.ending) == 1
+    }
+
+    /// Waits until clients are to be sent away.
+    pub(crate) async fn left(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
+    }
+
+    /// Of a member that has just started on an empty volume.
+    #[cfg(test)]
+    pub(crate) fn of(node: &quorate_raft::Node, volume: &std::path::Path) -> Shared {
+        let status = NodeStatus::at_start(node.status(), 0, true);
+        let (member_id, state) = (node.id(), quorate_state::StateWriter::new(quorate_state::Machine::new()).reader());
+        Shared {
+            identity: Identity { cluster_id: 1, member_id, incarnation: 1, generation: 1, name: String::new() },
+            activated: volume.join("activated"),
+            state,
+            status: ArcSwap::from_pointee(status),
+            events: broadcast::channel(1).0,
+            revision_told: AtomicI64::new(0),
+            transactions: broadcast::channel(1).0,
+            waiters: Waiters::default(),
+            replicas: Waiters::default(),
+            numbers: AtomicU64::new(1),
+            patience: Patience::of(150_000),
+            election_timeout: Duration::from_millis(150),
+            flushes: Durations::default(),
+            traffic: Arc::default(),
+            disk: DiskHealth::default(),
+            memory: Memory::open(volume, 0),
+            fullness: Fullness::default(),
+            compacting: tokio::sync::Notify::new(),
+            ending: Arc::default(),
+            leaving: tokio::sync::watch::Sender::new(false),
+            reads: AtomicUsize::new(0),
+            current_at_us: AtomicU64::new(0),
+            snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
+            audit: AuditFindings::default(),
+            key_changes: KeyChanges::default(),
+        }
+    }
+
+    pub(super) fn reading(&self) -> Result<Reading<'_>, CallError> {
+        let reading = Reading(&self.reads);
+        if self.reads.fetch_add(1, Ordering::Relaxed) >= REQUESTS_WAITING_MAX {
+            return Err(CallError::TooManyRequests);
+        }
+        Ok(reading)
+    }
+}

@@ -1,0 +1,72 @@
+//! What a member reports about itself.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_member::BatchSizes;
+use quorate_member::monitoring::Monitored;
+use quorate_raft::types::MemberId;
+use quorate_state::{Event, EventKind};
+
+/// What a member says about itself. Instants are microseconds of the driver's clock.
+#[derive(Clone, Debug)]
+pub struct NodeStatus {
+    pub raft: quorate_raft::Status,
+    /// When this was taken.
+    pub at_us: u64,
+    pub leader_changes: u64,
+    pub monitored: Monitored,
+    /// When this member last became leader; it may have stopped leading since.
+    pub led_since_us: u64,
+    pub failover_count: u64,
+    pub last_failover_ms: u64,
+    pub is_activated: bool,
+    pub batch_sizes: BatchSizes,
+    /// Inputs handled so far: moves while the driver lives.
+    pub inputs: u64,
+}
+
+impl NodeStatus {
+    pub(crate) fn at_start(raft: quorate_raft::Status, at_us: u64, is_activated: bool) -> NodeStatus {
+        NodeStatus {
+            raft,
+            at_us,
+            leader_changes: 0,
+            monitored: Monitored::default(),
+            led_since_us: 0,
+            failover_count: 0,
+            last_failover_ms: 0,
+            is_activated,
+            batch_sizes: BatchSizes::default(),
+            inputs: 0,
+        }
+    }
+}
+
+/// What never changes while a member runs.
+#[derive(Clone, Debug)]
+pub struct Identity {
+    pub cluster_id: u64,
+    pub member_id: MemberId,
+    pub incarnation: u64,
+    pub generation: u64,
+    pub name: String,
+}
+
+/// Changes of keys that this member has applied since its start, whoever asked for them.
+#[derive(Debug, Default)]
+pub(crate) struct KeyChanges {
+    pub puts: AtomicU64,
+    pub deletes: AtomicU64,
+}
+
+impl KeyChanges {
+    pub(crate) fn note(&self, events: &[Event]) {
+        for event in events {
+            let count = match event.kind {
+                EventKind::Put => &self.puts,
+                EventKind::Delete => &self.deletes,
+            };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The first frame in each direction: the caller identifies itself, and the peer accepts or refuses it.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_log::{Boot, LINEAGE_MAX, Lineage};
+use quorate_raft::types::MemberId;
+use quorate_state::ClusterVersion;
+
+use super::PeerFrameError;
+use super::fields::{put_text, put_texts, text, texts, u8_of, u16_of, u64_of};
+use crate::transport::Refused;
+
+/// Of the protocol between members; another version is refused.
+pub(super) const PROTOCOL: u16 = 3;
+
+const MAGIC: u32 = u32::from_le_bytes(*b"QPER");
+
+/// What a connection is for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ConnectionPurpose {
+    Control,
+    Bulk,
+    Snapshot,
+    /// Asks who the members are; identities are not checked, because the one who asks has none yet.
+    Members,
+    /// Asks for entries that the asking member's disk has lost.
+    Repair,
+    /// Asks the leader about leases.
+    Leases,
+    /// Reads and writes registers.
+    Registers,
+    /// Asks what a member's clients would see.
+    Audit,
+}
+
+/// The first frame of each connection, by the one who dials.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Hello {
+    pub purpose: ConnectionPurpose,
+    pub cluster_id: u64,
+    pub incarnation: u64,
+    pub member: MemberId,
+    pub generation: u64,
+    pub boot_nonce: u64,
+    /// The starts of its data directory before this one.
+    pub before: Lineage,
+    /// Whom the sender means to reach; 0 when it does not know.
+    pub to: MemberId,
+    /// A hash of `--initial-cluster-token`.
+    pub token_hash: u64,
+    /// What the sender's program understands.
+    pub version: ClusterVersion,
+    pub peer_urls: Vec<String>,
+}
+
+impl Hello {
+    /// Of a process that is not running as a member: it knows no cluster, and whom it reaches does not matter.
+    pub(crate) fn of_nobody(purpose: ConnectionPurpose, token_hash: u64) -> Hello {
+        Hello {
+            purpose,
+            cluster_id: 0,
+            incarnation: 0,
+            member: MemberId(0),
+            generation: 0,
+            boot_nonce: 0,
+            before: Lineage::default(),
+            to: MemberId(0),
+            token_hash,
+            version: ClusterVersion::SPOKEN,
+            peer_urls: Vec::new(),
+        }
+    }
+}
+
+pub(super) fn put_hello(hello: &Hello, out: &mut BytesMut) {
+    out.put_u32_le(MAGIC);
+    out.put_u16_le(PROTOCOL);
+    out.put_u8(match hello.purpose {
+        ConnectionPurpose::Control => 0,
+        ConnectionPurpose::Bulk => 1,
+        ConnectionPurpose::Snapshot => 2,
+        ConnectionPurpose::Members => 3,
+        ConnectionPurpose::Repair => 4,
+        ConnectionPurpose::Leases => 5,
+        ConnectionPurpose::Registers => 6,
+        ConnectionPurpose::Audit => 8,
+    });
+    let words = [
+        hello.cluster_id,
+        hello.incarnation,
+        hello.member.0,
+        hello.generation,
+        hello.boot_nonce,
+        hello.to.0,
+        hello.token_hash,
+    ];
+    words.iter().for_each(|word| out.put_u64_le(*word));
+    out.put_u16_le(hello.version.major);
+    out.put_u16_le(hello.version.minor);
+    put_texts(&hello.peer_urls, out);
+    put_lineage(&hello.before, out);
+}
+
+pub(super) fn hello(body: &mut Bytes) -> Result<Hello, PeerFrameError> {
+    let magic = body.try_get_u32_le().map_err(|_| PeerFrameError::Short)?;
+    let protocol = body.try_get_u16_le().map_err(|_| PeerFrameError::Short)?;
+    if magic != MAGIC {
+        return Err(PeerFrameError::Stranger);
+    }
+    if protocol != PROTOCOL {
+        return Err(PeerFrameError::Protocol { found: protocol });
+    }
+    let purpose = match u8_of(body)? {
+        0 => ConnectionPurpose::Control,
+        1 => ConnectionPurpose::Bulk,
+        2 => ConnectionPurpose::Snapshot,
+        3 => ConnectionPurpose::Members,
+        4 => ConnectionPurpose::Repair,
+        5 => ConnectionPurpose::Leases,
+        6 => ConnectionPurpose::Registers,
+        8 => ConnectionPurpose::Audit,
+        other => return Err(PeerFrameError::Kind(other)),
+    };
+    Ok(Hello {
+        purpose,
+        cluster_id: u64_of(body)?,
+        incarnation: u64_of(body)?,
+        member: MemberId(u64_of(body)?),
+        generation: u64_of(body)?,
+        boot_nonce: u64_of(body)?,
+        to: MemberId(u64_of(body)?),
+        token_hash: u64_of(body)?,
+        version: ClusterVersion::new(u16_of(body)?, u16_of(body)?),
+        peer_urls: texts(body)?,
+        before: lineage(body)?,
+    })
+}
+
+pub(super) fn put_refusal(refusal: Option<&Refused>, out: &mut BytesMut) {
+    out.put_u8(match refusal {
+        None => 0,
+        Some(refused) => 1 + u8::from(refused.halts),
+    });
+    put_text(refusal.map_or("", |refused| refused.why.as_str()), out);
+}
+
+pub(super) fn refusal(body: &mut Bytes) -> Result<Option<Refused>, PeerFrameError> {
+    match (u8_of(body)?, text(body)?) {
+        (0, _) => Ok(None),
+        (kind @ (1 | 2), why) => Ok(Some(Refused { why, halts: kind == 2 })),
+        (other, _) => Err(PeerFrameError::Kind(other)),
+    }
+}
+
+fn put_lineage(before: &Lineage, out: &mut BytesMut) {
+    out.put_u8(u8::try_from(before.boots().count()).expect("few starts are remembered"));
+    for Boot { generation, nonce } in before.boots() {
+        out.put_u64_le(generation);
+        out.put_u64_le(nonce);
+    }
+}
+
+fn lineage(body: &mut Bytes) -> Result<Lineage, PeerFrameError> {
+    let boots = (0..u8_of(body)?).map(|_| Ok(Boot { generation: u64_of(body)?, nonce: u64_of(body)? }));
+    let boots = boots.collect::<Result<Vec<Boot>, PeerFrameError>>()?;
+    if boots.len() > LINEAGE_MAX || boots.iter().any(|boot| boot.generation == 0) {
+        return Err(PeerFrameError::Short);
+    }
+    Ok(Lineage::of(boots))
+}

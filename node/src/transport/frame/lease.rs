@@ -1,0 +1,61 @@
+//! Lease requests that a member forwards to the leader.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_member::LeaseTime;
+
+use super::PeerFrameError;
+use super::fields::{i64_of, u8_of};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaseQuestion {
+    /// Begin the lease's time anew, and say how long it is.
+    KeepAlive(i64),
+    TimeToLive(i64),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaseAnswer {
+    /// Somebody else may know.
+    NotLeading,
+    /// There is no such lease, or it is about to end.
+    NotFound,
+    Lives(LeaseTime),
+}
+
+pub(super) fn put_question(question: &LeaseQuestion, out: &mut BytesMut) {
+    let (kind, id) = match question {
+        LeaseQuestion::KeepAlive(id) => (0, id),
+        LeaseQuestion::TimeToLive(id) => (1, id),
+    };
+    out.put_u8(kind);
+    out.put_i64_le(*id);
+}
+
+pub(super) fn question(body: &mut Bytes) -> Result<LeaseQuestion, PeerFrameError> {
+    match u8_of(body)? {
+        0 => Ok(LeaseQuestion::KeepAlive(i64_of(body)?)),
+        1 => Ok(LeaseQuestion::TimeToLive(i64_of(body)?)),
+        other => Err(PeerFrameError::Kind(other)),
+    }
+}
+
+pub(super) fn put_answer(answer: &LeaseAnswer, out: &mut BytesMut) {
+    match answer {
+        LeaseAnswer::NotLeading => out.put_u8(0),
+        LeaseAnswer::NotFound => out.put_u8(1),
+        LeaseAnswer::Lives(LeaseTime { remaining, granted }) => {
+            out.put_u8(2);
+            out.put_i64_le(*remaining);
+            out.put_i64_le(*granted);
+        }
+    }
+}
+
+pub(super) fn answer(body: &mut Bytes) -> Result<LeaseAnswer, PeerFrameError> {
+    match u8_of(body)? {
+        0 => Ok(LeaseAnswer::NotLeading),
+        1 => Ok(LeaseAnswer::NotFound),
+        2 => Ok(LeaseAnswer::Lives(LeaseTime { remaining: i64_of(body)?, granted: i64_of(body)? })),
+        other => Err(PeerFrameError::Kind(other)),
+    }
+}

@@ -1,0 +1,111 @@
+//! [`PeerMessage`]: forwarded requests, disk space reports and replication progress.
+//!
+//! Each message is a frame kind. The numbers are shared with the kinds in [`super::Frame::decode`].
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_member::{ForwardRefusal, PeerMessage, ReplicationDemand, ReplicationReport};
+
+use super::PeerFrameError;
+use super::fields::{u8_of, u64_of};
+use super::membership::{answer, at, change, put_answer, put_at, put_change};
+
+pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
+    match message {
+        PeerMessage::Forward { number, term, payload } => {
+            out.put_u8(4);
+            out.put_u64_le(*number);
+            out.put_u64_le(*term);
+            out.put_slice(payload);
+        }
+        PeerMessage::ForwardRefused { number, term, refusal } => {
+            out.put_u8(5);
+            out.put_u64_le(*number);
+            out.put_u64_le(*term);
+            match refusal {
+                ForwardRefusal::NotLeading => out.put_u8(0),
+                ForwardRefusal::NoSpace => out.put_u8(1),
+                ForwardRefusal::Overloaded => out.put_u8(2),
+                ForwardRefusal::TooLarge { limit_bytes } => {
+                    out.put_u8(3);
+                    out.put_u64_le(*limit_bytes as u64);
+                }
+            }
+        }
+        PeerMessage::Change { number, expect, change } => {
+            out.put_u8(6);
+            out.put_u64_le(*number);
+            put_at(expect.as_ref(), out);
+            put_change(change, out);
+        }
+        PeerMessage::ChangeAnswer { number, answer } => {
+            out.put_u8(7);
+            out.put_u64_le(*number);
+            put_answer(answer, out);
+        }
+        PeerMessage::DiskSpace { is_low, is_full } => {
+            out.put_u8(16);
+            out.put_u8(u8::from(*is_low) | u8::from(*is_full) << 1);
+        }
+        PeerMessage::ReplicasAsked { number, index, demand, within_us } => {
+            out.put_u8(19);
+            [number, index, within_us].into_iter().for_each(|word| out.put_u64_le(*word));
+            demand.encode(out);
+        }
+        PeerMessage::ReplicasAnswer { number, report } => {
+            out.put_u8(20);
+            out.put_u64_le(*number);
+            report.encode(out);
+        }
+        PeerMessage::AppliedAsked { upto } => {
+            out.put_u8(21);
+            out.put_u64_le(*upto);
+        }
+        PeerMessage::AppliedTold { index } => {
+            out.put_u8(22);
+            out.put_u64_le(*index);
+        }
+    }
+}
+
+pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFrameError> {
+    Ok(match kind {
+        4 => {
+            let (number, term) = (u64_of(body)?, u64_of(body)?);
+            PeerMessage::Forward { number, term, payload: std::mem::take(body) }
+        }
+        5 => {
+            PeerMessage::ForwardRefused { number: u64_of(body)?, term: u64_of(body)?, refusal: forward_refusal(body)? }
+        }
+        6 => PeerMessage::Change { number: u64_of(body)?, expect: at(body)?, change: change(body)? },
+        7 => PeerMessage::ChangeAnswer { number: u64_of(body)?, answer: answer(body)? },
+        16 => {
+            let bits = u8_of(body)?;
+            PeerMessage::DiskSpace { is_low: bits & 1 != 0, is_full: bits & 2 != 0 }
+        }
+        19 => PeerMessage::ReplicasAsked {
+            number: u64_of(body)?,
+            index: u64_of(body)?,
+            within_us: u64_of(body)?,
+            demand: Arc::new(ReplicationDemand::decode(body).ok_or(PeerFrameError::Text)?),
+        },
+        20 => PeerMessage::ReplicasAnswer {
+            number: u64_of(body)?,
+            report: ReplicationReport::decode(body).ok_or(PeerFrameError::Text)?,
+        },
+        21 => PeerMessage::AppliedAsked { upto: u64_of(body)? },
+        22 => PeerMessage::AppliedTold { index: u64_of(body)? },
+        other => return Err(PeerFrameError::Kind(other)),
+    })
+}
+
+fn forward_refusal(body: &mut Bytes) -> Result<ForwardRefusal, PeerFrameError> {
+    Ok(match u8_of(body)? {
+        0 => ForwardRefusal::NotLeading,
+        1 => ForwardRefusal::NoSpace,
+        2 => ForwardRefusal::Overloaded,
+        3 => ForwardRefusal::TooLarge { limit_bytes: usize::try_from(u64_of(body)?).unwrap_or(usize::MAX) },
+        other => return Err(PeerFrameError::Kind(other)),
+    })
+}

@@ -1,0 +1,371 @@
+//! Frames: length, checksum, kind, body. Little-endian. A peer's bytes are checked before anything is allocated.
+//!
+//! This module maps frame kinds to bodies. Each protocol's codec is in a submodule.
+
+mod audit;
+mod fields;
+mod handshake;
+mod lease;
+mod member;
+mod membership;
+mod samples;
+mod snapshot;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_member::PeerMessage;
+use quorate_raft::codec;
+use quorate_raft::frame as envelope;
+use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, SnapshotMeta, Term};
+use quorate_raft::wire::Msg;
+use quorate_register::{Asked, Reply};
+
+use super::Refused;
+use crate::storage::checkpoints::{RUNS_MAX, RunFile};
+
+pub use audit::{AuditAnswer, AuditQuestion};
+use fields::{u8_of, u64_of};
+use handshake::PROTOCOL;
+pub use handshake::{ConnectionPurpose, Hello};
+pub use lease::{LeaseAnswer, LeaseQuestion};
+pub(crate) use samples::samples;
+
+/// Largest frame. Above the largest append, which one entry of the largest size may exceed its byte budget by.
+pub const FRAME_BYTES_MAX: usize = 48 << 20;
+/// Length and checksum.
+pub const FRAME_HEADER_BYTES: usize = envelope::HEADER_BYTES;
+/// Messages share a frame up to this size. Nothing of a frame counts before its last byte has arrived.
+const MSGS_BYTES: usize = 1 << 20;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Frame {
+    Hello(Box<Hello>),
+    /// `None`: welcome. Otherwise why not.
+    Welcome {
+        refusal: Option<Refused>,
+    },
+    Msgs(Vec<Msg>),
+    Peer(PeerMessage),
+    EntriesAsked {
+        first: Index,
+        last: Index,
+    },
+    /// What the member holds from the first one asked for, without gaps; none when it does not hold that one.
+    Entries(Vec<Entry>),
+    LeaseAsked {
+        number: u64,
+        question: LeaseQuestion,
+    },
+    LeaseAnswer {
+        number: u64,
+        answer: LeaseAnswer,
+    },
+    RegisterAsked {
+        number: u64,
+        asked: Asked,
+    },
+    RegisterReply {
+        number: u64,
+        reply: Reply,
+    },
+    AuditAsked(AuditQuestion),
+    AuditAnswer(AuditAnswer),
+    SnapshotBegin {
+        term: Term,
+        meta: SnapshotMeta,
+        runs: Vec<RunFile>,
+    },
+    /// By the receiver: it has this many whole, verified chunks, counted over all runs. Send from there on.
+    SnapshotFrom {
+        chunk: u64,
+    },
+    SnapshotChunk {
+        number: u64,
+        chunk: Bytes,
+    },
+    SnapshotEnd,
+    /// The receiver has verified and staged the snapshot.
+    SnapshotTaken,
+    /// `started`: members that have run with a data directory before.
+    Members {
+        cluster_id: u64,
+        incarnation: u64,
+        at: ConfigId,
+        config: Membership,
+        started: Vec<MemberId>,
+    },
+}
+
+/// Why bytes of a peer were not a frame. The connection is closed.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerFrameError {
+    #[error("a frame is too short")]
+    Short,
+    #[error("frame kind {0} is not known")]
+    Kind(u8),
+    #[error("not a Quorate peer")]
+    Stranger,
+    #[error("a peer of protocol version {found}, this program speaks {PROTOCOL}: run one release on all members")]
+    Protocol { found: u16 },
+    #[error("a snapshot of {count} runs is above the limit of {RUNS_MAX}")]
+    Runs { count: usize },
+    #[error("a text is too long or not UTF-8")]
+    Text,
+    #[error("{0}")]
+    Wire(#[from] codec::WireError),
+    #[error("registers: {0}")]
+    Register(#[from] quorate_register::CodecError),
+}
+
+impl Frame {
+    /// These messages in order, in as few frames as may be; one that is larger than a frame should be has its own.
+    pub(crate) fn of_msgs(msgs: Vec<Msg>) -> Vec<Frame> {
+        let mut frames: Vec<Vec<Msg>> = Vec::new();
+        let mut bytes = 0;
+        for msg in msgs {
+            let more = msg_bytes(&msg);
+            match frames.last_mut().filter(|_| bytes + more <= MSGS_BYTES) {
+                Some(frame) => frame.push(msg),
+                None => {
+                    frames.push(vec![msg]);
+                    bytes = 0;
+                }
+            }
+            bytes += more;
+        }
+        frames.into_iter().map(Frame::Msgs).collect()
+    }
+
+    /// For budgets: roughly what it takes in memory and on the wire.
+    pub fn size_bytes(&self) -> usize {
+        const SMALL: usize = 64;
+        match self {
+            Frame::Msgs(msgs) => msgs.iter().map(msg_bytes).sum(),
+            Frame::Entries(entries) => SMALL + entries.iter().map(Entry::size_bytes).sum::<usize>(),
+            Frame::Peer(PeerMessage::Forward { payload, .. }) => SMALL + payload.len(),
+            Frame::SnapshotChunk { chunk, .. } => SMALL + chunk.len(),
+            Frame::RegisterAsked { asked, .. } => SMALL + asked.size_bytes(),
+            Frame::RegisterReply { reply, .. } => SMALL + reply.size_bytes(),
+            _ => SMALL,
+        }
+    }
+
+    /// Appends the whole frame, header included.
+    pub fn encode(&self, out: &mut BytesMut) {
+        let start = envelope::begin(out);
+        self.encode_body(out);
+        envelope::seal(out, start);
+    }
+
+    #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
+    fn encode_body(&self, out: &mut BytesMut) {
+        match self {
+            Frame::Hello(hello) => {
+                out.put_u8(1);
+                handshake::put_hello(hello, out);
+            }
+            Frame::Welcome { refusal } => {
+                out.put_u8(2);
+                handshake::put_refusal(refusal.as_ref(), out);
+            }
+            Frame::Msgs(msgs) => {
+                out.put_u8(3);
+                msgs.iter().for_each(|msg| codec::encode(msg, out));
+            }
+            Frame::Peer(message) => member::put_message(message, out),
+            Frame::SnapshotBegin { term, meta, runs } => {
+                out.put_u8(8);
+                out.put_u64_le(*term);
+                codec::encode_snapshot_meta(meta, out);
+                snapshot::put_runs(runs, out);
+            }
+            Frame::SnapshotFrom { chunk } => {
+                out.put_u8(13);
+                out.put_u64_le(*chunk);
+            }
+            Frame::SnapshotChunk { number, chunk } => {
+                out.put_u8(9);
+                out.put_u64_le(*number);
+                out.put_slice(chunk);
+            }
+            Frame::SnapshotEnd => out.put_u8(10),
+            Frame::SnapshotTaken => out.put_u8(11),
+            Frame::Members { cluster_id, incarnation, at, config, started } => {
+                out.put_u8(12);
+                out.put_u64_le(*cluster_id);
+                out.put_u64_le(*incarnation);
+                codec::encode_config_id(at, out);
+                codec::encode_config(config, out);
+                membership::put_ids(started, out);
+            }
+            Frame::EntriesAsked { first, last } => {
+                out.put_u8(14);
+                out.put_u64_le(*first);
+                out.put_u64_le(*last);
+            }
+            Frame::Entries(entries) => {
+                out.put_u8(15);
+                entries.iter().for_each(|entry| codec::encode_entry(entry, out));
+            }
+            Frame::RegisterAsked { number, asked } => {
+                out.put_u8(23);
+                out.put_u64_le(*number);
+                asked.encode(out);
+            }
+            Frame::RegisterReply { number, reply } => {
+                out.put_u8(24);
+                out.put_u64_le(*number);
+                reply.encode(out);
+            }
+            Frame::AuditAsked(question) => {
+                out.put_u8(31);
+                audit::put_question(question, out);
+            }
+            Frame::AuditAnswer(answer) => {
+                out.put_u8(32);
+                audit::put_answer(answer, out);
+            }
+            Frame::LeaseAsked { number, question } => {
+                out.put_u8(17);
+                out.put_u64_le(*number);
+                lease::put_question(question, out);
+            }
+            Frame::LeaseAnswer { number, answer } => {
+                out.put_u8(18);
+                out.put_u64_le(*number);
+                lease::put_answer(answer, out);
+            }
+        }
+    }
+
+    /// Decodes the body of a frame whose checksum was right.
+    pub fn decode(mut body: Bytes) -> Result<Frame, PeerFrameError> {
+        let frame = match u8_of(&mut body)? {
+            1 => Frame::Hello(Box::new(handshake::hello(&mut body)?)),
+            2 => Frame::Welcome { refusal: handshake::refusal(&mut body)? },
+            3 => {
+                let mut msgs = Vec::new();
+                while body.has_remaining() {
+                    msgs.push(codec::decode(&mut body)?);
+                }
+                Frame::Msgs(msgs)
+            }
+            8 => Frame::SnapshotBegin {
+                term: u64_of(&mut body)?,
+                meta: codec::decode_snapshot_meta(&mut body)?,
+                runs: snapshot::runs(&mut body)?,
+            },
+            9 => Frame::SnapshotChunk { number: u64_of(&mut body)?, chunk: std::mem::take(&mut body) },
+            10 => Frame::SnapshotEnd,
+            11 => Frame::SnapshotTaken,
+            12 => Frame::Members {
+                cluster_id: u64_of(&mut body)?,
+                incarnation: u64_of(&mut body)?,
+                at: codec::decode_config_id(&mut body)?,
+                config: codec::decode_config(&mut body)?,
+                started: membership::ids(&mut body)?,
+            },
+            14 => Frame::EntriesAsked { first: u64_of(&mut body)?, last: u64_of(&mut body)? },
+            15 => {
+                let mut entries = Vec::new();
+                while body.has_remaining() {
+                    entries.push(codec::decode_entry(&mut body)?);
+                }
+                Frame::Entries(entries)
+            }
+            13 => Frame::SnapshotFrom { chunk: u64_of(&mut body)? },
+            17 => Frame::LeaseAsked { number: u64_of(&mut body)?, question: lease::question(&mut body)? },
+            31 => Frame::AuditAsked(audit::question(&mut body)?),
+            32 => Frame::AuditAnswer(audit::answer(&mut body)?),
+            18 => Frame::LeaseAnswer { number: u64_of(&mut body)?, answer: lease::answer(&mut body)? },
+            23 => {
+                let number = u64_of(&mut body)?;
+                Frame::RegisterAsked { number, asked: Asked::decode(std::mem::take(&mut body))? }
+            }
+            24 => {
+                let number = u64_of(&mut body)?;
+                Frame::RegisterReply { number, reply: Reply::decode(std::mem::take(&mut body))? }
+            }
+            kind => Frame::Peer(member::message(kind, &mut body)?),
+        };
+        if body.has_remaining() { Err(PeerFrameError::Short) } else { Ok(frame) }
+    }
+}
+
+fn msg_bytes(msg: &Msg) -> usize {
+    const SMALL: usize = 64;
+    match msg {
+        Msg::Append { entries, .. } => {
+            SMALL + entries.iter().map(quorate_raft::types::Entry::size_bytes).sum::<usize>()
+        }
+        _ => SMALL,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::types::{LogPosition, Payload};
+
+    use super::*;
+
+    #[test]
+    fn every_frame_survives_its_bytes() {
+        for frame in samples() {
+            let mut out = BytesMut::new();
+            frame.encode(&mut out);
+            let body = out.freeze().slice(FRAME_HEADER_BYTES..);
+            assert_eq!(Frame::decode(body).expect("decodes"), frame);
+        }
+    }
+
+    #[test]
+    fn a_window_of_appends_is_sent_in_pieces_that_keep_their_order() {
+        let append = |index: Index, bytes: usize| {
+            let entry = Entry { term: 1, index, payload: Payload::Data(vec![0; bytes].into()) };
+            Msg::Append { term: 1, prev: LogPosition { term: 1, index: index - 1 }, entries: vec![entry], commit: 0 }
+        };
+        let msgs: Vec<Msg> = [10, 400 << 10, 400 << 10, 400 << 10, 3 << 20, 10, 10]
+            .into_iter()
+            .zip(1..)
+            .map(|(bytes, index)| append(index, bytes))
+            .collect();
+        let frames = Frame::of_msgs(msgs.clone());
+        let mut sent = Vec::new();
+        for frame in frames {
+            let bytes = frame.size_bytes();
+            let Frame::Msgs(msgs) = frame else { panic!("messages") };
+            assert!(bytes <= MSGS_BYTES || msgs.len() == 1, "{bytes} bytes in {} messages", msgs.len());
+            sent.push(msgs);
+        }
+        assert_eq!(sent.iter().map(Vec::len).collect::<Vec<_>>(), [3, 1, 1, 2]);
+        assert_eq!(sent.concat(), msgs);
+        assert!(Frame::of_msgs(Vec::new()).is_empty());
+    }
+
+    #[test]
+    fn another_protocol_version_is_refused_by_its_number() {
+        let mut out = BytesMut::new();
+        samples()[0].encode(&mut out);
+        let mut body = out.split_off(FRAME_HEADER_BYTES);
+        // Behind kind and magic.
+        body[5..7].copy_from_slice(&1u16.to_le_bytes());
+        let why = Frame::decode(body.freeze()).expect_err("another release").to_string();
+        assert!(why.contains("version 1") && why.contains("speaks 3"), "{why}");
+    }
+
+    #[test]
+    fn cut_and_garbled_frames_are_errors_not_panics() {
+        for frame in samples() {
+            let mut out = BytesMut::new();
+            frame.encode(&mut out);
+            let body = out.freeze().slice(FRAME_HEADER_BYTES..);
+            for end in 0..body.len() {
+                let _ = Frame::decode(body.slice(..end));
+            }
+            for at in 0..body.len() {
+                let mut bad = body.to_vec();
+                bad[at] ^= 0xff;
+                let _ = Frame::decode(bad.into());
+            }
+        }
+    }
+}

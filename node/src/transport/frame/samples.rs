@@ -1,0 +1,112 @@
+//! Sample frames for tests and fuzzing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_log::{Boot, Lineage};
+use quorate_member::{ChangeAnswer, ForwardRefusal, LeaseTime, PeerMessage, ReplicationDemand, ReplicationReport};
+use quorate_raft::io::{Change, Refusal};
+use quorate_raft::types::{ConfigId, Entry, MemberId, MemberInfo, Membership, Payload, SnapshotMeta};
+use quorate_raft::wire::Msg;
+use quorate_state::{AuditMark, ClusterVersion, RunEnd};
+
+use super::{AuditAnswer, AuditQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
+use crate::storage::checkpoints::{RunFile, RunKind};
+use crate::transport::Refused;
+
+/// A frame of every kind, for tests and as what a fuzzer begins with.
+#[allow(clippy::too_many_lines, reason = "a list of samples")]
+pub(crate) fn samples() -> Vec<Frame> {
+    let info = MemberInfo { name: "a".into(), peer_urls: vec!["http://a:1".into()], client_urls: vec![] };
+    let at = ConfigId { incarnation: 1, term: 2, index: 3 };
+    let (asked, replies, _) = quorate_register::samples();
+    let asked = asked.into_iter().map(|asked| Frame::RegisterAsked { number: 1, asked });
+    let replies = replies.into_iter().map(|reply| Frame::RegisterReply { number: 1, reply });
+    let mut all = vec![
+        Frame::Hello(Box::new(Hello {
+            purpose: ConnectionPurpose::Bulk,
+            cluster_id: 1,
+            incarnation: 2,
+            member: MemberId(3),
+            generation: 4,
+            boot_nonce: 5,
+            before: Lineage::of([Boot { generation: 3, nonce: 9 }]),
+            to: MemberId(7),
+            token_hash: 6,
+            version: ClusterVersion::new(2, 3),
+            peer_urls: vec!["http://x:1".into()],
+        })),
+        Frame::Welcome { refusal: None },
+        Frame::Welcome { refusal: Some("another cluster".to_owned().into()) },
+        Frame::Welcome { refusal: Some(Refused { why: "a twin".to_owned(), halts: true }) },
+        Frame::Peer(PeerMessage::DiskSpace { is_low: true, is_full: false }),
+        Frame::Peer(PeerMessage::DiskSpace { is_low: false, is_full: true }),
+        Frame::EntriesAsked { first: 3, last: 9 },
+        Frame::LeaseAsked { number: 1, question: LeaseQuestion::KeepAlive(-7) },
+        Frame::LeaseAsked { number: 2, question: LeaseQuestion::TimeToLive(i64::MAX) },
+        Frame::LeaseAnswer { number: 1, answer: LeaseAnswer::NotLeading },
+        Frame::LeaseAnswer { number: 2, answer: LeaseAnswer::NotFound },
+        Frame::LeaseAnswer { number: 3, answer: LeaseAnswer::Lives(LeaseTime { remaining: 3, granted: 9 }) },
+        Frame::Entries(vec![Entry { term: 2, index: 3, payload: Payload::Noop }]),
+        Frame::Msgs(vec![Msg::TimeoutNow { term: 4 }, Msg::AppendReply { term: 1, matched: 2 }]),
+        Frame::Peer(PeerMessage::Forward { number: 7, term: 8, payload: Bytes::from_static(b"xyz") }),
+        Frame::Peer(PeerMessage::ForwardRefused { number: 9, term: 3, refusal: ForwardRefusal::NoSpace }),
+        Frame::Peer(PeerMessage::ForwardRefused {
+            number: 9,
+            term: 3,
+            refusal: ForwardRefusal::TooLarge { limit_bytes: 7 },
+        }),
+        Frame::Peer(PeerMessage::Change {
+            number: 1,
+            expect: Some(at),
+            change: Change::AddLearner { id: MemberId(9), info },
+        }),
+        Frame::Peer(PeerMessage::Change {
+            number: 1,
+            expect: None,
+            change: Change::Swap { new: MemberId(1), old: MemberId(2), lag_max: 3 },
+        }),
+        Frame::Peer(PeerMessage::ChangeAnswer { number: 2, answer: ChangeAnswer::Done(at) }),
+        Frame::Peer(PeerMessage::ChangeAnswer {
+            number: 2,
+            answer: ChangeAnswer::Refused(Refusal::ConfigMismatch { expected: at, current: at }),
+        }),
+        Frame::SnapshotBegin {
+            term: 3,
+            meta: SnapshotMeta::default(),
+            runs: vec![RunFile { kind: RunKind::Changes, end: RunEnd { index: 1, crc: 2 }, chunks: 3, bytes: 4 }],
+        },
+        Frame::Peer(PeerMessage::ReplicasAsked {
+            number: 1,
+            index: 2,
+            demand: Arc::new(ReplicationDemand {
+                policy: "ANY 1 (a, *)".parse().expect("a policy"),
+                needs_applied: true,
+                may_degrade: false,
+            }),
+            within_us: 3,
+        }),
+        Frame::Peer(PeerMessage::ReplicasAnswer {
+            number: 1,
+            report: ReplicationReport {
+                needed: 2,
+                held: 1,
+                acked: vec![("a".into(), Some(7))],
+                missing: vec!["b".into()],
+                left_out: vec!["c".into()],
+            },
+        }),
+        Frame::Peer(PeerMessage::AppliedAsked { upto: 8 }),
+        Frame::Peer(PeerMessage::AppliedTold { index: 7 }),
+        Frame::SnapshotFrom { chunk: 9 },
+        Frame::SnapshotChunk { number: 7, chunk: Bytes::from_static(b"chunk") },
+        Frame::AuditAsked(AuditQuestion::ReadAfter { index: 5 }),
+        Frame::AuditAnswer(AuditAnswer::Written { mark: AuditMark { index: 5, round: 2 } }),
+        Frame::AuditAnswer(AuditAnswer::Seen { mark: None, state_hash: Some(9) }),
+        Frame::SnapshotEnd,
+        Frame::SnapshotTaken,
+        Frame::Members { cluster_id: 1, incarnation: 1, at, config: Membership::default(), started: vec![MemberId(3)] },
+    ];
+    all.extend(asked.chain(replies));
+    all
+}

@@ -1,0 +1,50 @@
+//! Callbacks through which features answer requests from peers, so that the transport does not depend on them.
+
+use std::fmt;
+use std::sync::OnceLock;
+
+use anyhow::{Context, Result};
+use futures::future::BoxFuture;
+use quorate_register::{Asked, Reply};
+
+use super::frame::{AuditAnswer, AuditQuestion, LeaseAnswer, LeaseQuestion};
+
+#[derive(Debug, Default)]
+pub(crate) struct PeerHandlers {
+    pub leases: PeerHandler<LeaseQuestion, LeaseAnswer>,
+    /// Returns `None` if this member has lost its registers.
+    pub registers: PeerHandler<Asked, Option<Reply>>,
+    pub audits: PeerHandler<AuditQuestion, AuditAnswer>,
+}
+
+type Callback<Q, A> = Box<dyn Fn(Q) -> BoxFuture<'static, A> + Send + Sync>;
+
+pub(crate) struct PeerHandler<Q, A>(OnceLock<Callback<Q, A>>);
+
+impl<Q, A> PeerHandler<Q, A> {
+    /// Registers `answer`, which receives a clone of `state` with each request.
+    pub(crate) fn set<S, F>(&self, state: S, answer: impl Fn(S, Q) -> F + Send + Sync + 'static)
+    where
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = A> + Send + 'static,
+    {
+        let callback: Callback<Q, A> = Box::new(move |question| Box::pin(answer(state.clone(), question)));
+        assert!(self.0.set(callback).is_ok(), "a handler is registered once");
+    }
+
+    pub(super) fn get(&self) -> Result<&Callback<Q, A>> {
+        self.0.get().context("this member is still starting")
+    }
+}
+
+impl<Q, A> Default for PeerHandler<Q, A> {
+    fn default() -> Self {
+        PeerHandler(OnceLock::new())
+    }
+}
+
+impl<Q, A> fmt::Debug for PeerHandler<Q, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PeerHandler").field("is_set", &self.0.get().is_some()).finish()
+    }
+}
