@@ -111,16 +111,6 @@ impl ScenarioReport {
         }
         text
     }
-
-    /// A page with the rows of this run in place of older ones. Others stay.
-    pub fn renewed(&self, page: &str) -> String {
-        let renew = |line: &str| {
-            let name = line.strip_prefix("| `")?.split('`').next()?;
-            let row = self.rows.iter().find(|row| row.name == name && row.outcome != ScenarioOutcome::LeftOut)?;
-            Some(row.markdown())
-        };
-        page.lines().map(|line| renew(line).unwrap_or_else(|| line.to_owned()) + "\n").collect()
-    }
 }
 
 impl ScenarioResult {
@@ -134,31 +124,4 @@ impl ScenarioResult {
 
 fn shown(ms: Option<u64>) -> String {
     ms.map_or_else(String::new, |ms| format!("{ms} ms"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_part_renews_its_own_rows_of_the_page() {
-        let row = |name: &str, outcome, remark: &str| ScenarioResult {
-            name: name.to_owned(),
-            outcome,
-            seconds: 1.0,
-            gap_ms: Some(2),
-            told_ms: None,
-            remark: remark.to_owned(),
-        };
-        let failed = |name| row(name, ScenarioOutcome::Failed, "a | b");
-        let before = ScenarioReport { rows: vec![failed("a"), failed("b"), failed("c")] };
-        let page = format!("Head\n\n{}\nTail\n", before.markdown());
-        let part = ScenarioReport {
-            rows: vec![row("a", ScenarioOutcome::Ok, "well"), row("b", ScenarioOutcome::LeftOut, "")],
-        };
-        assert_eq!(
-            part.renewed(&page),
-            page.replacen("| FAILED | 1.0 s | 2 ms |  | a \\| b |", "| ok | 1.0 s | 2 ms |  | well |", 1)
-        );
-    }
 }

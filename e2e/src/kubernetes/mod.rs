@@ -34,8 +34,8 @@ const LOG_DELAY: Duration = Duration::from_millis(1_000);
 /// What stands above the table that `--table` writes.
 const TABLE_HEAD: &str = "# Scenarios on Kubernetes
 
-Written by `cargo xtask e2e kubernetes --all`: the newest run on kind, two cores, three nodes, and the newest of each row that
-`--only` chose since. A linearizable writer runs under all of them with about a hundred writes a second; after each, the members are
+Written by `cargo xtask e2e kubernetes --all`: the newest run on kind, two cores, three nodes.
+A linearizable writer runs under all of them with about a hundred writes a second; after each, the members are
 healthy and every acknowledged write is read back.
 
 - *Worst write gap*: the longest time between two acknowledgements of any of the writer's four workers, each of which gives up a
@@ -82,9 +82,6 @@ pub struct KubernetesArgs {
     /// The built kubectl-quorate; scenarios that use it are left out without it
     #[arg(long)]
     plugin: Option<PathBuf>,
-    /// Image with an earlier build of the node; scenarios that upgrade from it are left out without it
-    #[arg(long)]
-    previous_image: Option<String>,
     /// The helm program; scenarios that install the chart are left out without it
     #[arg(long, requires = "chart")]
     helm: Option<PathBuf>,
@@ -94,7 +91,7 @@ pub struct KubernetesArgs {
     /// The nodes are containers that `docker` can reach; scenarios that stop them are left out without it
     #[arg(long)]
     docker: bool,
-    /// Writes the table of scenarios to this file; with --only, renews the rows that were run
+    /// Writes the table of scenarios to this file
     #[arg(long)]
     table: Option<PathBuf>,
 }
@@ -133,11 +130,7 @@ pub async fn run(args: KubernetesArgs) -> Result<()> {
         cluster.print_evidence().await;
     }
     if let Some(path) = &cluster.args.table {
-        let page = if cluster.args.only.is_empty() {
-            format!("{TABLE_HEAD}{}{PROMISES}", report.markdown())
-        } else {
-            report.renewed(&std::fs::read_to_string(path)?)
-        };
+        let page = format!("{TABLE_HEAD}{}{PROMISES}", report.markdown());
         std::fs::write(path, page)?;
     }
     let printed = report.print();
@@ -167,10 +160,6 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
         }
         if row.needs_plugin && cluster.args.plugin.is_none() {
             report.left_out(row.name, "needs --plugin");
-            continue;
-        }
-        if row.needs_previous && cluster.args.previous_image.is_none() {
-            report.left_out(row.name, "needs --previous-image");
             continue;
         }
         if row.needs_helm && cluster.args.helm.is_none() {

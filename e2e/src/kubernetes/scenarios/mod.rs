@@ -21,7 +21,6 @@ mod service_levels;
 mod status_accuracy;
 mod tls;
 mod transactions;
-mod upgrade;
 
 use std::pin::Pin;
 
@@ -43,8 +42,6 @@ pub struct Scenario {
     pub needs_plugin: bool,
     /// It installs the chart.
     pub needs_helm: bool,
-    /// It upgrades from another build.
-    pub needs_previous: bool,
     /// For a while nobody can tell the truth: there is no operator, or no API server.
     pub is_blind: bool,
 }
@@ -57,7 +54,7 @@ const fn more(name: &'static str, run: for<'a> fn(&'a Cluster) -> ScenarioRun<'a
         needs_docker: false,
         needs_plugin: false,
         needs_helm: false,
-        needs_previous: false,
+
         is_blind: false,
     }
 }
@@ -76,10 +73,6 @@ const fn by_helm(name: &'static str, run: for<'a> fn(&'a Cluster) -> ScenarioRun
 
 const fn by_plugin(row: Scenario) -> Scenario {
     Scenario { needs_plugin: true, ..row }
-}
-
-const fn from_previous(row: Scenario) -> Scenario {
-    Scenario { needs_previous: true, ..row }
 }
 
 const fn blind(row: Scenario) -> Scenario {
@@ -119,7 +112,6 @@ pub const TABLE: &[Scenario] = &[
     more("bootstrap_failed_is_told_and_deletable", |c| Box::pin(concurrent_edits::bootstrap_failed(c))),
     more("upgrade_and_scale_same_edit_is_ordered", |c| Box::pin(concurrent_edits::roll_and_scale(c))),
     more("upgrade_with_one_unhealthy_member_fixes_it_first", |c| Box::pin(concurrent_edits::unhealthy_first(c))),
-    from_previous(more("upgrade_between_two_builds_opens_the_gate_at_its_end", |c| Box::pin(upgrade::two_builds(c)))),
     more("backup_by_the_examples_makes_another_cluster", |c| Box::pin(backups::examples(c))),
     more("transfers_between_two_clusters_keep_the_total", |c| Box::pin(transactions::transfers(c))),
     more("pause_blocks_every_mutation", |c| Box::pin(edits::pause(c))),
