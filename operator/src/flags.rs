@@ -1,7 +1,10 @@
 //! Flags of the members' program that `spec.options` sets, in every platform.
 
-use quorate_api::{AutoCompactionMode, LogFormat, LogLevel, Options};
+use quorate_api::{AutoCompactionMode, LogFormat, LogLevel, Options, units};
 use quorate_plan::ValidatedCluster;
+
+/// Sets `--max-cluster-version`. A 0.1 member ignores the variable, but would reject the flag.
+pub const MAX_CLUSTER_VERSION: &str = "QUORATE_MAX_CLUSTER_VERSION";
 
 /// Nothing for what is left out: members have their own defaults.
 pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
@@ -23,6 +26,10 @@ pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
         AutoCompactionMode::Periodic => "periodic",
         AutoCompactionMode::Revision => "revision",
     });
+    // A bare 0 is a count here, not a duration.
+    let retention = auto_compaction_retention
+        .as_ref()
+        .map(|kept| if kept == "0" { kept.clone() } else { units::portable_duration(kept) });
     let level = log_level.map(|level| match level {
         LogLevel::Error => "error",
         LogLevel::Warn => "warn",
@@ -38,10 +45,10 @@ pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
         cluster.quota_bytes.map(|bytes| format!("--quota-backend-bytes={bytes}")),
         cluster.max_request_bytes.map(|bytes| format!("--max-request-bytes={bytes}")),
         mode.map(|mode| format!("--auto-compaction-mode={mode}")),
-        auto_compaction_retention.as_ref().map(|kept| format!("--auto-compaction-retention={kept}")),
+        retention.map(|kept| format!("--auto-compaction-retention={kept}")),
         max_txn_ops.map(|count| format!("--max-txn-ops={count}")),
         max_batch_size.map(|count| format!("--max-batch-size={count}")),
-        max_batch_delay.as_ref().map(|delay| format!("--max-batch-delay={delay}")),
+        max_batch_delay.as_deref().map(units::portable_duration).map(|delay| format!("--max-batch-delay={delay}")),
         snapshot_count.map(|count| format!("--snapshot-count={count}")),
         snapshot_catchup_entries.map(|count| format!("--snapshot-catchup-entries={count}")),
         lease_reads.then(|| "--lease-reads".to_owned()),

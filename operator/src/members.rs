@@ -376,6 +376,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         member_id: MemberId(answer.member_id),
         incarnation: answer.incarnation,
         version: answer.version,
+        cluster_version: answer.cluster_version.clone(),
         role: Role::parse(&answer.role)?,
         term: answer.term,
         leader_id: (answer.leader_id != 0).then_some(MemberId(answer.leader_id)),

@@ -435,6 +435,7 @@ mod tests {
             idle_ms: 0,
             pending_entries: 0,
             leader_contact_age_ms: 0,
+            cluster_version: "0.1".to_owned(),
             elections: 0,
             own_term_index: 0,
             own_term_committed: true,

@@ -19,7 +19,7 @@ pub struct Replication {
     pub synchronous_commit: Option<SynchronousCommit>,
     /// How long a write waits for those members, such as 5s. More than 10m counts as 10m. Defaults to 5s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]{1,6}(ms|s|m))+$"))]
+    #[schemars(length(max = 20), regex(pattern = crate::units::DURATION_PATTERN))]
     pub timeout: Option<String>,
     /// What happens when that time is over. Report: the write stands, and the client is told which members lack it. Rollback: the write never
     /// takes effect, and no reader ever sees it; each write then costs two commits. Defaults to Report.

@@ -48,6 +48,8 @@ pub const ANNOTATION_ROTATE_AUTHORITY: &str = "quorate.dev/rotate-authority";
 pub const ANNOTATION_TLS: &str = "quorate.dev/tls";
 /// Annotation on the ConsistentCluster: `status.planHash` of the plan a person allows.
 pub const ANNOTATION_APPROVE: &str = "quorate.dev/approve";
+/// Annotation on the ConsistentCluster: the default of `spec.maxClusterVersion`, which the 0.1 CRD lacks.
+pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 
 /// Finalizer on records: a member leaves the configuration before its record goes.
 pub const FINALIZER_LEAVE: &str = "quorate.dev/leave-before-delete";

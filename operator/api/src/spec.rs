@@ -13,6 +13,7 @@ use crate::pods::{Metadata, PodTemplate};
 use crate::quantity;
 use crate::status::ConsistentClusterStatus;
 use crate::transactions::ClusterTransactions;
+use crate::units;
 
 /// Fewest and most voters. With 0 all members are stopped; beyond nine, more members only make writes slower.
 pub const REPLICAS_MIN: i32 = 0;
@@ -53,6 +54,7 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     ),
     printcolumn(name = "Status", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp"),
+    printcolumn(name = "Version", type_ = "string", json_path = ".status.clusterVersion", priority = 1),
     printcolumn(name = "Term", type_ = "integer", json_path = ".status.raft.term", priority = 1),
     printcolumn(name = "ConfigIndex", type_ = "integer", json_path = ".status.membership.configIndex", priority = 1),
     validation = Rule::new("size(self.metadata.name) <= 40")
@@ -83,6 +85,12 @@ pub struct ConsistentClusterSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16))]
     pub image_pull_secrets: Vec<SecretRef>,
+    /// Highest cluster version that the members may enable, such as "0.1". Set it before an upgrade to keep a rollback possible, and remove
+    /// it to enable the new features. It never lowers the cluster version. A change restarts the members one at a time. Defaults to the
+    /// annotation quorate.dev/max-cluster-version, or to no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 11), regex(pattern = r"^[0-9]+\.[0-9]+$"))]
+    pub max_cluster_version: Option<String>,
     /// Stops the operator from changing the cluster. Members keep running, and the cluster can still be deleted.
     #[serde(default)]
     pub paused: bool,
@@ -93,7 +101,7 @@ pub struct ConsistentClusterSpec {
     pub approval: Approval,
     /// How long one step may take, such as 10m, before the condition Stalled becomes True.
     #[serde(default = "default_progress_deadline")]
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]{1,6}(h|m|s))+$"))]
+    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub progress_deadline: String,
     #[serde(default)]
     pub storage: Storage,
@@ -130,6 +138,7 @@ impl Default for ConsistentClusterSpec {
             image: String::new(),
             image_pull_policy: None,
             image_pull_secrets: Vec::new(),
+            max_cluster_version: None,
             paused: false,
             approval: Approval::default(),
             progress_deadline: default_progress_deadline(),
@@ -236,7 +245,7 @@ pub struct Repair {
     /// How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this off. A member is
     /// replaced only while the others form a quorum. A member whose volume is lost is replaced at once.
     #[serde(default = "default_replace_unhealthy_after")]
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]{1,6}(h|m|s))+$"))]
+    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub replace_unhealthy_after: String,
 }
 
@@ -343,12 +352,12 @@ pub struct Timing {
     pub profile: TimingProfile,
     /// Time between two heartbeats of the leader, such as 50ms. At least 5ms. Only with profile Custom.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]{1,6}(ms|s))+$"))]
+    #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN))]
     pub heartbeat: Option<String>,
     /// How long a follower waits without a heartbeat before it calls an election, such as 150ms. Each follower waits a random time between
     /// this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]{1,6}(ms|s))+$"))]
+    #[schemars(length(max = 20), regex(pattern = units::CEL_DURATION_PATTERN))]
     pub election: Option<String>,
 }
 
@@ -401,7 +410,7 @@ pub struct Options {
     /// How much history of keys is kept, such as 30m; a plain number is in hours. Members remove older versions by themselves. With 0 they
     /// keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = r"^([0-9]{1,9}|([0-9]{1,6}(h|m|s))+)$"))]
+    #[schemars(length(max = 20), regex(pattern = format!("^[0-9]{{1,9}}$|{}", units::DURATION_PATTERN)))]
     pub auto_compaction_retention: Option<String>,
     /// How much data the cluster may hold. Members keep it in memory. When it is reached, writes that add data fail until data is deleted
     /// and compacted. At least 16Mi. Defaults to a third of the memory limit or of the volume, whichever is less, and at most 2Gi.
@@ -442,7 +451,7 @@ pub struct Options {
     /// Longest time that a write waits for others to join its batch, on the member it came to and on the leader, up to 1s. Defaults to
     /// 10ms.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 20), regex(pattern = r"^[0-9]{1,4}(ms|s)$"))]
+    #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub max_batch_delay: Option<String>,
 }
 

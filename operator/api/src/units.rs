@@ -1,5 +1,12 @@
 //! Sizes and durations as users write them.
 
+use k8s_openapi::jiff::Timestamp;
+
+/// The grammar of [`duration_ms`], for CRD schemas.
+pub(crate) const DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$";
+/// The same without days, for fields that a CEL rule passes to `duration()`.
+pub(crate) const CEL_DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$";
+
 /// Bytes of a size as users write it, such as `20Gi` or `1.5Gi`; absent when it is not one. Thousandths of bytes are a slip: who writes
 /// `512m` means `512Mi`.
 pub fn size_bytes(text: &str) -> Option<u64> {
@@ -54,25 +61,15 @@ pub fn duration_ms(text: &str) -> Option<u64> {
     u64::try_from(quorate_duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
 }
 
-/// Milliseconds since the Unix epoch of a time that `rfc3339` wrote; absent when it is not one.
-pub fn unix_ms(text: &str) -> Option<u64> {
-    let number = |from: usize, to: usize| text.get(from..to)?.parse::<u64>().ok();
-    let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
-    let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let days = days_of(year, month, day).checked_sub(DAYS_TO_1970)?;
-    Some((((days * 24 + hour) * 60 + minute) * 60 + second) * 1_000)
+/// Rewrites a duration so that 0.1 members, which accept only whole hours, minutes, seconds and milliseconds, can parse it.
+pub fn portable_duration(text: &str) -> String {
+    let is_portable = text != "0" && text.chars().all(|c| c.is_ascii_digit() || "hms".contains(c));
+    duration_ms(text).filter(|_| !is_portable).map_or_else(|| text.to_owned(), |ms| format!("{ms}ms"))
 }
 
-/// Days from 0000-03-01 to a date: the way back of `civil`.
-fn days_of(year: u64, month: u64, day: u64) -> u64 {
-    let year = year - u64::from(month <= 2 && year > 0);
-    let (cycle, of_cycle) = (year / 400, year % 400);
-    let shifted_month = (month + 9) % 12;
-    let of_year = (153 * shifted_month + 2) / 5 + day - 1;
-    cycle * 146_097 + of_cycle * 365 + of_cycle / 4 - of_cycle / 100 + of_year
+/// Milliseconds since the Unix epoch of a time that `rfc3339` wrote; absent when it is not one.
+pub fn unix_ms(text: &str) -> Option<u64> {
+    u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok()
 }
 
 /// Thousandths of a core of an amount such as `500m`, `2` or `0.5`; absent when it is not one.
@@ -88,29 +85,9 @@ pub fn cpu_millis(text: &str) -> Option<u64> {
     whole.parse::<u64>().ok()?.checked_mul(1_000)?.checked_add(thousandths)
 }
 
-/// From 0000-03-01, where the cycle of the calendar begins.
-const DAYS_TO_1970: u64 = 719_468;
-
 /// RFC 3339 in UTC with seconds, as Kubernetes writes times.
 pub fn rfc3339(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1_000;
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
-    format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}Z", second / 3_600, second / 60 % 60, second % 60)
-}
-
-/// Date of a day counted from 1970-01-01, by walking the 400-year cycle of the Gregorian calendar from a 1st of March, so that
-/// the leap day comes last.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let shifted = days + DAYS_TO_1970;
-    let (cycle, of_cycle) = (shifted / 146_097, shifted % 146_097);
-    let year_of_cycle = (of_cycle - of_cycle / 1_460 + of_cycle / 36_524 - of_cycle / 146_096) / 365;
-    let of_year = of_cycle - (365 * year_of_cycle + year_of_cycle / 4 - year_of_cycle / 100);
-    let shifted_month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = cycle * 400 + year_of_cycle + u64::from(month <= 2);
-    (year, month, day)
+    Timestamp::from_second((unix_ms / 1_000).cast_signed()).unwrap_or(Timestamp::MAX).to_string()
 }
 
 #[cfg(test)]
@@ -174,7 +151,12 @@ mod tests {
         for (text, ms) in both {
             assert_eq!(duration_ms(text), Some(ms), "{text}");
         }
-        for bad in ["", "5", "ms", "1.5s", "1d", "10m5", "-1s", "1 s", "99999999999999999999h", "9999999999999999h"] {
+        for (text, portable) in
+            [("1.5s", "1500ms"), ("1d", "86400000ms"), ("500us", "1ms"), ("0", "0ms"), ("1h30m", "1h30m")]
+        {
+            assert_eq!(portable_duration(text), portable);
+        }
+        for bad in ["", "5", "ms", "10m5", "-1s", "1 s", "99999999999999999999h", "9999999999999999h"] {
             assert_eq!(duration_ms(bad), None, "{bad}");
         }
     }

@@ -74,7 +74,7 @@ fn decide(
 
 /// New ones are refused first, or others would keep the deletion waiting. Without a leader nobody can end any.
 fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Option<Decision> {
-    let leader = ClusterView::new(observed, &policy.identity).leader?;
+    let leader = ClusterView::new(observed).leader?;
     let left_ms = (policy.since_ms + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;
     let is_put_off = |step: &Step| observed.put_off.iter().any(|tried| tried.step == *step);
     if let Some(step) = refuse_transactions(leader).filter(|step| !is_put_off(step)) {

@@ -40,6 +40,7 @@ impl ValidatedCluster {
         }
         text.field("imagePullPolicy", &json!(self.image_pull_policy))
             .field("imagePullSecrets", &json!(self.image_pull_secrets));
+        text.field("maxClusterVersion", &json!(self.max_cluster_version));
         text.fields("options", json!(self.options), &["quotaBackendBytes"]);
         text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
         // Empty is not absent here: it leaves users to the platform.
@@ -146,7 +147,8 @@ mod first {
 
     use quorate_api::{FailureDomainKey, IssuerRef, Labels, NetworkPeer, ResourceAmounts, Toleration};
 
-    use crate::access::{CertificateSource, ListenerIntent, NetworkIntent, TlsIntent};
+    use crate::network::NetworkIntent;
+    use crate::tls::{CertificateSource, ListenerIntent, TlsIntent};
 
     pub fn amounts(amounts: &ResourceAmounts) -> String {
         format!("{}/{}", option(amounts.cpu.as_deref().map(quoted)), option(amounts.memory.as_deref().map(quoted)))
@@ -245,7 +247,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::access::Defaults;
+    use crate::defaults::Defaults;
     use crate::intent::Intent;
     use crate::observation::{Observation, SharedObjects};
 

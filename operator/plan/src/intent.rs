@@ -13,11 +13,13 @@ use quorate_api::{
     ResourceAmounts, SecretRef, TimingProfile, Topology, units,
 };
 
-use crate::access::{Defaults, ListenerIntent, NetworkIntent, TlsIntent};
+use crate::defaults::Defaults;
+use crate::network::NetworkIntent;
 use crate::observation::Observation;
 use crate::participants::TransactionsIntent;
 use crate::pods::{check_annotations, check_labels, check_pods, is_name};
 use crate::settings;
+use crate::tls::{ListenerIntent, TlsIntent};
 
 /// What is to be done about one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,6 +93,8 @@ pub struct ValidatedCluster {
     pub image_pull_policy: Option<ImagePullPolicy>,
     /// Names of Secrets.
     pub image_pull_secrets: Vec<String>,
+    /// The cluster version is not raised above this one.
+    pub max_cluster_version: Option<String>,
     pub paused: bool,
     pub approval: Approval,
     /// The plan a person allowed, by its hash.
@@ -179,7 +183,9 @@ impl Intent {
         let asked = Requests::of(meta.annotations.as_ref());
         let text = |key: &str| meta.annotations.as_ref().and_then(|a| a.get(key)).cloned();
         let (approved, rotate_authority) = (text(names::ANNOTATION_APPROVE), text(names::ANNOTATION_ROTATE_AUTHORITY));
-        match validate(identity, &cluster.spec) {
+        let mut spec = cluster.spec.clone();
+        spec.max_cluster_version = spec.max_cluster_version.or_else(|| text(names::ANNOTATION_MAX_CLUSTER_VERSION));
+        match validate(identity, &spec) {
             Ok(cluster) => Intent::Run(ValidatedCluster { asked, approved, rotate_authority, ..cluster }),
             Err(refused) => {
                 let certified = certified(&refused.identity, &cluster.spec).map(Box::new);
@@ -277,6 +283,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         image,
         image_pull_policy,
         image_pull_secrets,
+        max_cluster_version,
         paused,
         approval,
         progress_deadline,
@@ -314,6 +321,12 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         problems.push(format!("spec.progressDeadline is {progress_deadline:?}; write a time such as 10m"));
         0
     });
+    if let Some(version) = max_cluster_version.as_ref().filter(|version| !is_cluster_version(version)) {
+        problems.push(format!(
+            "spec.maxClusterVersion (or the annotation {}) is {version:?}; write MAJOR.MINOR, at least \"0.1\"",
+            names::ANNOTATION_MAX_CLUSTER_VERSION
+        ));
+    }
     let domains = check_topology(topology, &mut problems);
     let replace_after_ms = check_replace_after(&repair.replace_unhealthy_after, &mut problems);
     let timing = check_timing(timing, &mut problems);
@@ -342,6 +355,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         founding_image: image.is_empty().then(|| DEFAULT_IMAGE.to_owned()),
         image_pull_policy: *image_pull_policy,
         image_pull_secrets: image_pull_secrets.iter().map(|secret| secret.name.clone()).collect(),
+        max_cluster_version: max_cluster_version.clone(),
         paused: *paused,
         approval: *approval,
         approved: None,
@@ -381,6 +395,14 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
 fn certified(identity: &ClusterIdentity, spec: &ConsistentClusterSpec) -> Option<ValidatedCluster> {
     let tls = ConsistentClusterSpec { tls: spec.tls.clone(), ..ConsistentClusterSpec::default() };
     validate(identity.clone(), &tls).ok()
+}
+
+fn is_cluster_version(text: &str) -> bool {
+    let parsed = || {
+        let (major, minor) = text.split_once('.')?;
+        Some((major.parse::<u16>().ok()?, minor.parse::<u16>().ok()?))
+    };
+    parsed().is_some_and(|(major, minor)| (major, minor) >= (0, 1) && text == format!("{major}.{minor}"))
 }
 
 fn check_topology(topology: &Topology, problems: &mut Vec<String>) -> Vec<FailureDomainKey> {
@@ -567,10 +589,28 @@ mod tests {
     fn image(spec: &str, records: &[&str], objects: SharedObjects) -> (String, Option<String>) {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         spec.clone_into(&mut cluster.spec.image);
-        let records = records.iter().map(|image| crate::access::testing::running(image)).collect();
+        let records = records.iter().map(|image| crate::testing::running(image)).collect();
         match Intent::of(&cluster).with_defaults(&Observation { objects, records, ..Observation::default() }) {
             Intent::Run(run) => (run.image, run.founding_image),
             other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn the_spec_or_else_the_annotation_holds_the_cluster_version() {
+        let held = |field: Option<&str>, annotation: &str| {
+            let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
+            cluster.spec.max_cluster_version = field.map(str::to_owned);
+            cluster.metadata.annotations =
+                Some([(names::ANNOTATION_MAX_CLUSTER_VERSION.to_owned(), annotation.to_owned())].into());
+            let Intent::Run(run) = Intent::of(&cluster) else { return None };
+            Some((run.template_hash(), run.max_cluster_version?))
+        };
+        let (old, new) = (held(None, "0.1").unwrap(), held(Some("0.2"), "0.1").unwrap());
+        assert_eq!((old.1.as_str(), new.1.as_str()), ("0.1", "0.2"));
+        assert_ne!(old.0, new.0, "members restart to apply it");
+        for invalid in ["", "v0.1", "0.1.0", "0.0", "0.01", "1"] {
+            assert_eq!(held(None, invalid), None, "{invalid}");
         }
     }
 

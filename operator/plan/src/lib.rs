@@ -54,16 +54,17 @@
 //!
 //! `mutants` can take each of these guards away, and a test shows that the model in `tests/world` notices.
 
-mod access;
 mod approval;
 mod bootstrap;
 pub mod certificates;
+mod defaults;
 mod delete;
 mod hashes;
 pub mod intent;
 mod manual_requests;
 mod membership;
 pub mod mutants;
+mod network;
 pub mod observation;
 pub mod participants;
 mod planner;
@@ -76,14 +77,18 @@ mod scale_to_zero;
 mod settings;
 mod status;
 pub mod step;
+#[cfg(test)]
+mod testing;
+mod tls;
 pub mod topology;
 pub mod view;
 mod volumes;
 
-pub use access::{CertificateSource, Defaults, ListenerIntent, NetworkIntent, TlsIntent};
+pub use defaults::Defaults;
 pub use delete::STOP_WAIT_MS;
 pub use intent::{ClusterIdentity, DeletionPolicy, Intent, RefusedSpec, StorageIntent, TimingIntent, ValidatedCluster};
 pub use membership::LEARNER_DEADLINE_MS;
+pub use network::NetworkIntent;
 pub use observation::{
     ClusterId, ConfigId, ConfigMember, Deletion, MemberId, MemberProgress, MemberRecord, MemberReport, Observation,
     Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason, Retirement, Role, Running,
@@ -97,3 +102,4 @@ pub use planner::{budget_floor, plan};
 pub use report::{Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
 pub use status::{StatusInput, shown, status};
 pub use step::{Eviction, MemberStep, ObjectStep, RecordFor, RecordRef, Step, StepName, VolumeRef};
+pub use tls::{CertificateSource, ListenerIntent, TlsIntent};

@@ -407,11 +407,11 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// Why this learner may not vote yet: it answers for itself, in this incarnation, and lacks no more than a few entries.
+/// Why this learner may not vote yet: it answers for itself, in this cluster, and lacks no more than a few entries.
 fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Option<Waiting> {
     let member = record.name.clone();
-    let incarnation = pass.cluster.identity.incarnation;
-    let answers = pass.view.report(record).filter(|w| w.member_id == id && w.incarnation == incarnation);
+
+    let answers = pass.view.report(record).filter(|w| w.member_id == id && w.cluster_id == leader.report.cluster_id);
     match (answers, leader.lag(id)) {
         (Some(_), Some(lag)) if lag <= LAG_ENTRIES_MAX => None,
         (None, _) => Some(Waiting::MemberStarting { member, reason: ClusterView::why_down(record) }),

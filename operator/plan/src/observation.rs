@@ -8,7 +8,7 @@ use std::fmt;
 
 use quorate_api::TlsMode;
 
-use crate::access::Defaults;
+use crate::defaults::Defaults;
 use crate::participants::Neighbours;
 use crate::step::Step;
 
@@ -349,8 +349,11 @@ pub struct MemberReport {
     pub age_ms: u64,
     pub cluster_id: ClusterId,
     pub member_id: MemberId,
+    /// Incarnation of the data. It rises with every restore, independently of `config_at` and of `ClusterIdentity`.
     pub incarnation: u64,
     pub version: String,
+    /// Empty if the members have not agreed on one.
+    pub cluster_version: String,
     pub role: Role,
     pub term: u64,
     pub leader_id: Option<MemberId>,

@@ -9,10 +9,10 @@ use std::fmt;
 use quorate_api::transactions::PARTICIPANTS_MAX;
 use quorate_api::{ClusterTransactions, ConsistentCluster, ParticipantCertificates, ParticipantRef, TlsMode, names};
 
-use crate::access::CertificateSource;
 use crate::intent::{ClusterIdentity, ValidatedCluster};
 use crate::observation::{Observation, TlsModes};
 use crate::pods::is_name;
+use crate::tls::CertificateSource;
 
 /// Followed by a name: settings of members, see docs/consistency.md.
 pub(crate) const PARTICIPANT: &str = "participant/";

@@ -65,7 +65,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     let cluster = &cluster.clone().with_defaults(observed);
     let mut pass = Pass {
         cluster,
-        view: ClusterView::new(observed, &cluster.identity),
+        view: ClusterView::new(observed),
         now_ms,
         seed,
         template_hash: cluster.template_hash(),

@@ -62,7 +62,11 @@ pub(crate) fn of_spec(
             SynchronousCommit::RemoteFlush => "on".to_owned(),
             SynchronousCommit::RemoteApply => "remote_apply".to_owned(),
         }),
-        timeout.clone().filter(|_| timeout_ms <= Some(TIMEOUT_MS_MAX)).or(timeout_ms.map(|_| "600s".to_owned())),
+        timeout
+            .as_deref()
+            .map(units::portable_duration)
+            .filter(|_| timeout_ms <= Some(TIMEOUT_MS_MAX))
+            .or(timeout_ms.map(|_| "600s".to_owned())),
         on_timeout.map(|then| match then {
             OnTimeout::Report => "report".to_owned(),
             OnTimeout::Rollback => "rollback".to_owned(),
@@ -72,7 +76,10 @@ pub(crate) fn of_spec(
             OnUnavailable::Degrade => "degrade".to_owned(),
         }),
         follower_reads.map(|may| may.to_string()),
-        serializable_reads.clone(),
+        serializable_reads.as_ref().map(|level| match level.strip_prefix("bounded=") {
+            Some(age) => format!("bounded={}", units::portable_duration(age)),
+            None => level.clone(),
+        }),
     ];
     OF_SPEC.into_iter().zip(texts).filter_map(|(name, text)| Some((name, text?))).collect()
 }

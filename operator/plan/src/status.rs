@@ -41,7 +41,7 @@ pub struct StatusInput<'a> {
 /// Builds the whole status. Pure; whether it is worth a write is `quorate_api::status_differs`.
 pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
     let identity = input.intent.identity();
-    let view = ClusterView::new(input.observed, identity);
+    let view = ClusterView::new(input.observed);
     let participants = match input.intent {
         Intent::Run(cluster) => participants(cluster, input.observed),
         Intent::Delete(_) | Intent::Refused(_) => Vec::new(),
@@ -65,7 +65,12 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         ready_replicas: count(facts.ready_voters()),
         selector: Some(names::selector(&identity.uid)),
         cluster_id: cluster_id(&facts),
-        incarnation: Some(number(identity.incarnation)),
+        incarnation: facts.leader.map(|l| number(l.report.incarnation)).or_else(|| previous?.incarnation),
+        cluster_version: facts
+            .leader
+            .map(|l| l.report.cluster_version.clone())
+            .filter(|version| !version.is_empty())
+            .or_else(|| previous?.cluster_version.clone()),
         leader: facts.leader.map(|l| leader_status(&facts, l)),
         // Asleep, the configuration is what it was.
         membership: facts.told.map(membership).or_else(|| previous.filter(|_| facts.is_asleep())?.membership.clone()),

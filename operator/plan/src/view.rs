@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::intent::ClusterIdentity;
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{
     ClusterId, ConfigId, ConfigMember, Deletion, MemberId, MemberProgress, MemberRecord, MemberReport, Observation,
@@ -53,9 +52,9 @@ pub enum DiskState {
 }
 
 impl<'a> ClusterView<'a> {
-    pub fn new(observed: &'a Observation, identity: &ClusterIdentity) -> ClusterView<'a> {
+    pub fn new(observed: &'a Observation) -> ClusterView<'a> {
         let records = observed.records.iter().map(|r| (r.name.as_str(), r)).collect();
-        let leader = confirmed_leader(observed, identity);
+        let leader = confirmed_leader(observed);
         ClusterView { observed, records, leader }
     }
 
@@ -159,7 +158,7 @@ impl<'a> ClusterView<'a> {
 }
 
 /// A leader of the highest term that a majority confirmed lately and that may serve. Without one nothing about membership is known.
-fn confirmed_leader<'a>(observed: &'a Observation, identity: &ClusterIdentity) -> Option<ConfirmedLeader<'a>> {
+fn confirmed_leader(observed: &Observation) -> Option<ConfirmedLeader<'_>> {
     let ours = |id: ClusterId| observed.objects.bootstrapped.is_none_or(|bootstrapped| bootstrapped == id);
     let confirmed = |w: &&MemberReport| {
         w.role == Role::Leader
@@ -168,7 +167,6 @@ fn confirmed_leader<'a>(observed: &'a Observation, identity: &ClusterIdentity) -
             && w.age_ms <= EVIDENCE_AGE_MS_MAX
             && (w.quorum_confirmed_age_ms <= CONFIRMED_AGE_MS_MAX || is_planted(Mutant::BelieveUnconfirmedLeader))
             && w.fault.is_empty()
-            && w.incarnation == identity.incarnation
             && ours(w.cluster_id)
             && w.members.iter().any(|m| m.id == w.member_id)
     };

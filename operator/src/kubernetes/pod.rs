@@ -98,7 +98,12 @@ fn environment(cluster: &ValidatedCluster) -> Vec<EnvVar> {
     let wanted: Vec<EnvVar> = as_written(&cluster.pods.env);
     let own = EnvVar { name: "RUST_BACKTRACE".to_owned(), value: Some("1".to_owned()), ..EnvVar::default() };
     let is_given = wanted.iter().any(|given| given.name == own.name);
-    (!is_given).then_some(own).into_iter().chain(wanted).collect()
+    let held = cluster.max_cluster_version.clone().map(|version| EnvVar {
+        name: flags::MAX_CLUSTER_VERSION.to_owned(),
+        value: Some(version),
+        value_from: None,
+    });
+    (!is_given).then_some(own).into_iter().chain(held).chain(wanted).collect()
 }
 
 pub(super) fn speaks_tls(cluster: &ValidatedCluster) -> bool {

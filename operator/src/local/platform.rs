@@ -429,6 +429,7 @@ fn template(cluster: &ValidatedCluster, hash: &str) -> Template {
         election_ms: cluster.timing.election_ms,
         quota_bytes: None,
         flags: flags::of_options(cluster),
+        max_cluster_version: cluster.max_cluster_version.clone(),
     }
 }
 

@@ -54,6 +54,8 @@ pub(super) struct Template {
     /// What `spec.options` sets.
     #[serde(default)]
     pub flags: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_cluster_version: Option<String>,
 }
 
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]

@@ -36,6 +36,7 @@ pub(super) struct MemberProcess {
     pub image: String,
     pub created_ms: u64,
     arguments: Vec<String>,
+    max_cluster_version: Option<String>,
     log: PathBuf,
     child: Option<Child>,
     started: Instant,
@@ -93,6 +94,7 @@ impl Supervisor {
         if !self.processes.contains_key(&record.name) {
             let process = MemberProcess {
                 uid: clock::uuid()?,
+                max_cluster_version: record.template.max_cluster_version.clone(),
                 template_hash: record.template.hash.clone(),
                 image: record.template.image.clone(),
                 created_ms: clock::now_ms(),
@@ -169,6 +171,7 @@ impl MemberProcess {
         let log = open_log(&self.log)?;
         let mut command = Command::new(node_bin);
         command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        command.envs(self.max_cluster_version.iter().map(|version| (crate::flags::MAX_CLUSTER_VERSION, version)));
         // Not in our group, so that Ctrl-C reaches this command alone and members stop in order.
         command.process_group(0).kill_on_drop(true);
         let spawned = command.spawn().with_context(|| format!("cannot start {}", node_bin.display()));

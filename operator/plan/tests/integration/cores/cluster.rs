@@ -306,6 +306,7 @@ impl Cluster {
             idle_ms: 0,
             pending_entries: status.commit - status.applied,
             leader_contact_age_ms: age_ms(now, status.leader_contact),
+            cluster_version: "0.1".to_owned(),
             elections: 0,
             own_term_index: status.noop_index.unwrap_or(0),
             own_term_committed: status.noop_index.is_some_and(|index| status.commit >= index),

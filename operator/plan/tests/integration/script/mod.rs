@@ -447,6 +447,7 @@ impl Stage {
             idle_ms: 0,
             pending_entries: 0,
             leader_contact_age_ms: 15,
+            cluster_version: "0.1".to_owned(),
             elections: 2,
             own_term_index: if leads { 41_000 } else { 0 },
             own_term_committed: leads,

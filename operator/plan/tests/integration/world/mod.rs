@@ -553,6 +553,7 @@ impl World {
             idle_ms: self.now_ms - self.raft.took_ms.get(&id).copied().unwrap_or(pod.created_ms),
             pending_entries: 0,
             leader_contact_age_ms: if led { 20 } else { 60_000 },
+            cluster_version: "0.1".to_owned(),
             elections: self.raft.term,
             own_term_index: if leads { self.raft.term } else { 0 },
             own_term_committed: leads,
