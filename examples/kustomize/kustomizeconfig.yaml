@@ -21,3 +21,6 @@ nameReference:
   fieldSpecs:
   - {kind: ConsistentCluster, path: spec/tls/client/certManager/issuerRef/name}
   - {kind: ConsistentCluster, path: spec/tls/peer/certManager/issuerRef/name}
+- kind: PersistentVolumeClaim
+  fieldSpecs:
+  - {kind: ConsistentCluster, path: spec/bootstrap/restore/claimName}

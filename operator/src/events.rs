@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::{ConditionStatus, ConsistentClusterStatus, LeaderStatus};
+use quorate_api::{ConditionStatus, ConsistentClusterStatus, DataOrigin, LeaderStatus};
+use quorate_plan::recovery::RecoveryStep;
 use quorate_plan::{Blocked, Decision, MemberStep, ObjectStep, Operation, RetireReason, Step, Waiting};
 
 use crate::reconcile::{Acted, PassResult};
@@ -158,6 +159,20 @@ fn object_step_note(step: &ObjectStep, member: &str) -> Option<EventDraft> {
             normal("VolumeGrown", format!("the volume of {member} is being expanded to {size}"))
         }
         ObjectStep::DeleteVolume { .. } => normal("VolumeDeleted", format!("the volume of {member} was deleted")),
+        ObjectStep::Recovery(RecoveryStep::SetIdentity(identity)) => match &identity.origin {
+            DataOrigin::Spec => warning(
+                "NoVolumesRetained",
+                "an earlier cluster of this name left no volumes; a new one is created with its CA",
+            ),
+            DataOrigin::Volumes => normal("VolumesAdopted", "the cluster continues with the data on its volumes"),
+            DataOrigin::Copies => {
+                normal("VolumesFound", "the retained volumes may be copies, so the cluster is rebuilt from them")
+            }
+            DataOrigin::Restore(source) => warning(
+                "RecoveryStarted",
+                format!("the cluster is rebuilt from {}; old volumes are kept", source.claim_name),
+            ),
+        },
         ObjectStep::AddFinalizer
         | ObjectStep::ApplyObjects { .. }
         | ObjectStep::SetBudget { .. }
@@ -173,6 +188,7 @@ fn object_step_note(step: &ObjectStep, member: &str) -> Option<EventDraft> {
         | ObjectStep::CreateVolume { .. }
         | ObjectStep::AdoptVolume { .. }
         | ObjectStep::ReleaseVolume { .. }
+        | ObjectStep::Recovery(_)
         | ObjectStep::RemoveFinalizer => return None,
     })
 }
@@ -289,6 +305,10 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<E
         Blocked::InvalidSpec { .. } => "InvalidSpec",
         Blocked::CanaryFailed { .. } => "UpgradePaused",
         Blocked::ApprovalNeeded { .. } => "ApprovalNeeded",
+        Blocked::AdoptionAmbiguous { .. }
+        | Blocked::RecoveryBlocked { .. }
+        | Blocked::RecoveryUnapproved { .. }
+        | Blocked::RestoreFailed { .. } => blocked.reason(),
         Blocked::Paused { .. }
         | Blocked::BootstrapRefused { .. }
         | Blocked::QuorumLost { .. }

@@ -27,6 +27,8 @@ pub struct ObservedCluster {
     pub prunable: Vec<PrunableVolume>,
     /// Pods that are as their record wants them, and that Kubernetes counts as not rolled out.
     pub renamed: Vec<RenamedRevision>,
+    /// The leader Service exists and is owned by the cluster.
+    pub has_leader_service: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

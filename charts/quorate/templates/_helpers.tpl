@@ -68,12 +68,15 @@ annotations: {{- toYaml . | nindent 2 }}
   resources: [consistentclusters]
   verbs: [get, list, watch, patch]
 - apiGroups: [quorate.dev]
-  resources: [consistentclusters/status]
+  resources: [consistentrecoveries]
+  verbs: [list, watch]
+- apiGroups: [quorate.dev]
+  resources: [consistentclusters/status, consistentrecoveries/status]
   verbs: [patch]
 - apiGroups: [apps]
   resources: [statefulsets]
   verbs: [get, list, watch, create, update, delete]
-# None is made: whether one would be is asked before another is given up for it.
+# Create is for dry runs before a restart, and for the pods that inspect and restore volumes.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]

@@ -1,3 +1,4 @@
+{{- include "quorate.fillDefaults" . -}}
 {{- /* All off by default: they need the kinds of the Prometheus operator, or a Grafana that watches ConfigMaps. */ -}}
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.operator.enabled }}

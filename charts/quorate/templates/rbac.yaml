@@ -1,3 +1,4 @@
+{{- include "quorate.fillDefaults" . -}}
 {{- $subject := list (dict "kind" "ServiceAccount" "name" (include "quorate.serviceAccountName" .) "namespace" .Release.Namespace) }}
 {{- if .Values.watchNamespace }}
 apiVersion: rbac.authorization.k8s.io/v1
@@ -114,7 +115,7 @@ metadata:
   {{- end }}
 rules:
 - apiGroups: [quorate.dev]
-  resources: [consistentclusters]
+  resources: [consistentclusters, consistentrecoveries]
   verbs: {{ toJson $allowed }}
 {{- if eq $role "edit" }}
 - apiGroups: [quorate.dev]

@@ -57,13 +57,13 @@ pub struct KubernetesArgs {
     image: String,
     /// The manifest to apply; it must name the cluster `orders` with three replicas
     #[arg(long)]
-    manifest: PathBuf,
+    pub manifest: PathBuf,
     /// Where the operator runs
     #[arg(long, default_value = "quorate-system")]
     operator_namespace: String,
     /// Namespace of the test's own, made and removed again
     #[arg(long, default_value = "quorate-e2e")]
-    namespace: String,
+    pub namespace: String,
     /// Every scenario instead of those a change must pass; a failure does not end the run
     #[arg(long)]
     all: bool,

@@ -167,10 +167,23 @@ pub fn disruptions(requests: &[AuditedRequest]) -> Vec<MemberDisruption> {
             ("delete", "statefulsets", "") => DisruptionKind::DeleteRecord,
             _ => return None,
         };
-        let record = if r.resource == "pods" { r.name.strip_suffix("-0").unwrap_or(&r.name) } else { &r.name };
+        let record = if r.resource == "pods" { r.name.strip_suffix("-0")? } else { &r.name };
         Some(MemberDisruption { at: r.at, member: format!("{}/{record}", r.namespace), what })
     };
-    requests.iter().filter(|r| r.succeeded()).filter_map(disrupts).collect()
+    // A recovery stops all members on purpose, so the rules for voluntary disruptions do not apply to its cluster.
+    let rebuilds = |r: &&AuditedRequest| {
+        r.body["metadata"]["annotations"]["quorate.dev/identity"]
+            .as_str()
+            .is_some_and(|text| text.contains("\"restore\""))
+    };
+    let rebuilt: BTreeSet<_> =
+        requests.iter().filter(rebuilds).map(|r| format!("{}/{}", r.namespace, r.name)).collect();
+    requests
+        .iter()
+        .filter(|r| r.succeeded())
+        .filter_map(disrupts)
+        .filter(|d| !rebuilt.contains(cluster_of(&d.member)))
+        .collect()
 }
 
 /// DisruptionKind edits of clusters asked for, the earliest first.

@@ -4,10 +4,12 @@
 //! types, and a test keeps it in step.
 
 pub mod guarantees;
+mod identity;
 pub mod names;
 pub mod network;
 pub mod pods;
 mod quantity;
+pub mod recovery;
 pub mod requests;
 pub mod scheduling;
 pub mod spec;
@@ -16,8 +18,13 @@ pub mod transactions;
 pub mod units;
 
 pub use guarantees::{OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit};
+pub use identity::{DataOrigin, StoredIdentity};
 pub use network::{ClientService, ExternalTrafficPolicy, Labels, Network, NetworkPeer, NetworkPolicyMode, ServiceType};
 pub use pods::{EnvVar, Metadata, PodSecurityContext, PodTemplate, TaintEffect, Toleration, TolerationOperator};
+pub use recovery::{
+    BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, InspectedCopy, RecoveryPhase,
+    RecoveryStatus,
+};
 pub use requests::{Requests, Transfer};
 pub use spec::{
     Approval, AutoCompactionMode, CertManager, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, Disruption,
@@ -37,7 +44,16 @@ use serde_json::Value;
 
 /// The CustomResourceDefinition as YAML, as it lies in `crds/`.
 pub fn crd_yaml() -> String {
-    let crd = serde_json::to_value(ConsistentCluster::crd()).expect("a generated definition is plain data");
+    definition::<ConsistentCluster>()
+}
+
+/// The same for `ConsistentRecovery`.
+pub fn recovery_crd_yaml() -> String {
+    definition::<ConsistentRecovery>()
+}
+
+fn definition<K: CustomResourceExt>() -> String {
+    let crd = serde_json::to_value(K::crd()).expect("a generated definition is plain data");
     let body = serde_yaml_ng::to_string(&crd).expect("plain data has a YAML form");
     format!("# Generated from operator/api. `cargo xtask crds` writes it anew.\n{body}")
 }

@@ -2,7 +2,7 @@
 //!
 //! A name is never an identity: destructive calls go by UID and member id. Names only have to be fresh and readable.
 
-/// Label on every owned object: UID of the ConsistentCluster.
+/// Label on every owned object: UID of the ConsistentCluster that first created the cluster.
 pub const LABEL_CLUSTER_UID: &str = "quorate.dev/cluster-uid";
 /// Label on every owned object: name of the ConsistentCluster.
 pub const LABEL_CLUSTER: &str = "quorate.dev/cluster";
@@ -10,6 +10,8 @@ pub const LABEL_CLUSTER: &str = "quorate.dev/cluster";
 pub const LABEL_INCARNATION: &str = "quorate.dev/incarnation";
 /// Label on pods and volumes: the record's name.
 pub const LABEL_MEMBER: &str = "quorate.dev/member";
+/// Label on pods that inspect or restore a volume: `inspect` or `restore`.
+pub const LABEL_TASK: &str = "quorate.dev/task";
 /// Label on records and pods that count for the disruption budget; a retiring member loses it first.
 pub const LABEL_VOTER: &str = "quorate.dev/voter";
 /// Label by which tools know what belongs to an application. Argo CD and others delete what bears it, has no owner and is in no
@@ -34,6 +36,14 @@ pub const ANNOTATION_RECORD_UID: &str = "quorate.dev/record-uid";
 pub const ANNOTATION_SIZE: &str = "quorate.dev/size";
 /// Annotation on the peer Service: the cluster's id, hexadecimal, once *bootstrapped* is durable.
 pub const ANNOTATION_BOOTSTRAPPED: &str = "quorate.dev/bootstrapped";
+/// Annotation on the peer Service: the incarnation that [`ANNOTATION_BOOTSTRAPPED`] refers to. Defaults to the first.
+pub const ANNOTATION_BOOTSTRAPPED_INCARNATION: &str = "quorate.dev/bootstrapped-incarnation";
+/// Annotation on volumes: the claim's own UID. A copy made by a backup tool has the annotation but another UID.
+pub const ANNOTATION_CLAIM_UID: &str = "quorate.dev/claim-uid";
+/// Annotation on the ConsistentCluster, written by the operator: a [`crate::StoredIdentity`] as JSON.
+pub const ANNOTATION_IDENTITY: &str = "quorate.dev/identity";
+/// Annotation on the ConsistentCluster: the [`LABEL_CLUSTER_UID`] of the retained volumes to adopt, or `none`.
+pub const ANNOTATION_ADOPT: &str = "quorate.dev/adopt";
 /// Annotation on the shared objects: hash of what was applied.
 pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
 
@@ -55,6 +65,9 @@ pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-versio
 pub const FINALIZER_LEAVE: &str = "quorate.dev/leave-before-delete";
 /// Finalizer on the ConsistentCluster.
 pub const FINALIZER_CLUSTER: &str = "quorate.dev/cluster";
+
+/// The data directory of a member, relative to the root of its volume.
+pub const DATA_DIRECTORY: &str = "member";
 
 /// Characters of a member's suffix. No vowels and no look-alikes, so that no word and no misreading comes out.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjkmnpqrstvwxz2456789";

@@ -11,6 +11,7 @@ use crate::guarantees::{ReadGuarantees, Replication};
 use crate::network::Network;
 use crate::pods::{Metadata, PodTemplate};
 use crate::quantity;
+use crate::recovery::ClusterBootstrap;
 use crate::status::ConsistentClusterStatus;
 use crate::transactions::ClusterTransactions;
 use crate::units;
@@ -103,6 +104,9 @@ pub struct ConsistentClusterSpec {
     #[serde(default = "default_progress_deadline")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub progress_deadline: String,
+    /// The initial data of a new cluster. By default, a new cluster is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bootstrap: Option<ClusterBootstrap>,
     #[serde(default)]
     pub storage: Storage,
     #[serde(default)]
@@ -142,6 +146,7 @@ impl Default for ConsistentClusterSpec {
             paused: false,
             approval: Approval::default(),
             progress_deadline: default_progress_deadline(),
+            bootstrap: None,
             storage: Storage::default(),
             timing: Timing::default(),
             resources: Resources::default(),
@@ -287,7 +292,8 @@ pub struct Storage {
     /// allowed too, and members are replaced one at a time by new ones with new volumes.
     #[serde(default)]
     pub change_policy: ChangePolicy,
-    /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. A new cluster never uses kept volumes.
+    /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret, and
+    /// a new ConsistentCluster of the same name adopts both.
     #[serde(default = "ReclaimPolicy::retain")]
     pub on_cluster_delete: ReclaimPolicy,
     /// Whether a member's volume is kept (Retain) or deleted (Delete) when the member is removed.

@@ -72,6 +72,7 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         | ObjectStep::GrowVolume { .. }
         | ObjectStep::DeleteVolume { .. }
         | ObjectStep::ReleaseVolume { .. }
+        | ObjectStep::Recovery(_)
         | ObjectStep::RemoveFinalizer => false,
     }
 }
@@ -116,6 +117,7 @@ fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
         | ObjectStep::AdoptVolume { .. }
         | ObjectStep::DeleteVolume { .. }
         | ObjectStep::ReleaseVolume { .. }
+        | ObjectStep::Recovery(_)
         | ObjectStep::RemoveFinalizer => false,
     }
 }

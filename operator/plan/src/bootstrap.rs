@@ -2,10 +2,13 @@
 //!
 //! Afterwards an empty disk is a loss, never a new cluster.
 
-use crate::membership::clean_up;
+use quorate_api::{DataOrigin, names};
+
+use crate::membership::{clean_up, remember};
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberRecord, Running, StartAs};
 use crate::planner::{Next, Pass, act, record_ref};
+use crate::recovery::restore::{abort_restore, restore_seed};
 use crate::report::{Blocked, Decision, Operation, Waiting};
 use crate::rollout::fix_template;
 use crate::step::{MemberStep, ObjectStep, RecordFor};
@@ -17,7 +20,17 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     }
     pass.operate(Operation::Bootstrap, None);
     if let Some(leader) = pass.view.leader {
+        let is_seed = pass.records().iter().all(|record| record.start != Some(StartAs::Member));
+        if is_seed && pass.cluster.seed_source().is_some() && leader.report.incarnation == names::FIRST_INCARNATION {
+            let why = format!("{} started without the backup; delete its StatefulSet to retry", leader.report.record);
+            return Some(Decision::Blocked(Blocked::RestoreFailed { why }));
+        }
         return act(ObjectStep::RecordBootstrap { cluster_id: leader.report.cluster_id });
+    }
+    if pass.cluster.identity.origin == DataOrigin::Volumes {
+        pass.operate(Operation::Recover, None);
+        // All records are created before any member starts, because a restarted member may report an outdated configuration.
+        return remember(pass);
     }
     // An id or a sealed start is written only after the marker: the marker was lost, the cluster was not.
     if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
@@ -27,7 +40,7 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     records.sort_by_key(|r| (r.deletion == Deletion::Requested, r.created_ms, r.name.as_str()));
     // Nothing was ever acknowledged by what is dropped here.
     for extra in records.iter().filter(|r| r.deletion == Deletion::Requested).chain(records.iter().skip(1)) {
-        let done = clean_up(pass, extra);
+        let done = abort_restore(pass).or_else(|| clean_up(pass, extra));
         if done.is_some() {
             return done;
         }
@@ -50,12 +63,20 @@ fn create_seed(pass: &mut Pass<'_>) -> Next {
 
 fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
     pass.operate(Operation::Bootstrap, Some(&seed.name));
-    match pass.view.volume(seed) {
-        None => return act(ObjectStep::CreateVolume { record: record_ref(seed) }),
-        Some(volume) if volume.deletion == Deletion::Requested => {
-            return Some(Decision::Wait(Waiting::VolumeDeleting { member: seed.name.clone() }));
-        }
-        Some(_) => {}
+    let volume = pass.view.volume(seed);
+    let is_usable = volume.is_some_and(|volume| volume.deletion == Deletion::No);
+    if !is_usable && seed.running == Running::Started && pass.cluster.seed_source().is_some() {
+        // It would start on the next volume before that is restored.
+        return act(ObjectStep::StopMember { record: record_ref(seed) });
+    }
+    let Some(volume) = volume else { return act(ObjectStep::CreateVolume { record: record_ref(seed) }) };
+    if !is_usable {
+        return abort_restore(pass).or(Some(Decision::Wait(Waiting::VolumeDeleting { member: seed.name.clone() })));
+    }
+    if seed.running == Running::Stopped
+        && let Some(decision) = restore_seed(pass, volume)
+    {
+        return Some(decision);
     }
     if seed.start.is_none() || seed.running == Running::Stopped {
         return act(ObjectStep::StartMember {

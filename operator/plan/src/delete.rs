@@ -7,6 +7,7 @@ use quorate_api::ReclaimPolicy;
 use crate::intent::DeletionPolicy;
 use crate::observation::{Deletion, MemberRecord, Observation, Presence, Running, Termination, TransactionsReport};
 use crate::planner::{record_ref, volume_ref};
+use crate::recovery::{ObjectOwner, RecoveryStep};
 use crate::report::{Decision, Operation, Plan, PlannedStep, Report, Waiting};
 use crate::settings::{refuse_transactions, refuses_transactions};
 use crate::step::{ObjectStep, Step, StepName};
@@ -18,10 +19,19 @@ pub const STOP_WAIT_MS: u64 = 60_000;
 /// How long a cluster that is to stop waits for transactions with others, in milliseconds. What is left then stays in doubt elsewhere.
 pub(crate) const TRANSACTIONS_WAIT_MS: u64 = 600_000;
 
+impl DeletionPolicy {
+    /// Whether the deletion uses `--cascade=orphan`. The garbage collector removes its finalizer as soon as it has removed the owner references.
+    pub fn orphans(&self, observed: &Observation) -> bool {
+        let group = self.identity.group();
+        let mut records = observed.inventory.iter().flat_map(|inventory| &inventory.records);
+        self.is_orphaning || records.any(|found| found.group == group && found.owner == ObjectOwner::Absent)
+    }
+}
+
 pub(crate) fn plan_deletion(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Plan {
     let records: BTreeMap<&str, &MemberRecord> = observed.records.iter().map(|r| (r.name.as_str(), r)).collect();
     let next = decide(policy, observed, &records, now_ms);
-    let upcoming = remaining(policy, observed, &records);
+    let upcoming = if policy.orphans(observed) { Vec::new() } else { remaining(policy, observed, &records) };
     let report = Report { operation: Some(Operation::Delete), ..Report::default() };
     Plan { next, upcoming, report }
 }
@@ -48,6 +58,13 @@ fn decide(
     }
     if let Some(what) = observed.unread.first() {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
+    }
+    if policy.orphans(observed) {
+        let mut found = observed.inventory.iter().flat_map(|inventory| &inventory.records);
+        return match found.find(|found| found.has_finalizer && found.group.lineage == policy.identity.lineage) {
+            Some(found) => Decision::act(RecoveryStep::ReleaseRecord(found.record.clone())),
+            None => Decision::act(ObjectStep::RemoveFinalizer),
+        };
     }
     if let Some(decision) = unfinished_transactions(policy, observed, now_ms) {
         return decision;

@@ -53,7 +53,7 @@ impl ValidatedCluster {
     /// Hash of what the shared objects (Services) are rendered from. The budget is not among them: see `SetBudget`.
     pub fn objects_hash(&self) -> String {
         let mut text = Text::default();
-        text.part("objects/2").part(&self.identity.name).part(&self.identity.uid);
+        text.part("objects/2").part(&self.identity.name).part(&self.identity.lineage);
         text.part(&self.identity.incarnation.to_string());
         if let Some(number) = self.defaults.number() {
             text.part(number);
@@ -69,7 +69,7 @@ impl ValidatedCluster {
     /// Hash of what the NetworkPolicy is rendered from, where there is to be one. `home` is the operator's namespace.
     pub fn policy_hash(&self, home: &str) -> Option<String> {
         let mut text = Text::default();
-        text.part("policy/1").part(&self.identity.name).part(&self.identity.uid).part(home);
+        text.part("policy/1").part(&self.identity.name).part(&self.identity.lineage).part(home);
         text.part(&first::network(&self.network)).part(&first::tls(&self.tls));
         text.field("network.isOpen", &json!(self.network.is_open()));
         let (clusters, namespaces) = self.transactions.callers();

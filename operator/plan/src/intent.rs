@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use quorate_api::names;
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
 use quorate_api::{
-    Approval, AutoCompactionMode, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, FailureDomainKey,
-    ImagePullPolicy, Metadata, Options, PodAntiAffinity, PodDisruptionBudget, PodTemplate, ReclaimPolicy, Requests,
-    ResourceAmounts, SecretRef, TimingProfile, Topology, units,
+    Approval, AutoCompactionMode, BackupLocation, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, DataOrigin,
+    FailureDomainKey, ImagePullPolicy, Metadata, Options, PodAntiAffinity, PodDisruptionBudget, PodTemplate,
+    ReclaimPolicy, Requests, ResourceAmounts, SecretRef, StoredIdentity, TimingProfile, Topology, units,
 };
 
 use crate::defaults::Defaults;
@@ -18,6 +18,8 @@ use crate::network::NetworkIntent;
 use crate::observation::Observation;
 use crate::participants::TransactionsIntent;
 use crate::pods::{check_annotations, check_labels, check_pods, is_name};
+use crate::recovery::ObjectGroup;
+use crate::recovery::restore::check_location;
 use crate::settings;
 use crate::tls::{ListenerIntent, TlsIntent};
 
@@ -38,6 +40,8 @@ pub struct DeletionPolicy {
     pub volumes: ReclaimPolicy,
     /// When the deletion was asked for, in milliseconds since the Unix epoch.
     pub since_ms: u64,
+    /// The resource has the finalizer of `--cascade=orphan`.
+    pub is_orphaning: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,26 +58,58 @@ pub struct RefusedSpec {
 pub struct ClusterIdentity {
     pub name: String,
     pub namespace: String,
+    /// UID of the resource, for owner references and preconditions.
     pub uid: String,
     pub generation: i64,
+    /// This field and the following ones are those of [`StoredIdentity`].
+    pub lineage: String,
     pub incarnation: u64,
+    pub origin: DataOrigin,
+    pub recovery: Option<String>,
 }
 
 impl ClusterIdentity {
-    pub(crate) fn of(cluster: &ConsistentCluster) -> ClusterIdentity {
+    /// The identity of a cluster that was never adopted or recovered.
+    pub fn new(name: &str, namespace: &str, uid: &str, generation: i64) -> ClusterIdentity {
+        ClusterIdentity {
+            name: name.to_owned(),
+            namespace: namespace.to_owned(),
+            uid: uid.to_owned(),
+            generation,
+            lineage: uid.to_owned(),
+            incarnation: names::FIRST_INCARNATION,
+            origin: DataOrigin::Spec,
+            recovery: None,
+        }
+    }
+
+    pub fn of(cluster: &ConsistentCluster) -> ClusterIdentity {
+        let StoredIdentity { resource: uid, lineage, incarnation, origin, recovery } = StoredIdentity::of(cluster);
         let meta = &cluster.metadata;
         ClusterIdentity {
             name: meta.name.clone().unwrap_or_default(),
             namespace: meta.namespace.clone().unwrap_or_else(|| "default".to_owned()),
-            uid: meta.uid.clone().unwrap_or_default(),
+            uid,
             generation: meta.generation.unwrap_or_default(),
-            incarnation: names::FIRST_INCARNATION,
+            lineage,
+            incarnation,
+            origin,
+            recovery,
         }
     }
 
     /// Shared by the members of this cluster and incarnation, checked at start, at joining and between peers.
     pub fn token(&self) -> String {
-        names::token(&self.uid, self.incarnation)
+        names::token(&self.lineage, self.incarnation)
+    }
+
+    pub fn group(&self) -> ObjectGroup {
+        ObjectGroup { lineage: self.lineage.clone(), incarnation: self.incarnation }
+    }
+
+    pub(crate) fn stored(&self) -> StoredIdentity {
+        let ClusterIdentity { uid: resource, lineage, incarnation, origin, recovery, .. } = self.clone();
+        StoredIdentity { resource, lineage, incarnation, origin, recovery }
     }
 }
 
@@ -129,6 +165,10 @@ pub struct ValidatedCluster {
     pub asked: Requests,
     /// The authority that a person wants exchanged, by its digest.
     pub rotate_authority: Option<String>,
+    /// `spec.bootstrap.restore`
+    pub restore: Option<BackupLocation>,
+    /// The value of `names::ANNOTATION_ADOPT`.
+    pub adopt: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,6 +218,7 @@ impl Intent {
                 identity,
                 volumes: cluster.spec.storage.on_cluster_delete,
                 since_ms,
+                is_orphaning: meta.finalizers.iter().flatten().any(|finalizer| finalizer == "orphan"),
             });
         }
         let asked = Requests::of(meta.annotations.as_ref());
@@ -186,7 +227,13 @@ impl Intent {
         let mut spec = cluster.spec.clone();
         spec.max_cluster_version = spec.max_cluster_version.or_else(|| text(names::ANNOTATION_MAX_CLUSTER_VERSION));
         match validate(identity, &spec) {
-            Ok(cluster) => Intent::Run(ValidatedCluster { asked, approved, rotate_authority, ..cluster }),
+            Ok(cluster) => Intent::Run(ValidatedCluster {
+                asked,
+                approved,
+                rotate_authority,
+                adopt: text(names::ANNOTATION_ADOPT),
+                ..cluster
+            }),
             Err(refused) => {
                 let certified = certified(&refused.identity, &cluster.spec).map(Box::new);
                 Intent::Refused(RefusedSpec { certified, ..refused })
@@ -214,8 +261,11 @@ impl Intent {
 
 impl StorageIntent {
     /// Volumes that were grown by hand, or by a tool that watches how full they are, get successors that hold what they hold.
-    fn fit_new_volumes(&mut self, observed: &Observation) {
-        let largest_bytes = observed.volumes.iter().map(|volume| volume.size_bytes).max().unwrap_or_default();
+    fn fit_new_volumes(&mut self, observed: &Observation, lineage: &str) {
+        let claims = observed.inventory.iter().flat_map(|inventory| &inventory.claims);
+        let superseded = claims.filter(|claim| claim.group.lineage == lineage).map(|claim| &claim.volume);
+        let largest_bytes =
+            observed.volumes.iter().chain(superseded).map(|volume| volume.size_bytes).max().unwrap_or_default();
         if self.change == ChangePolicy::Expand && largest_bytes > self.size_bytes {
             self.new_size = largest_bytes.to_string();
         }
@@ -227,7 +277,7 @@ impl ValidatedCluster {
     pub fn with_defaults(mut self, observed: &Observation) -> ValidatedCluster {
         self.defaults = Defaults::of(observed);
         self.fill_image(observed);
-        self.storage.fit_new_volumes(observed);
+        self.storage.fit_new_volumes(observed, &self.identity.lineage);
         self.tls.apply_defaults(self.defaults, observed);
         self.network.apply_defaults(self.defaults);
         self.defaults.reserve(&mut self.requests, &self.limits);
@@ -287,6 +337,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         paused,
         approval,
         progress_deadline,
+        bootstrap,
         storage,
         timing,
         resources,
@@ -326,6 +377,10 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
             "spec.maxClusterVersion (or the annotation {}) is {version:?}; write MAJOR.MINOR, at least \"0.1\"",
             names::ANNOTATION_MAX_CLUSTER_VERSION
         ));
+    }
+    let restore = bootstrap.as_ref().and_then(|bootstrap| bootstrap.restore.clone());
+    if let Some(location) = &restore {
+        check_location("spec.bootstrap.restore", location, &mut problems);
     }
     let domains = check_topology(topology, &mut problems);
     let replace_after_ms = check_replace_after(&repair.replace_unhealthy_after, &mut problems);
@@ -388,6 +443,8 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         transactions,
         asked: Requests::default(),
         rotate_authority: None,
+        restore,
+        adopt: None,
     })
 }
 

@@ -70,6 +70,7 @@ pub mod participants;
 mod planner;
 mod pods;
 mod preview;
+pub mod recovery;
 mod repair;
 pub mod report;
 mod rollout;

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_api::{ChangePolicy, ReclaimPolicy, names};
+use quorate_api::{ChangePolicy, DataOrigin, ReclaimPolicy, names};
 
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{
@@ -114,7 +114,9 @@ pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
 /// Nobody leads, and of some members only their volumes are left, which know whose they are. They get their records back: without
 /// them there may never be a quorum. None of them can found a cluster, or vote with less than it once had.
 pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
-    pass.view.observed.objects.bootstrapped?;
+    if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
+        return None;
+    }
     let told = pass.view.configuration();
     let is_theirs =
         |name: &str| names::is_member_of(&pass.cluster.identity.name, name) && !pass.view.records.contains_key(name);

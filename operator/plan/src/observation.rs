@@ -10,6 +10,7 @@ use quorate_api::TlsMode;
 
 use crate::defaults::Defaults;
 use crate::participants::Neighbours;
+use crate::recovery::NamespaceInventory;
 use crate::step::Step;
 
 /// ClusterIdentity of a member in the cluster's configuration. Never used twice, never 0.
@@ -49,7 +50,7 @@ impl fmt::Display for ConfigId {
 
 /// One reading of everything, taken in one pass: objects first, members' reports after them, so that a report is never older than
 /// the record it is joined with.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observation {
     /// What could not be read this time ("member records: timeout"). Not empty: nothing is decided from absences.
     pub unread: Vec<String>,
@@ -68,6 +69,8 @@ pub struct Observation {
     pub put_off: Vec<PutOff>,
     /// The other clusters, for transactions with them; absent where nobody knows of any.
     pub neighbours: Option<Neighbours>,
+    /// Input of adoption and recovery; absent in local mode.
+    pub inventory: Option<NamespaceInventory>,
 }
 
 /// A step that was refused, or that somebody undid each time. It is tried again later; until then others go on.

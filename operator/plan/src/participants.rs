@@ -64,7 +64,7 @@ pub struct ParticipantSettings {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherCluster {
     pub key: ClusterKey,
-    pub uid: String,
+    pub lineage: String,
     pub is_leaving: bool,
     pub transactions: TransactionsIntent,
     /// None until the operator has looked after it.
@@ -78,7 +78,7 @@ impl OtherCluster {
         OtherCluster {
             key: key_of(&identity),
             transactions: TransactionsIntent::of(&identity, &cluster.spec.transactions, &mut Vec::new()),
-            uid: identity.uid,
+            lineage: identity.lineage,
             is_leaving: cluster.metadata.deletion_timestamp.is_some(),
             access,
         }
@@ -294,7 +294,7 @@ fn standing(
     match (spoken((own, here), (key, there)), spoken((key, there), (own, here))) {
         (Ok(there_to), Ok(back)) => {
             let authorities = there.authorities.as_ref().filter(|_| [there_to, back] != [Spoken::Plain; 2]);
-            Standing::Ready(settings_for(key, &other.uid, there_to, authorities))
+            Standing::Ready(settings_for(key, &other.lineage, there_to, authorities))
         }
         (Err(why), _) | (_, Err(why)) => Standing::Lacks("NoCertificates", why),
     }
@@ -392,7 +392,7 @@ pub(crate) fn settings(
         && let Ok(spoken) = spoken((&own, here), (&own, here))
     {
         let authorities = here.authorities.as_ref().filter(|_| spoken != Spoken::Plain);
-        put(&mut all, &own.name, settings_for(&own, &cluster.identity.uid, spoken, authorities));
+        put(&mut all, &own.name, settings_for(&own, &cluster.identity.lineage, spoken, authorities));
     }
     all
 }

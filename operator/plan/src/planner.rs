@@ -17,6 +17,9 @@ use crate::membership::{
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{MemberId, MemberRecord, Observation, Presence, Running, Volume};
 use crate::preview::preview;
+use crate::recovery::adoption::adopt;
+use crate::recovery::rebuild::{rebuild, report_committed};
+use crate::recovery::restore::{delete_superseded, finish_restore};
 use crate::repair::{Replaced, awaited};
 use crate::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
 use crate::rollout::{heal_without_leader, roll};
@@ -77,6 +80,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     note_transactions(&mut pass);
     let held = hold_if_paused(cluster, decided);
     let next = hold_for_approval(&mut pass, held);
+    report_committed(&mut pass, &next);
     let upcoming = preview(&pass, &next);
     Plan { next, upcoming, report: pass.report }
 }
@@ -107,8 +111,18 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
     }
-    let first: [fn(&mut Pass<'_>) -> Next; 6] =
-        [shared_objects, budget, scale_to_zero, bootstrap, start_stopped, grow_volumes];
+    let first: [fn(&mut Pass<'_>) -> Next; 10] = [
+        adopt,
+        shared_objects,
+        delete_superseded,
+        rebuild,
+        finish_restore,
+        budget,
+        scale_to_zero,
+        bootstrap,
+        start_stopped,
+        grow_volumes,
+    ];
     if let Some(decision) = first.iter().find_map(|concern| concern(pass)) {
         return decision;
     }
@@ -206,15 +220,26 @@ fn without_leader(pass: &mut Pass<'_>) -> Decision {
     let records = pass.records();
     let answering = records.iter().filter(|r| pass.view.report(r).is_some()).count();
     let Some(report) = pass.view.configuration() else {
-        // Who votes is not known, so only the loss of every disk is proof.
-        let started: Vec<_> = records.iter().copied().filter(|r| r.start.is_some()).collect();
-        if !started.is_empty() && started.iter().all(lost) {
-            return Decision::Blocked(Blocked::QuorumLost { with_disk: 0, quorum: quorum(started.len()) });
+        // The voters are not known. At most one member is a learner, and it may be among the lost ones.
+        let may_vote = |r: &&MemberRecord| r.start.is_some() && !(r.retirement.is_some() && lost(r));
+        let started: Vec<_> = records.iter().copied().filter(may_vote).collect();
+        let with_disk = started.iter().filter(|r| !lost(r)).count();
+        let fewest_voters = started.len().saturating_sub(usize::from(started.len() != pass.cluster.replicas));
+        if with_disk < quorum(fewest_voters) {
+            let voters = if started.is_empty() { pass.cluster.replicas } else { started.len() };
+            return Decision::Blocked(Blocked::QuorumLost { with_disk, quorum: quorum(voters) });
         }
         return Decision::Wait(Waiting::NoLeader { answering, voters: started.len() });
     };
     let voters: Vec<_> = report.members.iter().filter(|m| !m.is_learner && !m.is_outgoing).collect();
-    let gone = voters.iter().filter(|m| pass.record_of(m.id).is_some_and(|r| lost(&r))).count();
+
+    let has_vanished = |name: &str| {
+        names::is_member_of(&pass.cluster.identity.name, name)
+            && !pass.view.records.contains_key(name)
+            && pass.view.observed.volumes.iter().all(|volume| volume.record != name)
+    };
+    let gone =
+        voters.iter().filter(|m| pass.record_of(m.id).map_or_else(|| has_vanished(&m.name), |r| lost(&r))).count();
     let (with_disk, quorum) = (voters.len() - gone, quorum(voters.len()));
     if with_disk < quorum {
         return Decision::Blocked(Blocked::QuorumLost { with_disk, quorum });
@@ -269,8 +294,10 @@ impl<'a> Pass<'a> {
                 || observed.volumes.iter().any(|v| v.record == name)
                 || observed.reports.iter().any(|w| w.members.iter().any(|m| m.name == name))
         };
+        // Released volumes of earlier incarnations still hold their names.
+        let seed = self.seed.wrapping_add(self.cluster.identity.incarnation).wrapping_sub(names::FIRST_INCARNATION);
         (0..)
-            .map(|attempt| names::member(&self.cluster.identity.name, self.seed, index, attempt))
+            .map(|attempt| names::member(&self.cluster.identity.name, seed, index, attempt))
             .find(|name| !taken(name))
             .expect("eleven million names are more than one cluster can take")
     }

@@ -1,8 +1,9 @@
 //! What planning returns: at most one step, what follows it, and why nothing more is done now, with the numbers that decided.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_api::names;
+use quorate_api::{RecoveryStatus, names};
 
 use crate::observation::MemberId;
 use crate::step::{Step, StepName};
@@ -54,6 +55,8 @@ pub enum Operation {
     Upgrade,
     ReplaceMember,
     ScaleToZero,
+    ExpandVolume,
+    Recover,
     Delete,
 }
 
@@ -66,6 +69,8 @@ impl Operation {
             Operation::Upgrade => "Upgrade",
             Operation::ReplaceMember => "ReplaceMember",
             Operation::ScaleToZero => "ScaleToZero",
+            Operation::ExpandVolume => "ExpandVolume",
+            Operation::Recover => "Recover",
             Operation::Delete => "Delete",
         }
     }
@@ -85,6 +90,8 @@ pub struct Report {
     pub refused: Option<String>,
     /// Everything else worth telling, one sentence each, in a stable order.
     pub notes: Vec<String>,
+    /// The new status of each ConsistentRecovery whose status changes, by name.
+    pub recoveries: BTreeMap<String, RecoveryStatus>,
 }
 
 /// Why nothing may be done now. Each resolves without a person, and carries the numbers that decided.
@@ -124,6 +131,8 @@ pub enum Waiting {
     StepRefused { step: StepName, why: String },
     /// Other clusters would wait for this one, with their keys locked.
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
+    /// A recovery or restore waits for a pod.
+    Recovering { what: String },
 }
 
 impl Waiting {
@@ -147,6 +156,7 @@ impl Waiting {
             Waiting::RecordDeleting { .. } => "RecordDeleting",
             Waiting::StepRefused { .. } => "StepRefused",
             Waiting::TransactionsOpen { .. } => "TransactionsOpen",
+            Waiting::Recovering { .. } => "Recovering",
         }
     }
 
@@ -172,6 +182,7 @@ impl Waiting {
             | Waiting::PodStopping { .. }
             | Waiting::VolumeDeleting { .. }
             | Waiting::RecordDeleting { .. }
+            | Waiting::Recovering { .. }
             | Waiting::StepRefused { .. }
             | Waiting::TransactionsOpen { .. } => None,
         }
@@ -228,6 +239,7 @@ impl fmt::Display for Waiting {
                 names::volume(member)
             ),
             Waiting::RecordDeleting { member } => write!(f, "the StatefulSet of {member} is still being deleted"),
+            Waiting::Recovering { what } => f.write_str(what),
             Waiting::StepRefused { step, why } => write!(f, "{step}: {why}"),
             Waiting::TransactionsOpen { in_doubt, open, left_ms } => {
                 write!(
@@ -266,6 +278,14 @@ pub enum Blocked {
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
     RequestRefused { problems: Vec<String> },
+    /// Several clusters left volumes under this name, or the selected one left none.
+    AdoptionAmbiguous { choices: Vec<String> },
+    /// A recovery cannot reach a plan.
+    RecoveryBlocked { why: String },
+    /// A recovery has a plan that may lose writes.
+    RecoveryUnapproved { claim: String, loss: String },
+    /// The seed does not hold the data that it must start with.
+    RestoreFailed { why: String },
 }
 
 impl Blocked {
@@ -281,6 +301,10 @@ impl Blocked {
             Blocked::ApprovalNeeded { .. } => "WaitingForApproval",
             Blocked::MemberFenced { .. } => "MemberFenced",
             Blocked::RequestRefused { .. } => "RequestRefused",
+            Blocked::AdoptionAmbiguous { .. } => "AdoptionAmbiguous",
+            Blocked::RecoveryBlocked { .. } => "RecoveryBlocked",
+            Blocked::RecoveryUnapproved { .. } => "RecoveryUnapproved",
+            Blocked::RestoreFailed { .. } => "RestoreFailed",
         }
     }
 }
@@ -295,14 +319,14 @@ impl fmt::Display for Blocked {
             Blocked::BootstrapRefused { volumes } => write!(
                 f,
                 "{volumes} volume(s) of this cluster exist, but no member does, and creating a new cluster would hide their data. \
-                 To bring the members back, set the annotation {} of the peer Service to status.clusterID. To start empty, delete the \
-                 volumes",
+                 To bring the members back, set the annotation {} of the peer Service to status.clusterID. Alternatively, \
+                 run `kubectl quorate recover`. To start empty, delete the volumes",
                 names::ANNOTATION_BOOTSTRAPPED
             ),
             Blocked::QuorumLost { with_disk, quorum } => write!(
                 f,
                 "the quorum is lost for good: {with_disk} voters still have their volume, and {quorum} are needed. Bring a lost volume \
-                 back; the data of a lost majority cannot be rebuilt"
+                 back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup"
             ),
             Blocked::AmbiguousMember { name } => {
                 write!(f, "two members are named {name}. Remove the one that was added by hand")
@@ -328,6 +352,17 @@ impl fmt::Display for Blocked {
                     members.join(", ")
                 )
             }
+            Blocked::AdoptionAmbiguous { choices } => write!(
+                f,
+                "cannot decide which retained volumes to adopt. Set the annotation {} to one of: {}",
+                names::ANNOTATION_ADOPT,
+                choices.join("; ")
+            ),
+            Blocked::RecoveryBlocked { why } => write!(f, "cannot recover: {why}"),
+            Blocked::RecoveryUnapproved { claim, loss } => {
+                write!(f, "recovery from {claim} needs approval: {loss}. Approve it with `kubectl quorate recover`")
+            }
+            Blocked::RestoreFailed { why } => write!(f, "cannot restore: {why}"),
             Blocked::RequestRefused { problems } => write!(f, "{}", problems.join("; ")),
         }
     }

@@ -63,7 +63,7 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
             facts.told.map_or(previous.map_or(0, |p| p.replicas), |w| count(voters(w).count()))
         },
         ready_replicas: count(facts.ready_voters()),
-        selector: Some(names::selector(&identity.uid)),
+        selector: Some(names::selector(&identity.lineage)),
         cluster_id: cluster_id(&facts),
         incarnation: facts.leader.map(|l| number(l.report.incarnation)).or_else(|| previous?.incarnation),
         cluster_version: facts
@@ -420,6 +420,10 @@ fn available(facts: &StatusFacts<'_>) -> ConditionText {
     if let Decision::Blocked(blocked @ Blocked::QuorumLost { .. }) = &facts.input.plan.next {
         return no("QuorumLost", blocked.to_string());
     }
+    let has_pods = facts.view.records.values().any(|record| record.pod.is_some());
+    if !has_pods && facts.input.plan.report.operation == Some(Operation::Recover) {
+        return no("Recovering", "no member runs while the cluster is being recovered");
+    }
     if let Some((status, reason, message)) = not_led(facts) {
         return (status, if status == ConditionStatus::False { "NoLeader" } else { reason }, message);
     }
@@ -745,7 +749,8 @@ fn progressing(facts: &StatusFacts<'_>) -> ConditionText {
         Some(Operation::ReplaceMember) => "Replacing",
         Some(Operation::ScaleToZero) => "ScalingToZero",
         Some(Operation::Delete) => "Deleting",
-        None => "Reconciling",
+        Some(Operation::Recover) => "Recovering",
+        Some(Operation::ExpandVolume) | None => "Reconciling",
     };
     match &plan.next {
         Decision::Steady => no("Idle", "there is nothing to do"),

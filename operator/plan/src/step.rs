@@ -9,6 +9,7 @@ use std::fmt;
 use quorate_api::names;
 
 use crate::observation::{ClusterId, ConfigId, MemberId, RetireReason, StartAs};
+use crate::recovery::RecoveryStep;
 
 /// A record as it was read. Writes are made against this UID and resource version, or not at all.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,6 +114,8 @@ pub enum ObjectStep {
     ReleaseVolume { volume: VolumeRef },
     /// Takes the finalizer off the cluster, which ends its deletion.
     RemoveFinalizer,
+    /// A step of adoption or recovery.
+    Recovery(RecoveryStep),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +156,11 @@ pub enum StepName {
     DeleteVolume,
     ReleaseVolume,
     RemoveFinalizer,
+    SetIdentity,
+    AdoptRecord,
+    ReleaseRecord,
+    InspectVolume,
+    RestoreVolume,
     /// Not a step: nothing is planned but to observe again.
     Observe,
 }
@@ -259,6 +267,7 @@ impl ObjectStep {
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
             | ObjectStep::CreateMember { .. }
+            | ObjectStep::Recovery(_)
             | ObjectStep::RemoveFinalizer => {}
         }
         step
@@ -286,6 +295,7 @@ impl ObjectStep {
             | ObjectStep::StopMember { .. }
             | ObjectStep::DeletePod { .. }
             | ObjectStep::AdoptVolume { .. }
+            | ObjectStep::Recovery(_)
             | ObjectStep::RemoveFinalizer => false,
         }
     }
@@ -311,6 +321,7 @@ impl ObjectStep {
             | ObjectStep::ApplyObjects { .. }
             | ObjectStep::SetBudget { .. }
             | ObjectStep::RecordBootstrap { .. }
+            | ObjectStep::Recovery(_)
             | ObjectStep::RemoveFinalizer => None,
         }
     }
@@ -337,6 +348,7 @@ impl ObjectStep {
             ObjectStep::DeleteVolume { .. } => StepName::DeleteVolume,
             ObjectStep::ReleaseVolume { .. } => StepName::ReleaseVolume,
             ObjectStep::RemoveFinalizer => StepName::RemoveFinalizer,
+            ObjectStep::Recovery(step) => step.name(),
         }
     }
 }

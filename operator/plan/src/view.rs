@@ -84,8 +84,13 @@ impl<'a> ClusterView<'a> {
 
     /// The newest committed configuration anybody told of: the leader's, or without one the highest among the reports.
     pub fn configuration(&self) -> Option<&'a MemberReport> {
+        // A member that restarts without a quorum reports the configuration of its last checkpoint, which may predate its peers.
+        let joined = || self.records.values().filter(|r| r.start.is_some() && r.retirement.is_none());
+        let is_current = |w: &&MemberReport| joined().all(|r| w.members.iter().any(|m| m.name == r.name));
         let told = || self.observed.reports.iter().filter(|w| w.age_ms <= EVIDENCE_AGE_MS_MAX && !w.members.is_empty());
-        self.leader.map(|l| l.report).or_else(|| told().max_by_key(|w| (w.config_at, w.record.as_str())))
+        self.leader
+            .map(|l| l.report)
+            .or_else(|| told().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
     /// Says whether a started process can be ruled out: nobody heard it, and its pod proves that nothing runs. Silence is not proof.

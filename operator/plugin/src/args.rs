@@ -8,6 +8,7 @@ use clap_complete::Shell;
 use quorate_backup::RestoreOptions;
 
 use crate::availability::AvailabilityArgs;
+use crate::recover::RecoverArgs;
 
 #[derive(Parser, Debug)]
 #[command(
@@ -28,6 +29,7 @@ Examples:
   kubectl quorate backup orders                   save all keys into a file here
   kubectl quorate restore orders-2 FILE           write them into a new cluster
   kubectl quorate etcdctl orders -- get --prefix a    run etcdctl from here, with the clients' certificate
+  kubectl quorate recover orders                  rebuild a cluster that has lost its quorum
   kubectl quorate tx list                         transactions with other clusters, and those in doubt
   kubectl quorate report orders                   pack a report for support, without Secrets
   kubectl quorate availability --node 0.999       compute what each size of a cluster survives
@@ -112,6 +114,15 @@ current state of the cluster. To ask the members for their state, the command op
         #[arg(short, long, value_enum, default_value = "text")]
         output: Output,
     },
+    /// Rebuild a cluster that has lost its quorum, with the same name, Services and CA
+    #[command(after_help = "\
+Examples:
+  kubectl quorate recover orders                                  from the most complete surviving volume
+  kubectl quorate recover orders --lost orders-b7xk2              without waiting for a member whose node is gone
+  kubectl quorate recover orders --backup-claim orders-backups    from the newest backup
+
+The operator stops the members and inspects their volumes. The command shows what may be lost and asks for approval. Old volumes are kept.")]
+    Recover(RecoverArgs),
     /// Move leadership to another member
     #[command(after_help = "\
 Examples:

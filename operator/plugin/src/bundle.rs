@@ -114,7 +114,7 @@ fn strip(value: &mut Value) {
 }
 
 async fn objects(bundle: &mut Bundle, connection: &Connection, found: &OwnedObjects) -> Result<()> {
-    let own = ListParams::default().labels(&names::selector(found.cluster.metadata.uid.as_deref().unwrap_or_default()));
+    let own = ListParams::default().labels(&names::selector(&quorate_api::StoredIdentity::of(&found.cluster).lineage));
     listed::<PersistentVolumeClaim>(bundle, connection, "persistentvolumeclaims", &own).await?;
     listed::<Service>(bundle, connection, "services", &own).await?;
     listed::<EndpointSlice>(bundle, connection, "endpointslices", &own).await?;

@@ -75,7 +75,7 @@ impl Connection {
     /// One of them cannot be read.
     pub async fn found(&self, name: &str) -> Result<OwnedObjects> {
         let cluster = self.cluster(name).await?;
-        let own = ListParams::default().labels(&names::selector(cluster.metadata.uid.as_deref().unwrap_or_default()));
+        let own = ListParams::default().labels(&names::selector(&quorate_api::StoredIdentity::of(&cluster).lineage));
         let sets = Api::<StatefulSet>::namespaced(self.client.clone(), &self.namespace);
         let records = sets.list(&own).await.map_err(|e| explain(&e, "list StatefulSets"))?.items;
         let pods = Api::<Pod>::namespaced(self.client.clone(), &self.namespace);
@@ -100,10 +100,7 @@ pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
             "cannot {what}: the API server does not know the kind. Install the chart: helm install quorate charts/quorate"
         ),
         kube::Error::Api(status) if status.code == 403 => {
-            anyhow::anyhow!(
-                "cannot {what}: {}. UserRequest for this permission, or use another --context",
-                status.message
-            )
+            anyhow::anyhow!("cannot {what}: {}. Ask for this permission, or use another --context", status.message)
         }
         kube::Error::Api(status) if status.code == 401 => {
             anyhow::anyhow!("cannot {what}: the API server does not accept these credentials; log in again")

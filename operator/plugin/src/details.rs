@@ -61,7 +61,7 @@ pub struct Figures {
 pub async fn details(connection: &Connection, cluster: &ConsistentCluster) -> DetailsByMember {
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let events: Api<Event> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    let own = ListParams::default().labels(&names::selector(cluster.metadata.uid.as_deref().unwrap_or_default()));
+    let own = ListParams::default().labels(&names::selector(&quorate_api::StoredIdentity::of(cluster).lineage));
     let warnings = ListParams::default().fields("type=Warning");
     let (found, warnings) = tokio::join!(pods.list(&own), events.list(&warnings));
     let (found, warnings) =

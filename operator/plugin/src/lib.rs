@@ -16,6 +16,7 @@ pub mod logs;
 pub mod merge;
 pub mod observe;
 pub mod planned;
+pub mod recover;
 pub mod screen;
 pub mod transactions;
 pub mod user_request;

@@ -17,7 +17,7 @@ use quorate_kubectl::details::details;
 use quorate_kubectl::logs::{self, LogSelection};
 use quorate_kubectl::planned::{Planned, as_applied, caveats, changes, last_applied};
 use quorate_kubectl::user_request::UserRequest;
-use quorate_kubectl::{backup, bundle, etcdctl, observe, screen, transactions, wait};
+use quorate_kubectl::{backup, bundle, etcdctl, observe, recover, screen, transactions, wait};
 use quorate_plan::{Intent, plan};
 use quorate_process::{note, print};
 use serde::Serialize;
@@ -101,6 +101,7 @@ async fn command(cli: Cli) -> Result<()> {
         Command::Restore { cluster, file, options, skip_hash_check } => {
             backup::restore(&connect().await?, cluster, (file, *skip_hash_check), *options).await
         }
+        Command::Recover(args) => recover::run(&connect().await?, args).await,
         Command::Tx { command } => transactions::run(&connect().await?, command).await,
         Command::Report { cluster, file, tail } => {
             let path = file.clone().unwrap_or_else(|| PathBuf::from(format!("{cluster}-report.tar.gz")));

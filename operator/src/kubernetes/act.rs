@@ -3,6 +3,8 @@
 //! Records are changed by reading them live, comparing UID and resource version with the step's, and writing the whole object
 //! back under that version. Objects that only we write (Services, the budget) are applied server-side.
 
+mod recovery;
+
 use std::fmt::Debug;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -99,6 +101,7 @@ impl KubernetesPlatform {
                 act.patch_volume(volume, json!({"metadata": {"labels": labels, "ownerReferences": null}})).await
             }
             ObjectStep::DeleteVolume { volume } => act.delete_volume(volume).await,
+            ObjectStep::Recovery(step) => act.recover(step).await,
         }
     }
 
@@ -218,7 +221,7 @@ impl Act<'_> {
         let owned = live.meta().owner_references.iter().flatten().any(|o| o.uid == owner);
         // Its record may have been taken away from over it; the label says whose it is.
         let label = live.labels().get(names::LABEL_CLUSTER_UID);
-        if owned || label == Some(&self.identity.uid) {
+        if owned || label == Some(&self.identity.lineage) {
             return Ok(());
         }
         Err(ActError::Failed(format!(
@@ -258,7 +261,10 @@ impl Act<'_> {
         }
         let marked = json!({"metadata": {
             "uid": live.metadata.uid, "resourceVersion": live.metadata.resource_version,
-            "annotations": {names::ANNOTATION_BOOTSTRAPPED: cluster_id.to_string()},
+            "annotations": {
+                names::ANNOTATION_BOOTSTRAPPED: cluster_id.to_string(),
+                names::ANNOTATION_BOOTSTRAPPED_INCARNATION: self.identity.incarnation.to_string(),
+            },
         }});
         patch(&api, &name, patch_params(MANAGER_BOOTSTRAP), Patch::Merge(&marked)).await.map_err(|e| verdict(&what, &e))
     }

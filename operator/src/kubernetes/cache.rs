@@ -21,7 +21,7 @@ use kube::runtime::reflector::{self, ObjectRef, Store};
 use kube::runtime::utils::Backoff;
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
-use quorate_api::{ConsistentCluster, names};
+use quorate_api::{ConsistentCluster, ConsistentRecovery, names};
 use quorate_plan::ClusterIdentity;
 
 use super::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint, SLICE_MANAGED_BY};
@@ -45,6 +45,7 @@ pub(super) struct Cache {
     budgets: Store<PodDisruptionBudget>,
     policies: Store<NetworkPolicy>,
     slices: Store<EndpointSlice>,
+    recoveries: Store<ConsistentRecovery>,
 }
 
 /// The watches behind a cache; it is as new as these are polled.
@@ -57,6 +58,7 @@ pub(super) struct Watches {
     pub budgets: Touched<PodDisruptionBudget>,
     pub policies: Touched<NetworkPolicy>,
     pub slices: Touched<EndpointSlice>,
+    pub recoveries: Touched<ConsistentRecovery>,
 }
 
 /// A watch that failed is tried again this often.
@@ -88,6 +90,7 @@ pub(super) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     // Kubernetes' own bear the labels of our Services.
     let of_leaders = format!("{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}");
     let (slices, of_slices) = reflected(scoped(client, args), watcher::Config::default().labels(&of_leaders), |_| ());
+    let (recoveries, of_recoveries) = reflected(scoped(client, args), watcher::Config::default(), |_| ());
     let watches = Watches {
         clusters: (clusters.clone(), of_clusters),
         sets: of_sets,
@@ -97,8 +100,9 @@ pub(super) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
         budgets: of_budgets,
         policies: of_policies,
         slices: of_slices,
+        recoveries: of_recoveries,
     };
-    (Cache { clusters, sets, pods, services, claims, budgets, policies, slices }, watches)
+    (Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries }, watches)
 }
 
 fn scoped<K>(client: &Client, args: &RunArgs) -> Api<K>
@@ -181,6 +185,7 @@ fn slim_pod(pod: &mut Pod) {
     let image = |c: Container| Container { name: c.name, image: c.image, ..Container::default() };
     pod.spec = Some(PodSpec {
         node_name: spec.node_name,
+        init_containers: spec.init_containers.map(|all| all.into_iter().map(image).collect()),
         containers: spec.containers.into_iter().map(image).collect(),
         ..PodSpec::default()
     });
@@ -198,7 +203,7 @@ fn slim_service(service: &mut Service) {
 impl Cache {
     /// The objects of a cluster; nothing until every watch has told all there is.
     pub fn objects(&self, identity: &ClusterIdentity) -> Option<Objects> {
-        let Cache { clusters, sets, pods, services, claims, budgets, policies, slices } = self;
+        let Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries } = self;
         let is_known = is_ready(sets) && is_ready(pods) && is_ready(services) && is_ready(claims);
         if !(is_known && is_ready(clusters) && is_ready(budgets) && is_ready(policies) && is_ready(slices)) {
             return None;
@@ -214,6 +219,8 @@ impl Cache {
             // Nobody watches Events: where a pod is missing, all is read live.
             refusals: HashMap::new(),
             namespace_ends: false,
+            recoveries: recoveries.state_filter(|request| request.namespace().as_ref() == Some(&identity.namespace)),
+            authority: None,
         })
     }
 
@@ -251,11 +258,11 @@ fn is_ready<K: Resource<DynamicType = ()> + Clone + 'static>(store: &Store<K>) -
     store.wait_until_ready().now_or_never().is_some_and(|ready| ready.is_ok())
 }
 
-/// As a list with `names::selector` has them.
+/// The objects that carry the cluster's name.
 fn all<K: Resource<DynamicType = ()> + Clone + 'static>(store: &Store<K>, identity: &ClusterIdentity) -> Vec<Arc<K>> {
     store.state_filter(|object| {
         object.namespace().as_ref() == Some(&identity.namespace)
-            && object.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.uid)
+            && object.labels().get(names::LABEL_CLUSTER) == Some(&identity.name)
     })
 }
 

@@ -159,7 +159,7 @@ pub(super) async fn ask(
         let told = |error: &kube::Error| refusal(error, &one.name);
         let live = timed(api.get_opt(&one.name)).await.map_err(|error| told(&error))?;
         if let Some(live) = &live
-            && live.labels().get(names::LABEL_CLUSTER_UID) != Some(&identity.uid)
+            && live.labels().get(names::LABEL_CLUSTER_UID) != Some(&identity.lineage)
         {
             return Err(format!(
                 "Certificate {} exists but does not belong to this cluster; {}",
@@ -167,7 +167,7 @@ pub(super) async fn ask(
                 orphans::remedy(&live.metadata, "delete or rename it")
             ));
         }
-        if live.as_ref().is_none_or(|live| live.spec != one.spec) {
+        if live.as_ref().is_none_or(|live| live.spec != one.spec || live.owner_references().is_empty()) {
             let owner = one.record.as_deref().and_then(&owner_of);
             let certificate = rendered(identity, one, owner.as_deref());
             let params = PatchParams::apply(MANAGER).force();

@@ -51,7 +51,8 @@ pub(super) struct Lifetimes {
 #[derive(Debug)]
 struct TrustHeard {
     at: Instant,
-    /// The UID of the other cluster, and a digest of its authorities.
+    lineage: String,
+    /// The lineage of the other cluster, and a digest of its authorities.
     digests: Vec<(String, String)>,
 }
 
@@ -223,25 +224,29 @@ impl CertificateController {
     }
 
     /// Remembers what members said in a pass.
-    pub fn note_in_use(&self, uid: &str, seen: &ObservedCluster) {
+    pub fn note_in_use(&self, identity: &ClusterIdentity, seen: &ObservedCluster) {
+        let uid = identity.uid.as_str();
         let mut heard = self.reported.lock().expect("no panic happens while this is written");
         heard.insert(uid.to_owned(), seen.tls.clone());
         let newest = seen.observation.reports.iter().max_by_key(|report| report.applied_index);
         let trusted = newest.and_then(|report| report.settings.as_ref()).map(quorate_plan::authorities_by_cluster);
         let digests = trusted.into_iter().flatten().map(|(cluster, pem)| (cluster, trust_sha256(pem.as_bytes())));
         let mut all = self.trusted.lock().expect("no panic happens while this is written");
-        all.insert(uid.to_owned(), TrustHeard { at: Instant::now(), digests: digests.collect() });
+        all.insert(
+            uid.to_owned(),
+            TrustHeard { at: Instant::now(), lineage: identity.lineage.clone(), digests: digests.collect() },
+        );
     }
 
     /// By which authorities members of this and of other clusters know the members of this one, as participants of transactions. Who was not
     /// heard lately takes no part now, and is told before it does again.
     fn trusted_elsewhere(&self, uid: &str) -> BTreeSet<String> {
         let all = self.trusted.lock().expect("no panic happens while this is read");
-        let Some(TrustHeard { digests: participants, .. }) = all.get(uid) else { return BTreeSet::new() };
+        let Some(TrustHeard { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
         // Anybody can say that this cluster takes part in theirs. Those count that take part in its own.
         let takes_part = |other: &str| participants.iter().any(|(cluster, _)| cluster == other);
-        let heard = all.iter().filter(|(other, heard)| heard.at.elapsed() < HEARD_LATELY && takes_part(other));
-        let trusted = heard.flat_map(|(_, heard)| &heard.digests).filter(|(cluster, _)| cluster == uid);
+        let heard = all.iter().filter(|(_, heard)| heard.at.elapsed() < HEARD_LATELY && takes_part(&heard.lineage));
+        let trusted = heard.flat_map(|(_, heard)| &heard.digests).filter(|(cluster, _)| cluster == lineage);
         trusted.map(|(_, digest)| digest.clone()).collect()
     }
 

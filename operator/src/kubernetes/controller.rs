@@ -112,7 +112,8 @@ pub(super) async fn run(
             orphans::sweep(&looked_after.platform.client, &looked_after.platform.cache).await;
         }
     };
-    let Watches { clusters: (known, clusters), sets, pods, services, claims, budgets, policies, slices } = watches;
+    let Watches { clusters: (known, clusters), sets, pods, services, claims, budgets, policies, slices, recoveries } =
+        watches;
     let reconciles = Controller::for_stream(clusters, known)
         .with_config(Config::default().concurrency(args.concurrency))
         .owns_stream(sets)
@@ -122,6 +123,9 @@ pub(super) async fn run(
         .owns_stream(slices)
         .watches_stream(pods, |pod| cluster_of(&pod))
         .watches_stream(claims, |claim| cluster_of(&claim))
+        .watches_stream(recoveries, |request| {
+            Some(ObjectRef::new(&request.spec.cluster_name).within(&request.namespace()?))
+        })
         .run(reconcile, error_policy, context)
         .for_each(|outcome| async move {
             if let Err(error) = outcome {
@@ -161,7 +165,7 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     }
     let pass = reconcile::pass(&context.platform, &context.members, &intent, cluster.status.as_ref()).await;
     let uid = &intent.identity().uid;
-    context.platform.certificates.note_in_use(uid, &pass.seen);
+    context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.note(uid, |known| {
         // What watches told said something else. They may catch up soon, or not: somebody took a label away.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
@@ -217,7 +221,7 @@ impl Context {
         let Some(pass) = pass.filter(|pass| is_told(&self.platform.cache, cached, &intent, pass)) else {
             return CacheCheck::Outdated;
         };
-        self.platform.certificates.note_in_use(&identity.uid, &pass.seen);
+        self.platform.certificates.note_in_use(identity, &pass.seen);
         self.metrics.observe(&intent, &pass, started.elapsed());
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
     }

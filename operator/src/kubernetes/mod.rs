@@ -10,6 +10,7 @@ pub mod cert_manager;
 pub mod certificates;
 mod controller;
 mod edited;
+mod inventory;
 mod keeper;
 mod lease;
 mod neighbours;
@@ -22,6 +23,7 @@ pub mod pod;
 mod publish;
 mod refused;
 mod request;
+mod task;
 mod trial;
 
 use std::collections::HashMap;
@@ -32,6 +34,7 @@ use anyhow::{Context, Result};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
+use quorate_plan::recovery::is_identity_settled;
 use quorate_plan::{ClusterIdentity, Intent, ObjectStep, PutOff, RefusedSpec, Step};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -89,13 +92,16 @@ impl Observer for KubernetesPlatform {
     async fn equip(&self, intent: &Intent, seen: &mut ObservedCluster) {
         // Certificates end whatever else is held up.
         match intent {
+            Intent::Run(cluster) if !is_identity_settled(cluster, &seen.observation) => {}
             Intent::Run(cluster) => {
                 self.certificates.reconcile(&self.client, cluster, &seen.observation, cluster.paused).await;
                 self.neighbours.note(cluster, self.certificates.authorities(&cluster.identity.uid));
             }
             Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => {
                 let cluster = cluster.as_ref().clone().with_defaults(&seen.observation);
-                self.certificates.reconcile(&self.client, &cluster, &seen.observation, true).await;
+                if is_identity_settled(&cluster, &seen.observation) {
+                    self.certificates.reconcile(&self.client, &cluster, &seen.observation, true).await;
+                }
             }
             Intent::Refused(_) | Intent::Delete(_) => {}
         }
@@ -243,12 +249,6 @@ mod testing {
 
     /// Of the cluster that tests are about.
     pub fn identity() -> ClusterIdentity {
-        ClusterIdentity {
-            name: "orders".to_owned(),
-            namespace: "shop".to_owned(),
-            uid: "2f1c".to_owned(),
-            generation: 1,
-            incarnation: 1,
-        }
+        ClusterIdentity::new("orders", "shop", "2f1c", 1)
     }
 }

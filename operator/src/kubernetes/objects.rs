@@ -37,7 +37,7 @@ pub fn labels(identity: &ClusterIdentity) -> BTreeMap<String, String> {
         (names::LABEL_INSTANCE, identity.name.as_str()),
         (names::LABEL_MANAGED_BY, names::MANAGED_BY),
         (names::LABEL_CLUSTER, identity.name.as_str()),
-        (names::LABEL_CLUSTER_UID, identity.uid.as_str()),
+        (names::LABEL_CLUSTER_UID, identity.lineage.as_str()),
     ]
     .into_iter()
     .chain(std::iter::once((names::LABEL_INCARNATION, identity.incarnation.to_string().as_str())))
@@ -56,7 +56,7 @@ pub(super) fn member_labels(identity: &ClusterIdentity, record: &str, is_voter: 
 
 /// What selects the members' pods, and nothing else of this cluster.
 pub(super) fn pod_selector(identity: &ClusterIdentity) -> BTreeMap<String, String> {
-    [(names::LABEL_CLUSTER_UID, identity.uid.as_str()), (names::LABEL_MANAGED_BY, names::MANAGED_BY)]
+    [(names::LABEL_CLUSTER_UID, identity.lineage.as_str()), (names::LABEL_MANAGED_BY, names::MANAGED_BY)]
         .into_iter()
         .map(|(k, v)| (k.to_owned(), v.to_owned()))
         .collect()
@@ -94,7 +94,7 @@ pub fn record_owner(record: &str, record_uid: &str) -> OwnerReference {
 
 /// What a certificate is good for, as members read it.
 pub fn role_uri(identity: &ClusterIdentity, role: &str) -> String {
-    format!("quorate://{}/{role}", identity.uid)
+    format!("quorate://{}/{role}", identity.lineage)
 }
 
 pub fn owned_meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
@@ -286,9 +286,14 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     metadata.labels = Some(beside(labels, metadata.labels.unwrap_or_default()));
     metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
     let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
+    let mut selector = pod_selector(&cluster.identity);
+    // A superseded member that returns must not receive clients.
+    if cluster.identity.incarnation > names::FIRST_INCARNATION {
+        selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
+    }
     let spec = ServiceSpec {
         type_: kind.as_ref().map(as_written),
-        selector: Some(pod_selector(&cluster.identity)),
+        selector: Some(selector),
         ports: Some(vec![port]),
         load_balancer_class: load_balancer_class.clone(),
         load_balancer_source_ranges: (!load_balancer_source_ranges.is_empty())

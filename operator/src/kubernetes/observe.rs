@@ -1,7 +1,7 @@
 //! Reads one cluster's objects: live, since what authorises a step must not come from a watch that lags, or out of what watches
 //! have told, to say how the cluster is.
 //!
-//! Objects are joined by UID, never by name alone: a namesake of an earlier cluster is nobody's.
+//! Objects are listed by the cluster's name and joined by lineage and UID. Those of other lineages appear only in the inventory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;
@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::apps::v1::StatefulSet;
-use k8s_openapi::api::core::v1::{self as core, Namespace, Node, PersistentVolumeClaim, Service};
+use k8s_openapi::api::core::v1::{self as core, Namespace, Node, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ListParams;
 use kube::{Api, Client, Resource};
-use quorate_api::{ConsistentCluster, FailureDomainKey, TlsMode, names, units};
+use quorate_api::{ConsistentCluster, ConsistentRecovery, FailureDomainKey, TlsMode, names, units};
 use quorate_plan::{
     ClusterId, ClusterIdentity, ConfigId, Defaults, Deletion, Intent, MemberId, MemberRecord, Observation, Pod,
     PodPhase, PodReadiness, Presence, RetireReason, Retirement, Running, StartAs, Termination, TlsModes,
@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cache::Cache;
 use super::edited;
+use super::inventory;
 use super::network;
 use super::objects::{self, ADMIN_PORT, LeaderEndpoint};
 use super::pod;
@@ -78,6 +79,9 @@ pub struct Objects {
     /// Why a record's pod is not made, or has not started on its node, by the record's UID.
     pub refusals: HashMap<String, String>,
     pub namespace_ends: bool,
+    pub recoveries: Vec<Arc<ConsistentRecovery>>,
+    /// Metadata of the CA Secret. It is read only while the cluster has no peer Service.
+    pub authority: Option<ObjectMeta>,
 }
 
 /// A live reading. `home` is the namespace the operator runs in; who does not know it takes what the NetworkPolicy says.
@@ -117,7 +121,8 @@ async fn live(
     shared: &mut Vec<String>,
 ) -> Objects {
     let (budget_name, policy_name) = (names::budget(&identity.name), names::network_policy(&identity.name));
-    let (cluster, services, budget, policy, sets, pods, claims) = tokio::join!(
+    let (recoveries, cluster, services, budget, policy, sets, pods, claims) = tokio::join!(
+        recoveries(client, identity),
         object::<ConsistentCluster>(client, identity, &identity.name),
         list::<Service>(client, identity),
         object::<PodDisruptionBudget>(client, identity, &budget_name),
@@ -133,7 +138,15 @@ async fn live(
     let goes = |meta: &ObjectMeta| meta.deletion_timestamp.is_some();
     // Whoever deletes a namespace deletes all that is in it, pods first.
     let may_end = cluster.iter().any(|c| goes(&c.metadata)) || pods.iter().any(|pod| goes(&pod.metadata));
+    let peer = names::peer_service(&identity.name);
+    let has_peer = services
+        .iter()
+        .flatten()
+        .any(|s| s.metadata.name.as_ref() == Some(&peer) && is_controlled_by(&s.metadata, &identity.uid));
+    let authority = if has_peer { Ok(None) } else { authority(client, identity).await };
     Objects {
+        authority: authority.unwrap_or_else(|e| unreadable(shared, "the CA Secret", &e)),
+        recoveries: recoveries.unwrap_or_else(|e| unreadable(shared, "ConsistentRecoveries", &e)),
         namespace_ends: may_end && namespace_ends(client, &identity.namespace).await,
         refusals: refused::read(client, identity, &sets, &pods).await,
         cluster,
@@ -143,6 +156,26 @@ async fn live(
         services: services.unwrap_or_else(|e| unreadable(shared, "Services", &e)),
         budget: budget.unwrap_or_else(|e| unreadable(shared, "the PodDisruptionBudget", &e)),
         policy: policy.unwrap_or_else(|e| unreadable(shared, "the NetworkPolicy", &e)),
+    }
+}
+
+async fn recoveries(client: &Client, identity: &ClusterIdentity) -> Result<Vec<Arc<ConsistentRecovery>>, kube::Error> {
+    let api = Api::<ConsistentRecovery>::namespaced(client.clone(), &identity.namespace);
+    optional(timed(api.list(&ListParams::default())).await.map(|list| list.items.into_iter().map(Arc::new).collect()))
+}
+
+async fn authority(client: &Client, identity: &ClusterIdentity) -> Result<Option<ObjectMeta>, kube::Error> {
+    let api = Api::<Secret>::namespaced(client.clone(), &identity.namespace);
+    optional(
+        timed(api.get_metadata(&names::authority_secret(&identity.name))).await.map(|secret| Some(secret.metadata)),
+    )
+}
+
+/// An installation may lack the recovery CRD, or the permission to read Secrets.
+fn optional<T: Default>(result: Result<T, kube::Error>) -> Result<T, kube::Error> {
+    match result {
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(T::default()),
+        other => other,
     }
 }
 
@@ -160,7 +193,9 @@ pub(super) fn read(
     home: Option<&str>,
 ) -> ObservedCluster {
     let mut seen = ObservedCluster::default();
-    let Objects { cluster, services, budget, policy, sets, pods, claims, refusals, namespace_ends } = objects;
+    seen.observation.inventory = Some(inventory::read(&objects, identity));
+    let Objects { cluster, mut services, budget, policy, sets, pods, claims, refusals, namespace_ends, .. } = objects;
+    services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
     seen.observation.objects.namespace_ends = namespace_ends;
     // What somebody else changed is not as it was applied, whatever its stamp says.
     let budget = own(budget, identity).filter(|budget| edited::is_ours(&budget.metadata, edited::BUDGET));
@@ -208,7 +243,9 @@ where
     K::DynamicType: Default,
 {
     let api = Api::<K>::namespaced(client.clone(), &identity.namespace);
-    let ours = ListParams::default().labels(&names::selector(&identity.uid));
+    let selector =
+        format!("{}={},{}={}", names::LABEL_CLUSTER, identity.name, names::LABEL_MANAGED_BY, names::MANAGED_BY);
+    let ours = ListParams::default().labels(&selector);
     Ok(timed(api.list(&ours)).await?.items.into_iter().map(Arc::new).collect())
 }
 
@@ -255,6 +292,9 @@ fn shared_objects(
     let is_unserved = |record: &&MemberRecord| own(&record.name, &record.uid).filter(as_applied).is_none();
     let unserved = staying.filter(is_unserved).map(|r| r.name.clone()).collect();
     let hash = stamps[0].filter(|first| stamps.iter().all(|s| *s == Some(first))).map(str::to_owned);
+    seen.has_leader_service = shared[2].is_some();
+    // An adopted Service has no owner yet, but its annotations apply.
+    let peer = services.iter().find(|s| s.metadata.name == Some(names::peer_service(cluster)));
     let objects = &mut seen.observation.objects;
     objects.unserved = unserved;
     let founded = |meta: &ObjectMeta| Defaults::parse(annotation(meta, names::ANNOTATION_DEFAULTS));
@@ -263,7 +303,12 @@ fn shared_objects(
     objects.defaults = said.max(by_policy);
     objects.applied_hash = hash.filter(|_| said == objects.defaults);
     objects.founding_image = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_IMAGE)).map(str::to_owned);
-    let mark = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_BOOTSTRAPPED));
+    let is_current = |s: &&Arc<Service>| {
+        let marked =
+            annotation(&s.metadata, names::ANNOTATION_BOOTSTRAPPED_INCARNATION).and_then(|text| text.parse().ok());
+        marked.unwrap_or(names::FIRST_INCARNATION) == identity.incarnation
+    };
+    let mark = peer.filter(is_current).and_then(|s| annotation(&s.metadata, names::ANNOTATION_BOOTSTRAPPED));
     objects.bootstrapped = mark.and_then(|text| u64::from_str_radix(text, 16).ok()).map(ClusterId);
     objects.budget_min_available = budget.and_then(|b| match b.spec.as_ref()?.min_available.as_ref()? {
         IntOrString::Int(value) => u32::try_from(*value).ok(),
@@ -273,14 +318,25 @@ fn shared_objects(
 
 fn is_of_incarnation(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
     let label = meta.labels.as_ref().and_then(|l| l.get(names::LABEL_INCARNATION));
-    label.is_some_and(|text| *text == identity.incarnation.to_string())
+    label.is_some_and(|text| *text == identity.incarnation.to_string()) && !is_of_other_lineage(meta, identity)
+}
+
+fn is_of_other_lineage(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
+    meta.labels
+        .as_ref()
+        .and_then(|l| l.get(names::LABEL_CLUSTER_UID))
+        .is_some_and(|lineage| *lineage != identity.lineage)
+}
+
+pub(super) fn termination(meta: &ObjectMeta) -> Termination {
+    if meta.deletion_timestamp.is_some() { Termination::Terminating } else { Termination::No }
 }
 
 pub(super) fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
     meta.owner_references.iter().flatten().any(|o| o.controller == Some(true) && o.uid == uid)
 }
 
-fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+pub(super) fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     meta.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
@@ -288,7 +344,7 @@ fn millis(time: Option<&Time>) -> u64 {
     time.map_or(0, |t| u64::try_from(t.0.as_millisecond()).unwrap_or_default())
 }
 
-fn deletion(meta: &ObjectMeta) -> Deletion {
+pub(super) fn deletion(meta: &ObjectMeta) -> Deletion {
     if meta.deletion_timestamp.is_some() { Deletion::Requested } else { Deletion::No }
 }
 
@@ -351,10 +407,7 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
             Some(_) => PodPhase::Unknown,
         },
         readiness: if is_ready(pod) { PodReadiness::Ready } else { PodReadiness::NotReady },
-        termination: match deletion(meta) {
-            Deletion::Requested => Termination::Terminating,
-            Deletion::No => Termination::No,
-        },
+        termination: termination(meta),
         ends_ms: meta.deletion_timestamp.as_ref().map(|at| millis(Some(at))),
         waiting_reason: waiting_reason(pod),
         has_started: member.is_some_and(|c| c.started == Some(true)),
@@ -417,7 +470,7 @@ const PASSING: [&str; 3] = ["ContainerCreating", INITIALIZING, "Completed"];
 const INITIALIZING: &str = "PodInitializing";
 
 /// Others may be injected beside it, and say nothing of the member.
-fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus> {
+pub(super) fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus> {
     pod.status.as_ref()?.container_statuses.iter().flatten().find(|c| c.name == pod::CONTAINER)
 }
 
@@ -436,7 +489,7 @@ fn last_exit(member: &core::ContainerStatus) -> Option<String> {
 /// The scheduler's words for nodes that cannot reach the volume of a pod.
 const VOLUME_CONFLICT: &str = "volume node affinity conflict";
 
-fn waiting_reason(pod: &core::Pod) -> Option<String> {
+pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let told = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
     let passes = |reason: &String| !PASSING.contains(&reason.as_str());
@@ -455,7 +508,7 @@ fn waiting_reason(pod: &core::Pod) -> Option<String> {
 }
 
 /// What the scheduler says of a pod that no node takes.
-fn unplaced(pod: &core::Pod) -> Option<&core::PodCondition> {
+pub(super) fn unplaced(pod: &core::Pod) -> Option<&core::PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")
 }
@@ -481,7 +534,7 @@ fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
     Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
 }
 
-fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
+pub(super) fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
     let meta = &claim.metadata;
     let size = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage");
     let status = claim.status.as_ref();

@@ -31,7 +31,7 @@ pub(super) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
 pub(super) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
     if was_ours && foreign.owner_references.iter().flatten().next().is_none() {
-        "it was restored from a backup, or left by an earlier cluster: see docs/recovery.md#a-restored-namespace"
+        "it belongs to an earlier cluster that was not adopted; delete it, or see docs/operate/recovery.md#adoption"
     } else {
         usual
     }
@@ -111,7 +111,7 @@ mod tests {
         let restored = set(true, &[names::FINALIZER_LEAVE], None, &LABELS);
         assert_eq!(owner(&restored), Some(("orders", "c0")));
         assert_eq!(owner(&set(false, &[names::FINALIZER_LEAVE], None, &LABELS)), None, "nobody deleted it");
-        assert!(remedy(&restored.metadata, "rename it").contains("#a-restored-namespace"));
+        assert!(remedy(&restored.metadata, "rename it").contains("#adoption"));
         assert_eq!(remedy(&ObjectMeta::default(), "rename it"), "rename it");
         let going = set(false, &[], Some("ConsistentCluster"), &LABELS);
         assert_eq!(remedy(&going.metadata, "rename it"), "rename it", "it goes with the cluster before this one");

@@ -31,7 +31,7 @@ const LAME_DUCK_SECONDS: i64 = 3;
 const STARTUP_TRIES: i32 = 28_800;
 const PROBE_SECONDS: i32 = 3;
 pub(super) const CONTAINER: &str = "member";
-const DATA: &str = "data";
+pub(super) const DATA: &str = "data";
 /// Where certificates are mounted: those the operator issues, and those of a Secret that somebody else keeps.
 const TLS: &str = "tls";
 const TLS_CLIENT: &str = "tls-client";
@@ -55,7 +55,7 @@ pub fn template(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodTempla
     }
 }
 
-fn pod_spec(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodSpec {
+pub(super) fn pod_spec(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> PodSpec {
     let pull_secret = |name: &String| LocalObjectReference { name: name.clone() };
     let pods = &cluster.pods;
     PodSpec {
@@ -194,7 +194,7 @@ fn tls_arguments(cluster: &ValidatedCluster) -> Vec<String> {
         }
     }
     if tls.has_roles() {
-        arguments.push(format!("--tls-cluster={}", cluster.identity.uid));
+        arguments.push(format!("--tls-cluster={}", cluster.identity.lineage));
     }
     arguments.push(format!("--listen-metrics-urls=http://0.0.0.0:{METRICS_PORT}"));
     arguments
@@ -294,7 +294,7 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
     let mut arguments = vec![
         format!("--name={}", facts.name),
         // Below the mount: the root of a file system may hold things of its own.
-        "--data-dir=/data/member".to_owned(),
+        format!("--data-dir=/data/{}", names::DATA_DIRECTORY),
         format!("--listen-client-urls={speak}://0.0.0.0:{CLIENT_PORT}"),
         format!("--listen-peer-urls={spoken}://0.0.0.0:{PEER_PORT}"),
         format!("--listen-admin-urls=http://0.0.0.0:{ADMIN_PORT}"),

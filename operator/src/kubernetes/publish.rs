@@ -11,8 +11,10 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{
-    ConditionStatus, ConsistentCluster, ConsistentClusterStatus, OperatorStatus, names, status_differs, units,
+    ConditionStatus, ConsistentCluster, ConsistentClusterStatus, ConsistentRecovery, OperatorStatus, names,
+    status_differs, units,
 };
+use quorate_plan::recovery::{ClaimProvenance, FoundClaim};
 use quorate_plan::{ClusterIdentity, Intent, Presence};
 use serde_json::json;
 
@@ -66,7 +68,8 @@ impl Publisher {
                 Err(error) => tracing::warn!(reason = note.reason, "an Event was not published: {error}"),
             }
         }
-        if let Err(error) = self.point_to_leader(identity, pass).await {
+        let orphans = matches!(intent, Intent::Delete(policy) if policy.orphans(&pass.seen.observation));
+        if !orphans && let Err(error) = self.point_to_leader(identity, pass).await {
             tracing::warn!(cluster = identity.name, "the leader Service was not updated: {error}");
         }
         if !is_left_alone(cluster, intent) {
@@ -81,7 +84,45 @@ impl Publisher {
         for renamed in &pass.seen.renamed {
             self.count_as_rolled_out(identity, renamed).await;
         }
-        self.write_status(cluster, identity, pass).await
+        self.mark_original_claims(identity, pass).await;
+        self.write_status(cluster, identity, pass).await?;
+        self.write_recoveries(identity, pass).await
+    }
+
+    /// Lets a later adoption distinguish the claims that members used from copies of them.
+    async fn mark_original_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
+        let observed = &pass.seen.observation;
+        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
+        for FoundClaim { volume, provenance, .. } in observed.inventory.iter().flat_map(|inventory| &inventory.claims) {
+            let is_used =
+                observed.records.iter().any(|record| record.uid == volume.record_uid && record.member_id.is_some());
+            if !is_used || *provenance != ClaimProvenance::Unknown {
+                continue;
+            }
+            let mark =
+                json!({"metadata": {"uid": volume.uid, "annotations": {names::ANNOTATION_CLAIM_UID: volume.uid}}});
+            if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&mark))).await {
+                tracing::warn!(volume = volume.name, "cannot annotate the claim: {error}");
+            }
+        }
+    }
+
+    async fn write_recoveries(&self, identity: &ClusterIdentity, pass: &PassResult) -> Result<(), kube::Error> {
+        let api = Api::<ConsistentRecovery>::namespaced(self.client.clone(), &identity.namespace);
+        for request in pass.seen.observation.inventory.iter().flat_map(|inventory| &inventory.requests) {
+            let name = request.name_any();
+            let Some(status) = pass.plan.report.recoveries.get(&name) else { continue };
+            let body = json!({
+                "apiVersion": ConsistentRecovery::api_version(&()), "kind": ConsistentRecovery::kind(&()),
+                "metadata": {"name": name, "resourceVersion": request.metadata.resource_version},
+                "status": status,
+            });
+            match timed(api.patch_status(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&body))).await {
+                Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+                result => drop(result?),
+            }
+        }
+        Ok(())
     }
 
     /// Tells what no status says, until something else is told so.
@@ -118,12 +159,12 @@ impl Publisher {
     /// The leader Service has an endpoint only while its leader serves, as far as anybody can be asked.
     async fn point_to_leader(&self, identity: &ClusterIdentity, pass: &PassResult) -> Result<(), kube::Error> {
         let objects = &pass.seen.observation.objects;
-        if objects.applied_hash.is_none() || objects.finalizer == Presence::Absent {
+        if !pass.seen.has_leader_service || objects.finalizer == Presence::Absent {
             return Ok(());
         }
         let api = Api::<EndpointSlice>::namespaced(self.client.clone(), &identity.namespace);
         // Read each time: somebody may have deleted or changed them.
-        let of_leader = format!("{},{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}", names::selector(&identity.uid));
+        let of_leader = format!("{},{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}", names::selector(&identity.lineage));
         let live = timed(api.list(&ListParams::default().labels(&of_leader))).await?.items;
         let leader = match leads_to(&pass.status, &live) {
             Some(record) => self.endpoint(identity, &record).await?,
@@ -274,7 +315,8 @@ pub(super) fn is_told(cache: &Cache, cluster: &ConsistentCluster, intent: &Inten
     let wanted = slices(identity, &pass.status, leader.as_ref(), &now);
     let leads_there = wanted.iter().all(|slice| objects::is_there(&now, slice));
     let is_hidden = pass.seen.ending.is_empty() || is_left_alone(cluster, intent);
-    let is_published_already = leads_there && is_hidden && pass.seen.prunable.is_empty();
+    let is_published_already =
+        leads_there && is_hidden && pass.seen.prunable.is_empty() && pass.plan.report.recoveries.is_empty();
     is_published_already && cluster.status.as_ref().is_some_and(|told| !status_differs(told, &pass.status))
 }
 

@@ -31,8 +31,7 @@ impl Manifest {
             std::fs::read_to_string(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
         let intent = parse(&text).map(|cluster| {
             let name = cluster.metadata.name.clone().unwrap_or_default();
-            let (namespace, uid) = (NAMESPACE.to_owned(), "of-nobody".to_owned());
-            intent_of(cluster, &ClusterIdentity { name, namespace, uid, generation: 1, incarnation: INCARNATION })
+            intent_of(cluster, &ClusterIdentity::new(&name, NAMESPACE, "of-nobody", 1), &self.file)
         });
         let problems = match intent {
             Err(problems) => problems,
@@ -60,14 +59,14 @@ impl Manifest {
         let identity = platform.identity(NAMESPACE, name.as_deref(), &key)?;
         let intent = parsed.map_or_else(
             |problems| Intent::Refused(RefusedSpec { identity: identity.clone(), problems, certified: None }),
-            |cluster| intent_of(cluster, &identity),
+            |cluster| intent_of(cluster, &identity, &self.file),
         );
         self.known = Some((key, intent.clone()));
         Ok(intent)
     }
 }
 
-fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity) -> Intent {
+fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &Path) -> Intent {
     if cluster.metadata.name.as_deref() != Some(identity.name.as_str()) {
         let problem = format!(
             "metadata.name is {:?}, and this data directory belongs to {:?}; use another --data-dir, or --fresh",
@@ -88,6 +87,18 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity) -> Inte
                        participant/NAME"
             .to_owned();
         return Intent::Refused(RefusedSpec { identity: identity.clone(), problems: vec![problem], certified: None });
+    }
+    if let Some(restore) = cluster.spec.bootstrap.as_mut().and_then(|bootstrap| bootstrap.restore.as_mut()) {
+        if !restore.claim_name.is_empty() || restore.path.is_empty() {
+            let problem =
+                "spec.bootstrap.restore: local mode has no volume claims; set path, and remove claimName".to_owned();
+            return Intent::Refused(RefusedSpec {
+                identity: identity.clone(),
+                problems: vec![problem],
+                certified: None,
+            });
+        }
+        restore.path = file.with_file_name(&restore.path).display().to_string();
     }
     cluster.metadata.uid = Some(identity.uid.clone());
     cluster.metadata.namespace = Some(identity.namespace.clone());

@@ -127,12 +127,12 @@ impl LocalRun {
     }
 
     async fn pass(&mut self, intent: &Intent) -> Result<Duration> {
-        self.platform.tend();
+        self.platform.tend(intent);
         let started = Instant::now();
         let mut pass = reconcile::pass(&self.platform, &self.members, intent, self.status.as_ref()).await;
         pass.status.conditions.iter_mut().for_each(|c| c.message = words::of_processes(&c.message));
         self.metrics.observe(intent, &pass, started.elapsed());
-        self.platform.tend();
+        self.platform.tend(intent);
         self.tell(&pass);
         Ok(match (&pass.acted, &pass.plan.next) {
             (Acted::Refused(..), _) => PAUSE_AFTER_FAILURE,

@@ -15,7 +15,6 @@ use quorate_plan::{
     VolumeRef,
 };
 
-use super::manifest::INCARNATION;
 use super::ports::Ports;
 use super::store::{ClusterFile, LocalStore, RecordFile, RetirementFile, StartMode, Template, VolumeFile};
 use super::supervisor::{Supervisor, admin_url, client_url, peer_url};
@@ -53,8 +52,11 @@ impl LocalPlatform {
     }
 
     /// Makes processes follow the records.
-    pub fn tend(&self) {
+    pub fn tend(&self, intent: &Intent) {
         let PlatformState { store, supervisor } = &mut *self.lock();
+        if let Intent::Run(cluster) = intent {
+            supervisor.restore_from = cluster.seed_source().map(|source| source.path.clone());
+        }
         supervisor.tend(store);
     }
 
@@ -82,13 +84,7 @@ impl LocalPlatform {
             cluster.generation += 1;
             manifest.clone_into(&mut cluster.manifest);
         }
-        let identity = ClusterIdentity {
-            name: cluster.name.clone(),
-            namespace: namespace.to_owned(),
-            uid: cluster.uid.clone(),
-            generation: cluster.generation,
-            incarnation: INCARNATION,
-        };
+        let identity = ClusterIdentity::new(&cluster.name, namespace, &cluster.uid, cluster.generation);
         // A manifest that makes no sense must not give a new directory its name.
         if store.cluster.as_ref() != Some(&cluster) && !cluster.name.is_empty() {
             store.cluster = Some(cluster);
@@ -260,6 +256,9 @@ impl PlatformState {
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
     fn act(&mut self, intent: &Intent, step: &ObjectStep) -> Result<(), ActError> {
         match step {
+            ObjectStep::Recovery(_) => {
+                Err(ActError::Failed("local mode recovers only by spec.bootstrap.restore".to_owned()))
+            }
             ObjectStep::AddFinalizer => self.edit_cluster(|c| c.has_finalizer = true),
             ObjectStep::ApplyObjects { hash, policy, .. } => self.edit_cluster(|c| {
                 c.objects_hash = Some(hash.clone());

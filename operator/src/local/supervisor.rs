@@ -53,12 +53,14 @@ pub(super) struct MemberProcess {
 #[derive(Debug)]
 pub(super) struct Supervisor {
     node_bin: PathBuf,
+    /// The backup that a seed starts from.
+    pub restore_from: Option<String>,
     processes: BTreeMap<String, MemberProcess>,
 }
 
 impl Supervisor {
     pub fn new(node_bin: PathBuf) -> Supervisor {
-        Supervisor { node_bin, processes: BTreeMap::new() }
+        Supervisor { node_bin, restore_from: None, processes: BTreeMap::new() }
     }
 
     pub fn process(&self, record: &str) -> Option<&MemberProcess> {
@@ -112,7 +114,10 @@ impl Supervisor {
         }
         let process = self.processes.get_mut(&record.name).expect("just put there");
         if process.child.is_none() && process.stopping.is_none() && process.restart_at <= Instant::now() {
-            process.spawn(&self.node_bin)?;
+            process.spawn(
+                &self.node_bin,
+                self.restore_from.as_deref().filter(|_| record.start == Some(StartMode::Seed)),
+            )?;
         }
         Ok(())
     }
@@ -167,11 +172,12 @@ impl MemberProcess {
         })
     }
 
-    fn spawn(&mut self, node_bin: &Path) -> Result<()> {
+    fn spawn(&mut self, node_bin: &Path, restore_from: Option<&str>) -> Result<()> {
         let log = open_log(&self.log)?;
         let mut command = Command::new(node_bin);
         command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(self.max_cluster_version.iter().map(|version| (crate::flags::MAX_CLUSTER_VERSION, version)));
+        command.args(restore_from.map(|path| format!("--restore-from={path}")));
         // Not in our group, so that Ctrl-C reaches this command alone and members stop in order.
         command.process_group(0).kill_on_drop(true);
         let spawned = command.spawn().with_context(|| format!("cannot start {}", node_bin.display()));

@@ -11,22 +11,26 @@ fn read(file: &str) -> String {
 }
 
 /// The generated definition as a template: kept on uninstall, left out on request.
-fn crd_template() -> String {
-    let crd = quorate_api::crd_yaml();
+fn crd_template(crd: &str) -> String {
     assert!(!crd.contains("{{"), "the definition would be taken for a template");
     let (head, rest) = crd.split_once("metadata:\n").expect("a definition has metadata");
     format!(
-        "{{{{- if .Values.installCRDs }}}}\n{head}metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n{rest}{{{{- end }}}}\n"
+        "{{{{- if .Values.installCRDs }}}}\n{head}metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n    quorate.dev/release: {{{{ .Chart.AppVersion | quote }}}}\n{rest}{{{{- end }}}}\n"
     )
 }
 
 #[test]
 fn the_charts_crd_is_the_generated_one() {
-    let wanted = crd_template();
-    if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(chart("templates/crd.yaml"), &wanted).unwrap();
+    for (file, crd) in [
+        ("templates/crd.yaml", quorate_api::crd_yaml()),
+        ("templates/crd-recovery.yaml", quorate_api::recovery_crd_yaml()),
+    ] {
+        let wanted = crd_template(&crd);
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::write(chart(file), &wanted).unwrap();
+        }
+        assert!(read(file) == wanted, "charts/quorate/{file} is old; run `cargo xtask crds`");
     }
-    assert!(read("templates/crd.yaml") == wanted, "charts/quorate/templates/crd.yaml is old; run `cargo xtask crds`");
 }
 
 #[test]

@@ -13,7 +13,7 @@ const IMAGE: &str = "registry.example.com/quorate:1.0";
 const CRON_JOB: &str = "name: orders-backup}";
 
 /// An example, with the image that is there.
-async fn example(cluster: &Cluster, name: &str) -> Result<String> {
+pub(super) async fn example(cluster: &Cluster, name: &str) -> Result<String> {
     let path = cluster.args.manifest.with_file_name(name);
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let template = "jsonpath={.spec.template.spec.containers[0].image}";
@@ -23,7 +23,7 @@ async fn example(cluster: &Cluster, name: &str) -> Result<String> {
     Ok(text.replace(IMAGE, image.trim()))
 }
 
-async fn apply(cluster: &Cluster, text: &str) -> Result<()> {
+pub(super) async fn apply(cluster: &Cluster, text: &str) -> Result<()> {
     cluster.kubectl(&["-n", &cluster.args.namespace, "apply", "-f", "-"], Some(text)).await.map(drop)
 }
 
@@ -37,7 +37,7 @@ async fn printed(cluster: &Cluster, job: &str) -> Result<String> {
 }
 
 /// Has a CronJob save now, and gives the number of keys and the checksum of keys and values.
-async fn saved(cluster: &Cluster, cron_job: &str) -> Result<(String, String)> {
+pub(super) async fn saved(cluster: &Cluster, cron_job: &str) -> Result<(String, String)> {
     let job = format!("{cron_job}-now");
     cluster.mine(&["create", "job", &format!("--from=cronjob/{cron_job}"), &job]).await?;
     let said = printed(cluster, &job).await?;

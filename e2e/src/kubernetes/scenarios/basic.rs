@@ -3,7 +3,7 @@
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::common::{operator_replicas, volumes};
+use super::common::{kill_operator, operator_replicas, volumes};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER};
 use crate::poll;
 
@@ -60,9 +60,7 @@ pub async fn refused(cluster: &Cluster, bad: &Value, field: &str) -> Result<()> 
 pub async fn scale_out(cluster: &Cluster) -> Result<String> {
     cluster.scale(5).await?;
     cluster.voters_at_least(4).await?;
-    let operator = cluster.args.operator_namespace.as_str();
-    cluster.kubectl(&["-n", operator, "delete", "pod", "--all", "--grace-period=0", "--force"], None).await?;
-    cluster.kubectl(&["-n", operator, "delete", "lease", "--all"], None).await?;
+    kill_operator(cluster).await?;
     cluster.ready(5).await
 }
 

@@ -166,3 +166,23 @@ pub(super) async fn operator_replicas(cluster: &Cluster, count: u64) -> Result<(
     cluster.kubectl(&["-n", namespace, "scale", OPERATOR, &format!("--replicas={count}")], None).await?;
     cluster.kubectl(&["-n", namespace, "rollout", "status", OPERATOR, "--timeout=120s"], None).await.map(drop)
 }
+
+/// Deletes the Lease too, so that the next operator starts at once.
+pub(super) async fn kill_operator(cluster: &Cluster) -> Result<()> {
+    let operator = cluster.args.operator_namespace.as_str();
+    cluster.kubectl(&["-n", operator, "delete", "pod", "--all", "--grace-period=0", "--force"], None).await?;
+    cluster.kubectl(&["-n", operator, "delete", "lease", "--all"], None).await?;
+    Ok(())
+}
+
+/// Waits until the condition Ready has this reason for the current spec, and returns its message.
+pub(super) async fn ready_reason(cluster: &Cluster, name: &str, reason: &str) -> Result<String> {
+    poll::until(reason, LIMIT, POLL, async || {
+        let found = object(cluster, name).await?;
+        let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
+        let ready = conditions.find(|c| c["type"] == "Ready").context("there is no status")?;
+        ensure!(ready["reason"] == reason && ready["observedGeneration"] == found["metadata"]["generation"], "{ready}");
+        Ok(text(ready, "/message"))
+    })
+    .await
+}

@@ -16,6 +16,7 @@ mod other_clusters;
 mod platforms;
 mod plugin;
 mod pods;
+mod recovery;
 mod refused;
 mod service_levels;
 mod status_accuracy;
@@ -93,6 +94,12 @@ pub const TABLE: &[Scenario] = &[
     required("damaged_secret_is_made_anew", |c| Box::pin(tls::damaged(c))),
     required("cert_manager_issues_what_members_use", |c| Box::pin(tls::cert_manager(c))),
     required("keys_are_told_nowhere", |c| Box::pin(tls::told_nowhere(c))),
+    by_plugin(required("drill_quorum_lost", |c| Box::pin(recovery::quorum_lost(c, "minority", 0)))),
+    more("drill_resource_deleted_and_reapplied", |c| Box::pin(recovery::reapplied(c))),
+    more("drill_namespace_restored", |c| Box::pin(recovery::namespace_restored(c))),
+    by_plugin(more("drill_all_volumes_lost", |c| Box::pin(recovery::all_volumes_lost(c)))),
+    blind(more("drill_operator_killed_in_each_phase", |c| Box::pin(recovery::operator_killed(c)))),
+    by_plugin(more("drill_100_mb_quorum_lost", |c| Box::pin(recovery::quorum_lost(c, "loaded", 100)))),
     more("missing_secret_is_named", |c| Box::pin(tls::missing_secret(c))),
     more("cluster_of_an_older_operator_stays_plain", |c| Box::pin(tls::older(c))),
     more("tls_off_to_required_live_and_back", |c| Box::pin(tls::off_to_required(c))),

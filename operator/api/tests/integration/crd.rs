@@ -15,12 +15,16 @@ fn repository() -> PathBuf {
 
 #[test]
 fn the_crd_in_the_repository_is_the_generated_one() {
-    let path = repository().join("crds/quorate.dev_consistentclusters.yaml");
-    if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(&path, crd_yaml()).unwrap();
+    for (plural, generated) in
+        [("consistentclusters", crd_yaml()), ("consistentrecoveries", quorate_api::recovery_crd_yaml())]
+    {
+        let path = repository().join(format!("crds/quorate.dev_{plural}.yaml"));
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::write(&path, &generated).unwrap();
+        }
+        let stored = std::fs::read_to_string(&path).unwrap_or_default();
+        assert!(stored == generated, "{} is out of step; run `cargo xtask crds`", path.display());
     }
-    let stored = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(stored == crd_yaml(), "{} is out of step; run `cargo xtask crds`", path.display());
 }
 
 #[test]
@@ -171,7 +175,8 @@ fn scale_and_columns_read_fields_that_exist() {
 /// What kustomize is not told of keeps its old name, and pods wait for a Secret that is not there.
 #[test]
 fn kustomize_is_told_of_every_name_that_it_may_change() {
-    const ENDS: [&str; 6] = [
+    const ENDS: [&str; 7] = [
+        "restore/claimName",
         "imagePullSecrets/name",
         "secretRef/name",
         "secretKeyRef/name",

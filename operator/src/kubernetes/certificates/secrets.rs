@@ -6,11 +6,12 @@ use std::sync::Mutex;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::PostParams;
 use kube::{Api, Client, ResourceExt};
-use quorate_api::{TlsMode, names};
+use quorate_api::{ReclaimPolicy, TlsMode, names};
 use quorate_plan::certificates::{CertificateChange, CertificateHolder, CertificateInventory, InUse};
+use quorate_plan::recovery::ObjectOwner;
 use quorate_plan::{CertificateSource, ClusterIdentity, Observation, ValidatedCluster};
 
 use super::CertificateFault;
@@ -20,7 +21,7 @@ use super::contents::{
 };
 use super::issuer::CertificateIssuer;
 use crate::kubernetes::request::{MANAGER, timed};
-use crate::kubernetes::{objects, orphans};
+use crate::kubernetes::{inventory, objects, orphans};
 use crate::members::AdminCredentials;
 
 /// One cluster's Secrets.
@@ -65,7 +66,11 @@ impl Secrets<'_> {
         self.versions.lock().expect("no panic happens while this is written").insert(name.to_owned(), version);
         let Some(secret) = found else { return Ok(None) };
         // Its record may have been taken away from over it; the label says whose it is.
-        if secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&self.cluster.identity.uid) {
+        let identity = &self.cluster.identity;
+        let is_adoptable = !self.renew_only
+            && secret.labels().get(names::LABEL_CLUSTER) == Some(&identity.name)
+            && inventory::owner(&secret.metadata, identity) != ObjectOwner::Previous;
+        if is_adoptable || secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.lineage) {
             Ok(Some(secret))
         } else {
             let remedy = orphans::remedy(&secret.metadata, "delete or rename it");
@@ -105,13 +110,43 @@ impl Secrets<'_> {
             metadata.annotations = Some(BTreeMap::from([(ANNOTATION_ISSUER.to_owned(), issuer.to_owned())]));
         }
         let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-        let metadata = beside_others(metadata, before);
+        let mut metadata = beside_others(metadata, before);
+        if holder.is_none() {
+            self.set_authority_owner(&mut metadata, before);
+        }
         let secret = Secret { metadata, data: Some(data), type_: Some("Opaque".to_owned()), ..Secret::default() };
         let written = match before {
             None => timed(self.api().create(&params, &secret)).await,
             Some(_) => timed(self.api().replace(name, &params, &secret)).await,
         };
         written.map(drop).map_err(|error| refusal(&error, name))
+    }
+
+    /// The CA outlives the resource if the volumes do, so that clients can reach a cluster that adopts them.
+    fn set_authority_owner(&self, metadata: &mut ObjectMeta, before: Option<&Secret>) {
+        let is_retained = match before {
+            // The reclaim policy of an invalid spec is not known.
+            Some(secret) if self.renew_only => secret.owner_references().is_empty(),
+            _ => self.cluster.storage.on_cluster_delete == ReclaimPolicy::Retain,
+        };
+        if is_retained {
+            metadata.owner_references = None;
+            metadata.labels.get_or_insert_default().remove(names::LABEL_INSTANCE);
+        }
+    }
+
+    /// Reads the CA Secret, after updating its labels and owner if the cluster's identity or reclaim policy has changed.
+    async fn read_authority(&self, name: &str) -> Result<Option<Secret>, CertificateFault> {
+        let Some(secret) = self.read(name).await? else { return Ok(None) };
+        let mut wanted = beside_others(objects::owned_meta(&self.cluster.identity, name.to_owned()), Some(&secret));
+        self.set_authority_owner(&mut wanted, Some(&secret));
+        let is_current =
+            wanted.labels == secret.metadata.labels && wanted.owner_references == secret.metadata.owner_references;
+        if is_current || self.renew_only {
+            return Ok(Some(secret));
+        }
+        self.write(None, name, Some(&secret), secret.data.clone().unwrap_or_default(), None).await?;
+        self.read(name).await
     }
 
     /// Everything there is, and the Secret with the authority as it was read for this: what is decided by it is written over
@@ -123,7 +158,7 @@ impl Secrets<'_> {
         faults: &mut BTreeMap<CertificateHolder, CertificateFault>,
     ) -> Result<(Option<Secret>, CertificateInventory), CertificateFault> {
         let name = names::authority_secret(&self.cluster.identity.name);
-        let secret = self.read(&name).await?;
+        let secret = self.read_authority(&name).await?;
         let none = SecretData::new();
         let data = secret.as_ref().map(|secret| secret.data.as_ref().unwrap_or(&none));
         let authorities = match data {
@@ -146,8 +181,13 @@ impl Secrets<'_> {
                     continue;
                 }
             };
-            let owner = self.owner_of(holder);
-            let fits = |secret: &Secret| goes_with(secret, owner.as_ref()) && self.issuer.is_named(holder, secret);
+            let identity = &self.cluster.identity;
+            let owner = self.owner_of(holder).unwrap_or_else(|| objects::owner(identity));
+            let fits = |secret: &Secret| {
+                goes_with(secret, Some(&owner))
+                    && secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.lineage)
+                    && self.issuer.is_named(holder, secret)
+            };
             if let Some(what) = secret.filter(fits).and_then(|s| held_in(&s, data)) {
                 held.insert(holder.clone(), what);
             }

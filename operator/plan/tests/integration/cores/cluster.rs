@@ -269,6 +269,7 @@ impl Cluster {
             tls: None,
             put_off: Vec::new(),
             neighbours: None,
+            inventory: None,
         }
     }
 
@@ -411,6 +412,7 @@ impl Cluster {
                 self.objects.applied_hash = Some(hash.clone());
                 self.objects.policy_hash.clone_from(policy);
             }
+            ObjectStep::Recovery(step) => panic!("{step:?} was planned without an inventory"),
             ObjectStep::SetBudget { min_available } => self.objects.budget_min_available = *min_available,
             ObjectStep::RecordBootstrap { cluster_id } => self.objects.bootstrapped = Some(*cluster_id),
             ObjectStep::CreateMember { name, template_hash, purpose } => {

@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
+mod recovery;
+
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -49,6 +51,7 @@ pub fn run(text: &str) -> String {
             [first, ..] if first.starts_with('#') => continue,
             ["plan"] => stage.plan(),
             ["status"] => stage.status(),
+            ["run"] => stage.run_steps(),
             _ => {
                 stage.change(&words).unwrap_or_else(|| panic!("no such line: {line}"));
                 continue;
@@ -115,6 +118,7 @@ impl Stage {
         cluster.metadata.annotations = Some(self.asked.clone());
         match Intent::of(&cluster) {
             Intent::Run(run) if self.deletion => Intent::Delete(quorate_plan::DeletionPolicy {
+                is_orphaning: false,
                 identity: run.identity.clone(),
                 volumes: run.storage.on_cluster_delete,
                 since_ms: NOW_MS - 5_000,
@@ -279,7 +283,7 @@ impl Stage {
                 self.asked.insert(format!("quorate.dev/{what}"), value.collect::<Vec<_>>().join(","));
             }
             ["retire", name, reason] => self.retire(&full(name), RetireReason::parse(reason)?)?,
-            _ => return None,
+            _ => self.change_recovery(words)?,
         }
         Some(())
     }

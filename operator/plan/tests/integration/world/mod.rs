@@ -155,6 +155,7 @@ impl World {
         cluster.metadata.annotations = Some(self.asked.clone());
         match Intent::of(&cluster) {
             Intent::Run(_) if self.deletion_since_ms.is_some() => Intent::Delete(quorate_plan::DeletionPolicy {
+                is_orphaning: false,
                 identity: Intent::of(&cluster).identity().clone(),
                 volumes: self.spec.storage.on_cluster_delete,
                 since_ms: self.deletion_since_ms.unwrap_or_default(),
@@ -497,6 +498,7 @@ impl World {
             tls: None,
             put_off: Vec::new(),
             neighbours: None,
+            inventory: None,
         }
     }
 
@@ -646,6 +648,7 @@ impl World {
                 self.objects.applied_hash = Some(hash.clone());
                 self.objects.policy_hash.clone_from(policy);
             }
+            ObjectStep::Recovery(step) => panic!("{step:?} was planned without an inventory"),
             ObjectStep::SetBudget { min_available } => self.objects.budget_min_available = *min_available,
             ObjectStep::RecordBootstrap { cluster_id } => self.objects.bootstrapped = Some(*cluster_id),
             ObjectStep::CreateMember { name, template_hash, purpose } => {

@@ -1,0 +1,110 @@
+//! Starts an incarnation from a copy of the data, and retires the incarnations before it.
+
+use quorate_api::{BackupLocation, DataOrigin, StoredIdentity, names};
+
+use super::step::delete_tasks;
+use super::{FoundRecord, ObjectOwner, RecoveryStep, VolumeTask, VolumeTaskState};
+use crate::intent::ValidatedCluster;
+use crate::observation::{Deletion, Termination, Volume};
+use crate::planner::{Next, Pass, act, volume_ref};
+use crate::pods::is_name;
+use crate::report::{Blocked, Decision, Waiting};
+use crate::step::ObjectStep;
+
+impl ValidatedCluster {
+    /// What the seed must hold before it starts.
+    pub fn seed_source(&self) -> Option<&BackupLocation> {
+        match &self.identity.origin {
+            DataOrigin::Spec => self.restore.as_ref(),
+            DataOrigin::Restore(source) => Some(source),
+            DataOrigin::Volumes | DataOrigin::Copies => None,
+        }
+    }
+}
+
+pub(crate) fn check_location(field: &str, location: &BackupLocation, problems: &mut Vec<String>) {
+    let BackupLocation { claim_name, path } = location;
+    // Local mode has no claims; the CRD requires one.
+    if claim_name.is_empty() {
+        return;
+    }
+    if !is_name(claim_name) {
+        problems.push(format!("{field}.claimName is {claim_name:?}; name a PersistentVolumeClaim in this namespace"));
+    }
+    if path.split('/').any(|part| part == "..") {
+        problems.push(format!("{field}.path is {path:?}; write a path within the volume, without \"..\""));
+    }
+}
+
+pub(super) fn version_problem(cluster: &ValidatedCluster) -> Option<String> {
+    (cluster.max_cluster_version.as_deref() == Some("0.1")).then(|| {
+        format!(
+            "restoring needs cluster version 0.2; remove spec.maxClusterVersion and the annotation {}",
+            names::ANNOTATION_MAX_CLUSTER_VERSION
+        )
+    })
+}
+
+/// Fills the volume of a seed that has not started. In local mode, the seed's process does this itself.
+pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
+    let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    let Some(source) = pass.cluster.seed_source() else { return delete_tasks(inventory, |_| true) };
+    if let Some(problem) = version_problem(pass.cluster) {
+        return failed(problem);
+    }
+    let task = VolumeTask::new(pass, source.clone(), Some(volume.record.clone()), &volume.uid);
+    let restoring = |state: &str| {
+        Some(Decision::Wait(Waiting::Recovering { what: format!("restoring from {} ({state})", source.claim_name) }))
+    };
+    delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
+        None if inventory.tasks.iter().any(|found| found.is_restore) => restoring("an earlier attempt is terminating"),
+        None => act(RecoveryStep::StartTask(task)),
+        Some(VolumeTaskState::Pending(state)) => restoring(&state),
+        Some(VolumeTaskState::Failed(error)) => {
+            failed(format!("{error}. Pod {} retries; repair the source or name another one", task.name))
+        }
+        Some(VolumeTaskState::Succeeded(_)) => None,
+    })
+}
+
+/// Lets the seed's claim be deleted: a pod that mounted it holds it, even after it has finished.
+pub(crate) fn abort_restore(pass: &Pass<'_>) -> Next {
+    delete_tasks(pass.view.observed.inventory.as_ref()?, |_| true)
+}
+
+/// Deletes members of earlier incarnations whenever they appear.
+pub(crate) fn delete_superseded(pass: &mut Pass<'_>) -> Next {
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    let identity = &pass.cluster.identity;
+    let is_superseded = |found: &&FoundRecord| {
+        if found.group.lineage == identity.lineage {
+            found.group.incarnation < identity.incarnation
+        } else {
+            found.owner == ObjectOwner::Current
+        }
+    };
+    let mut records = inventory.records.iter().filter(is_superseded);
+    if let Some(found) = records.find(|found| found.has_finalizer || found.deletion == Deletion::No) {
+        return act(ObjectStep::DeleteRecord { record: found.record.clone() });
+    }
+    let mut pods =
+        inventory.pods.iter().filter(|pod| pod.lineage == identity.lineage && pod.termination == Termination::No);
+    let pod = pods.find(|pod| pod.incarnation.is_some_and(|incarnation| incarnation < identity.incarnation))?;
+    act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
+}
+
+/// Runs before the seed is activated, so that old data is never adopted or restored again after a client has written.
+pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    pass.view.observed.objects.bootstrapped?;
+    let identity = &pass.cluster.identity;
+    if pass.cluster.seed_source().is_some() {
+        return act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Volumes, ..identity.stored() }));
+    }
+    let mut claims = inventory.claims.iter().filter(|claim| claim.group.lineage == identity.lineage);
+    match claims.find(|claim| claim.group.incarnation < identity.incarnation) {
+        Some(claim) => act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) }),
+        None => delete_tasks(inventory, |_| true),
+    }
+}

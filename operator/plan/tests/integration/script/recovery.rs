@@ -1,0 +1,192 @@
+//! Script lines for adoption and recovery. `run` takes steps until the planner waits, or asks for one that needs a real member.
+
+use std::fmt::Write as _;
+
+use quorate_api::{BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, names};
+use quorate_plan::recovery::{
+    ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory, ObjectGroup,
+    ObjectOwner, RecoveryStep, VolumeTaskState,
+};
+use quorate_plan::{ClusterId, Decision, ObjectStep, RecordFor, RecordRef, Running, StartAs, Step, Termination, plan};
+use serde_json::json;
+
+use super::{NOW_MS, Stage, decision, full, short, value};
+
+fn backup(claim: &str) -> BackupLocation {
+    BackupLocation { claim_name: claim.to_owned(), path: String::new() }
+}
+
+fn group(text: &str) -> ObjectGroup {
+    let (lineage, incarnation) = text.split_once('/').unwrap();
+    ObjectGroup { lineage: lineage.to_owned(), incarnation: incarnation.parse().unwrap() }
+}
+
+impl Stage {
+    /// Lists the cluster's present objects on first use.
+    fn inventory(&mut self) -> &mut NamespaceInventory {
+        let mut found = NamespaceInventory::default();
+        for r in &self.observed.records {
+            let record = RecordRef { name: r.name.clone(), uid: r.uid.clone(), resource_version: "1".to_owned() };
+            found.records.push(FoundRecord {
+                record,
+                group: group("c1/1"),
+                owner: ObjectOwner::Current,
+                has_finalizer: true,
+                deletion: r.deletion,
+            });
+            found.pods.extend(r.pod.as_ref().map(|pod| FoundPod {
+                member: r.name.clone(),
+                uid: pod.uid.clone(),
+                lineage: "c1".to_owned(),
+                incarnation: Some(1),
+                termination: pod.termination,
+                is_initializing: false,
+            }));
+        }
+        let claim = |volume| FoundClaim { volume, group: group("c1/1"), provenance: ClaimProvenance::Original };
+        found.claims.extend(self.observed.volumes.iter().cloned().map(claim));
+        self.observed.inventory.get_or_insert(found)
+    }
+
+    pub(super) fn change_recovery(&mut self, words: &[&str]) -> Option<()> {
+        self.inventory();
+        match *words {
+            ["reset"] => *self = Stage::new(),
+            ["retained", of, provenance, ref members @ ..] => {
+                let all = [
+                    ClaimProvenance::Original,
+                    ClaimProvenance::Copy,
+                    ClaimProvenance::Unknown,
+                    ClaimProvenance::Blank,
+                ];
+                let provenance = all.into_iter().find(|one| format!("{one:?}") == provenance)?;
+                for member in members {
+                    self.volume(&full(member));
+                    let volume = self.observed.volumes.pop()?;
+                    self.inventory().claims.push(FoundClaim { volume, group: group(of), provenance });
+                }
+            }
+            [kind @ ("retained-ca" | "restored-service" | "owned-service"), of] => {
+                let owner = if kind == "owned-service" { ObjectOwner::Current } else { ObjectOwner::Absent };
+                self.inventory().shared.push(FoundShared {
+                    group: group(of),
+                    owner,
+                    is_bootstrapped: kind != "retained-ca",
+                });
+            }
+            ["orphaned"] => self.inventory().records.iter_mut().for_each(|found| found.owner = ObjectOwner::Absent),
+            ["bootstrap-from", claim] => self.spec.bootstrap = Some(ClusterBootstrap { restore: Some(backup(claim)) }),
+            ["bootstrapped"] => self.observed.objects.bootstrapped = Some(ClusterId(0xc2)),
+            ["all-objects-lost"] => {
+                (self.observed.objects.bootstrapped, self.observed.records, self.observed.volumes) =
+                    (None, Vec::new(), Vec::new())
+            }
+            ["outdated-configuration", member] => self.report(Some(&full(member)))?.members.truncate(1),
+            ["recover", name, ref rest @ ..] => {
+                let spec = ConsistentRecoverySpec {
+                    backup: value(rest, "backup").map(backup),
+                    approve: value(rest, "approve").map(str::to_owned),
+                    ..ConsistentRecoverySpec::default()
+                };
+                let mut request = ConsistentRecovery::new(name, spec);
+                request.metadata.uid = Some(name.to_owned());
+                self.inventory().requests.push(request);
+            }
+            ["lost", member] => self.inventory().requests[0].spec.lost_members.push(full(member)),
+            ["cancel"] => self.inventory().requests.clear(),
+            ["approve"] => {
+                let request = &mut self.inventory().requests[0];
+                request.spec.approve.clone_from(&request.status.as_ref()?.plan_hash);
+            }
+            ["task", source, ref rest @ ..] => {
+                let number = |key| value(rest, key).map_or(0, |text| text.parse::<u64>().unwrap());
+                let contents = json!({
+                    "last_term": number("term"), "last_index": number("index"), "revision": number("index"),
+                    "voters": (["b", "c", "d"].map(full)), "path": value(rest, "path"),
+                });
+                let task = self.inventory().tasks.iter_mut().find(|task| task.uid.starts_with(&full(source)))?;
+                task.state = value(rest, "error").map_or(VolumeTaskState::Succeeded(contents.to_string()), |error| {
+                    VolumeTaskState::Failed(error.to_owned())
+                });
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    pub(super) fn run_steps(&mut self) -> String {
+        let mut taken = Vec::new();
+        let mut out = loop {
+            let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
+            for request in &mut self.inventory().requests {
+                let status = plan.report.recoveries.get(request.metadata.name.as_ref().unwrap());
+                request.status = status.cloned().or(request.status.take());
+            }
+            let mut text = decision(&plan.next);
+            if let Decision::Act(Step::Object(ObjectStep::Recovery(RecoveryStep::SetIdentity(to)))) = &plan.next {
+                write!(text, " {}/{} {}", to.lineage, to.incarnation, json!(to.origin)).unwrap();
+            }
+            taken.push(text);
+            assert!(taken.len() < 50, "the planner does not settle: {taken:?}");
+            if !matches!(&plan.next, Decision::Act(Step::Object(step)) if self.take(step).is_some()) {
+                break taken.join("\n") + "\n";
+            }
+        };
+        for request in &self.inventory().requests {
+            let status = request.status.clone().unwrap_or_default();
+            let why = if request.is_finished() { format!(": {}", status.message) } else { String::new() };
+            writeln!(out, "request {} {:?}{why}", request.metadata.name.as_ref().unwrap(), status.phase).unwrap();
+        }
+        self.inventory().requests.retain(|request| !request.is_finished());
+        short(&out)
+    }
+
+    fn take(&mut self, step: &ObjectStep) -> Option<()> {
+        match step {
+            ObjectStep::ApplyObjects { hash, .. } => self.observed.objects.applied_hash = Some(hash.clone()),
+            ObjectStep::SetBudget { min_available } => self.observed.objects.budget_min_available = *min_available,
+            ObjectStep::CreateMember { name, purpose, .. } => {
+                self.record(name);
+                self.get(name)?.start = (*purpose == RecordFor::Remembered).then_some(StartAs::Member);
+            }
+            ObjectStep::CreateVolume { record } => self.volume(&record.name),
+            ObjectStep::StopMember { record } => {
+                self.silent(&record.name);
+                let stopped = self.get(&record.name)?;
+                (stopped.running, stopped.pod) = (Running::Stopped, None);
+                self.inventory()
+                    .pods
+                    .retain(|pod| pod.member != record.name || pod.termination == Termination::Terminating);
+            }
+            ObjectStep::DeleteRecord { record } => self.inventory().records.retain(|found| found.record != *record),
+            ObjectStep::ReleaseVolume { volume } => {
+                self.inventory().claims.retain(|claim| claim.volume.uid != volume.uid)
+            }
+            ObjectStep::Recovery(RecoveryStep::SetIdentity(identity)) => {
+                let before = self.intent().identity().group();
+                self.asked.insert(names::ANNOTATION_IDENTITY.to_owned(), json!(identity).to_string());
+                let now = self.intent().identity().group();
+                if now != before {
+                    let claims = self.inventory().claims.iter().filter(|claim| claim.group == now);
+                    self.observed.volumes = claims.map(|claim| claim.volume.clone()).collect();
+                    (self.observed.objects.bootstrapped, self.observed.records) = (None, Vec::new());
+                }
+            }
+            ObjectStep::Recovery(RecoveryStep::StartTask(task)) => self.inventory().tasks.push(FoundTask {
+                name: task.name.clone(),
+                uid: task.source.claim_name.clone(),
+                is_restore: task.restore_into.is_some(),
+                termination: Termination::No,
+                state: VolumeTaskState::Pending("starting".to_owned()),
+            }),
+            ObjectStep::Recovery(RecoveryStep::DeletePod { name, .. }) => {
+                self.inventory().tasks.retain(|task| task.name != *name)
+            }
+            ObjectStep::Recovery(RecoveryStep::ReleaseRecord(record)) => {
+                self.inventory().records.iter_mut().find(|found| found.record == *record)?.has_finalizer = false;
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}

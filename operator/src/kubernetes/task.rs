@@ -1,0 +1,132 @@
+//! Renders the pods that inspect or restore a volume, and reads their results. Pure.
+
+use k8s_openapi::api::core::v1::{
+    Container, ContainerState, ContainerStateTerminated, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
+    VolumeMount,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::ResourceExt;
+use quorate_api::names;
+use quorate_plan::recovery::{FoundTask, VolumeTask, VolumeTaskState};
+use quorate_plan::{StartAs, ValidatedCluster};
+
+use super::objects::{self, RecordFacts};
+use super::observe::{member_container, termination, unplaced, waiting_reason};
+use super::pod::{self, DATA};
+
+const SOURCE: &str = "source";
+const RESTORE: &str = "restore";
+/// The exit code for an unknown flag or subcommand.
+const USAGE_ERROR: i32 = 2;
+
+/// The pod is derived from a member's, so that it passes the same admission policies and can read a member's files.
+pub(super) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
+    let is_restore = task.restore_into.is_some();
+    let name = task.restore_into.as_ref().unwrap_or(&task.name);
+    let facts = RecordFacts {
+        name,
+        start: Some(StartAs::Seed),
+        template_hash: "",
+        is_voter: false,
+        others: &[],
+        succeeds: None,
+    };
+    let mut spec = pod::pod_spec(cluster, facts);
+    let claim = PersistentVolumeClaimVolumeSource { claim_name: task.source.claim_name.clone(), read_only: None };
+    let volumes = spec.volumes.get_or_insert_default();
+    volumes.retain(|volume| is_restore && volume.name == DATA);
+    volumes.push(Volume { name: SOURCE.to_owned(), persistent_volume_claim: Some(claim), ..Volume::default() });
+    let spec = PodSpec {
+        containers: spec.containers.into_iter().map(|member| container(member, task)).collect(),
+        restart_policy: Some(if is_restore { "OnFailure" } else { "Never" }.to_owned()),
+        termination_grace_period_seconds: Some(1),
+        // A restore binds the seed's volume, so it must run where the seed can.
+        affinity: spec.affinity.filter(|_| is_restore),
+        topology_spread_constraints: None,
+        ..spec
+    };
+    // Without the cluster's UID, no Service or budget selects the pod.
+    let labels = [
+        (names::LABEL_MANAGED_BY, names::MANAGED_BY),
+        (names::LABEL_CLUSTER, cluster.identity.name.as_str()),
+        (names::LABEL_TASK, if is_restore { RESTORE } else { "inspect" }),
+    ];
+    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let metadata = ObjectMeta {
+        labels: Some(objects::beside(&cluster.pods.metadata.labels, labels)),
+        annotations: Some(cluster.pods.metadata.annotations.clone()),
+        ..objects::owned_meta(&cluster.identity, task.name.clone())
+    };
+    Pod { metadata, spec: Some(spec), status: None }
+}
+
+fn container(mut member: Container, task: &VolumeTask) -> Container {
+    let path = format!("{}/{}", VolumeTask::MOUNT, task.source.path.trim_start_matches('/'));
+    let mounts = member.volume_mounts.get_or_insert_default();
+    mounts.retain(|mount| task.restore_into.is_some() && mount.name == DATA);
+    mounts.push(VolumeMount {
+        name: SOURCE.to_owned(),
+        mount_path: VolumeTask::MOUNT.to_owned(),
+        read_only: Some(true),
+        ..VolumeMount::default()
+    });
+    if task.restore_into.is_some() {
+        member.args.get_or_insert_default().extend([format!("--restore-from={path}"), "--restore-only".to_owned()]);
+    } else {
+        member.command = Some(vec!["quorate-backup".to_owned()]);
+        member.args =
+            Some(["inspect", &path, "--json", "--output-file=/dev/termination-log"].map(str::to_owned).into());
+    }
+    Container {
+        ports: None,
+        startup_probe: None,
+        liveness_probe: None,
+        readiness_probe: None,
+        lifecycle: None,
+        termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
+        ..member
+    }
+}
+
+/// None if the pod is not a task.
+pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
+    let is_restore = pod.labels().get(names::LABEL_TASK)? == RESTORE;
+    Some(FoundTask {
+        name: pod.name_any(),
+        uid: pod.uid()?,
+        is_restore,
+        termination: termination(&pod.metadata),
+        state: state(pod),
+    })
+}
+
+/// The container decides rather than the pod's phase, because an injected sidecar may never exit.
+fn state(pod: &Pod) -> VolumeTaskState {
+    let exit = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
+    let exit = member_container(pod).and_then(|status| exit(&status.state).or_else(|| exit(&status.last_state)));
+    let failed = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"));
+    let retry = |why: String| VolumeTaskState::Pending(format!("{why}; delete pod {} to retry", pod.name_any()));
+    match (exit, failed) {
+        (Some(exit), _) if exit.exit_code == 0 => VolumeTaskState::Succeeded(exit.message.unwrap_or_default()),
+        // A killed process proves nothing about the volume, which may be the most complete one.
+        (Some(exit), _) if exit.exit_code >= 128 => retry(format!("killed: {}", exit.reason.unwrap_or_default())),
+        (Some(exit), _) => VolumeTaskState::Failed(failure(&exit)),
+        (None, Some(status)) => retry(status.message.clone().unwrap_or_default()),
+        (None, None) => {
+            let reason = unplaced(pod).and_then(|condition| condition.message.clone()).or_else(|| waiting_reason(pod));
+            VolumeTaskState::Pending(reason.unwrap_or_else(|| format!("pod {}", pod.name_any())))
+        }
+    }
+}
+
+fn failure(exit: &ContainerStateTerminated) -> String {
+    let log = exit.message.as_deref().unwrap_or_default().trim();
+    if exit.exit_code == USAGE_ERROR {
+        return format!("{}; set spec.image to version 0.2 or later", log.lines().next().unwrap_or_default());
+    }
+    match log.lines().next_back() {
+        // The timestamp would make every retry look like a new failure.
+        Some(line) => line.split_once(" ERROR ").map_or(line, |(_, error)| error).to_owned(),
+        None => format!("exit code {}", exit.exit_code),
+    }
+}
