@@ -7,7 +7,10 @@
 # examples/restore.yaml brings them back. A copy outside this Kubernetes is yours to make: whoever loses it loses the volume too.
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: orders-backups}
+metadata:
+  name: orders-backups
+  annotations:
+    argocd.argoproj.io/ignore-healthcheck: "true"   # the claim may be unbound until the first backup
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 10Gi}}   # 15 times the largest file
@@ -26,6 +29,7 @@ spec:
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
+          # On OpenShift, remove runAsUser and fsGroup.
           securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
           containers:
           - name: backup

@@ -13,6 +13,7 @@ spec:
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false
+      # On OpenShift, remove runAsUser and fsGroup.
       securityContext: {runAsNonRoot: true, runAsUser: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
       containers:
       - name: restore

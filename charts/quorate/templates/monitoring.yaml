@@ -25,25 +25,29 @@ spec:
       # Clusters have a namespace and a name of their own in these metrics.
       honorLabels: true
 {{- end }}
+{{- /* OpenShift confines monitors and rules to their own namespace. */}}
+{{- range $namespace := prepend ($monitoring.namespaces | default list) .Release.Namespace | uniq }}
 {{- if $monitoring.members.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "quorate.name" . }}-members
-  namespace: {{ .Release.Namespace | quote }}
+  name: {{ include "quorate.name" $ }}-members
+  namespace: {{ $namespace | quote }}
   labels:
-    {{- include "quorate.labels" . | nindent 4 }}
+    {{- include "quorate.labels" $ | nindent 4 }}
     {{- with $monitoring.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- with .Values.commonAnnotations }}
+  {{- with $.Values.commonAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
   namespaceSelector:
-    {{- if .Values.watchNamespace }}
-    matchNames: [{{ .Values.watchNamespace | quote }}]
+    {{- if $monitoring.namespaces }}
+    matchNames: [{{ $namespace | quote }}]
+    {{- else if $.Values.watchNamespace }}
+    matchNames: [{{ $.Values.watchNamespace | quote }}]
     {{- else }}
     any: true
     {{- end }}
@@ -75,18 +79,19 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ include "quorate.name" . }}
-  namespace: {{ .Release.Namespace | quote }}
+  name: {{ include "quorate.name" $ }}
+  namespace: {{ $namespace | quote }}
   labels:
-    {{- include "quorate.labels" . | nindent 4 }}
+    {{- include "quorate.labels" $ | nindent 4 }}
     {{- with $monitoring.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
-  {{- with .Values.commonAnnotations }}
+  {{- with $.Values.commonAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-{{ .Files.Get "rules/quorate.yaml" | replace "runbook_url: docs/" (printf "runbook_url: %s" (.Values.monitoring.rules.docsUrl | default "docs/")) | indent 2 }}
+{{ $.Files.Get "rules/quorate.yaml" | replace "runbook_url: docs/" (printf "runbook_url: %s" ($.Values.monitoring.rules.docsUrl | default "docs/")) | indent 2 }}
+{{- end }}
 {{- end }}
 {{- if $monitoring.dashboards.enabled }}
 ---

@@ -5,6 +5,7 @@
 
 pub mod guarantees;
 mod identity;
+pub mod manifest;
 pub mod names;
 pub mod network;
 pub mod pods;
@@ -40,7 +41,6 @@ pub use status::{
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 
 use kube::CustomResourceExt;
-use serde_json::Value;
 
 /// The CustomResourceDefinition as YAML, as it lies in `crds/`.
 pub fn crd_yaml() -> String {
@@ -56,42 +56,4 @@ fn definition<K: CustomResourceExt>() -> String {
     let crd = serde_json::to_value(K::crd()).expect("a generated definition is plain data");
     let body = serde_yaml_ng::to_string(&crd).expect("plain data has a YAML form");
     format!("# Generated from operator/api. `cargo xtask crds` writes it anew.\n{body}")
-}
-
-/// Paths of a manifest that no field of the schema takes, such as `spec.replica`.
-///
-/// An API server prunes them or warns; whoever reads manifests without one refuses them, since an ignored field is a lie.
-pub fn unknown_fields(manifest: &Value) -> Vec<String> {
-    let crd = serde_json::to_value(ConsistentCluster::crd()).expect("a generated definition is plain data");
-    let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
-    let mut found = Vec::new();
-    collect_unknown("spec", &manifest["spec"], schema, &mut found);
-    let top = manifest.as_object().into_iter().flat_map(|o| o.keys());
-    let known = ["apiVersion", "kind", "metadata", "spec", "status"];
-    found.extend(top.filter(|key| !known.contains(&key.as_str())).cloned());
-    found
-}
-
-fn collect_unknown(path: &str, value: &Value, schema: &Value, found: &mut Vec<String>) {
-    for (key, inner) in value.as_object().into_iter().flatten() {
-        let path = format!("{path}.{key}");
-        match schema["properties"].get(key) {
-            Some(inner_schema) => collect_unknown(&path, inner, inner_schema, found),
-            None => found.push(path),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_misspelt_field_is_named_with_its_path() {
-        let manifest = serde_json::json!({
-            "kind": "ConsistentCluster", "metadata": {"name": "x", "labels": {"a": "b"}}, "extra": 1,
-            "spec": {"replica": 3, "storage": {"size": "1Gi", "sise": 1}, "resources": {"limits": {"cpu": "1"}}},
-        });
-        assert_eq!(unknown_fields(&manifest), ["spec.replica", "spec.storage.sise", "extra"]);
-    }
 }

@@ -34,6 +34,8 @@ pub const ANNOTATION_RETIRING: &str = "quorate.dev/retiring";
 pub const ANNOTATION_RECORD_UID: &str = "quorate.dev/record-uid";
 /// Annotation on volumes: the size that the spec had when the operator made or grew the volume.
 pub const ANNOTATION_SIZE: &str = "quorate.dev/size";
+/// Annotation on volumes: the storage class that the spec named, if any.
+pub const ANNOTATION_CLASS: &str = "quorate.dev/storage-class";
 /// Annotation on the peer Service: the cluster's id, hexadecimal, once *bootstrapped* is durable.
 pub const ANNOTATION_BOOTSTRAPPED: &str = "quorate.dev/bootstrapped";
 /// Annotation on the peer Service: the incarnation that [`ANNOTATION_BOOTSTRAPPED`] refers to. Defaults to the first.

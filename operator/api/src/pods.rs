@@ -155,7 +155,7 @@ pub struct KeySelector {
 pub struct Toleration {
     /// Key of the taint. If it is not set, operator must be Exists, and every taint is tolerated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(min = 1, max = 316))]
+    #[schemars(length(max = 316))]
     pub key: Option<String>,
     #[serde(default)]
     pub operator: TolerationOperator,
@@ -191,6 +191,8 @@ impl TolerationOperator {
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaintEffect {
+    #[serde(rename = "")]
+    Any,
     NoSchedule,
     PreferNoSchedule,
     NoExecute,
@@ -200,6 +202,7 @@ impl TaintEffect {
     /// As a pod's spec writes it.
     pub fn as_str(self) -> &'static str {
         match self {
+            TaintEffect::Any => "",
             TaintEffect::NoSchedule => "NoSchedule",
             TaintEffect::PreferNoSchedule => "PreferNoSchedule",
             TaintEffect::NoExecute => "NoExecute",

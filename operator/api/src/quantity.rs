@@ -4,9 +4,9 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "write a text such as 20Gi, or a whole number")]
+#[serde(untagged, expecting = "write a text such as 20Gi, or a number")]
 enum TextOrNumber {
-    Number(i64),
+    Number(serde_json::Number),
     Text(String),
 }
 

@@ -288,8 +288,8 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Which changes of size and class are allowed. Expand: volumes can only grow, in place. Replace: a smaller size or another class is
-    /// allowed too, and members are replaced one at a time by new ones with new volumes.
+    /// Which changes of size and class are allowed. Expand: volumes can only grow, in place. Replace: a smaller size, another class,
+    /// or a larger size on a class that cannot expand is allowed too, and members are replaced one at a time by new ones with new volumes.
     #[serde(default)]
     pub change_policy: ChangePolicy,
     /// Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret, and
@@ -392,7 +392,7 @@ pub struct Resources {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceAmounts {
-    /// CPU cores, such as 500m or 2.
+    /// CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::cores")]
     pub cpu: Option<String>,
@@ -400,6 +400,15 @@ pub struct ResourceAmounts {
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub memory: Option<String>,
+    /// Node-local storage for logs, such as 1Gi.
+    #[serde(
+        rename = "ephemeral-storage",
+        default,
+        deserialize_with = "quantity::read_optional",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(schema_with = "quantity::size")]
+    pub ephemeral_storage: Option<String>,
 }
 
 /// Settings of the member program; most have the name of etcd's flag.

@@ -7,12 +7,13 @@ use quorate_api::{DataOrigin, names};
 use crate::membership::{clean_up, remember};
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberRecord, Running, StartAs};
-use crate::planner::{Next, Pass, act, record_ref};
+use crate::planner::{Next, Pass, act, record_ref, volume_ref};
 use crate::recovery::restore::{abort_restore, restore_seed};
 use crate::report::{Blocked, Decision, Operation, Waiting};
 use crate::rollout::fix_template;
 use crate::step::{MemberStep, ObjectStep, RecordFor};
 use crate::view::{ClusterView, ConfirmedLeader};
+use crate::volumes::is_misprovisioned;
 
 pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
     if pass.view.observed.objects.bootstrapped.is_some() {
@@ -72,6 +73,9 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
     let Some(volume) = volume else { return act(ObjectStep::CreateVolume { record: record_ref(seed) }) };
     if !is_usable {
         return abort_restore(pass).or(Some(Decision::Wait(Waiting::VolumeDeleting { member: seed.name.clone() })));
+    }
+    if is_misprovisioned(pass, seed) {
+        return act(ObjectStep::DeleteVolume { volume: volume_ref(volume) });
     }
     if seed.running == Running::Stopped
         && let Some(decision) = restore_seed(pass, volume)

@@ -156,7 +156,8 @@ mod tests {
         assert_eq!(asked(Some(Defaults::V2), &[TLS]), None);
         assert_eq!(asked(Some(Defaults::V1), &[PLAIN]), None);
         let with = |requests: Option<&str>, limits: Option<&str>| {
-            let amounts = |cpu: Option<&str>| ResourceAmounts { cpu: cpu.map(str::to_owned), memory: None };
+            let amounts =
+                |cpu: Option<&str>| ResourceAmounts { cpu: cpu.map(str::to_owned), ..ResourceAmounts::default() };
             let mut requests = amounts(requests);
             Defaults::V3.reserve(&mut requests, &amounts(limits));
             requests.cpu

@@ -41,6 +41,8 @@ impl ValidatedCluster {
         text.field("imagePullPolicy", &json!(self.image_pull_policy))
             .field("imagePullSecrets", &json!(self.image_pull_secrets));
         text.field("maxClusterVersion", &json!(self.max_cluster_version));
+        text.field("resources.requests.ephemeral-storage", &json!(self.requests.ephemeral_storage));
+        text.field("resources.limits.ephemeral-storage", &json!(self.limits.ephemeral_storage));
         text.fields("options", json!(self.options), &["quotaBackendBytes"]);
         text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
         // Empty is not absent here: it leaves users to the platform.
@@ -71,6 +73,14 @@ impl ValidatedCluster {
         let mut text = Text::default();
         text.part("policy/1").part(&self.identity.name).part(&self.identity.lineage).part(home);
         text.part(&first::network(&self.network)).part(&first::tls(&self.tls));
+        for (name, peers) in
+            [("network.allowFrom", &self.network.allow_from), ("network.monitoringFrom", &self.network.monitoring_from)]
+        {
+            let mut selectors = peers.iter().flat_map(|peer| peer.namespace_selector.iter().chain(&peer.pod_selector));
+            if selectors.any(|selector| !selector.match_expressions.is_empty()) {
+                text.field(name, &json!(peers));
+            }
+        }
         text.field("network.isOpen", &json!(self.network.is_open()));
         let (clusters, namespaces) = self.transactions.callers();
         text.field("transactions.clusters", &json!(clusters.map(ToString::to_string).collect::<Vec<_>>()));

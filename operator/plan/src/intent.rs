@@ -613,20 +613,25 @@ fn check_custom_timing(heartbeat: &str, election: &str, problems: &mut Vec<Strin
 }
 
 fn check_resources(amounts: &ResourceAmounts, kind: &str, problems: &mut Vec<String>) {
-    let ResourceAmounts { cpu, memory } = amounts;
+    let ResourceAmounts { cpu, memory, ephemeral_storage } = amounts;
     if let Some(cpu) = cpu.as_deref().filter(|text| units::cpu_millis(text).is_none_or(|millis| millis == 0)) {
         problems.push(format!("spec.resources.{kind}.cpu is {cpu:?}; write cores such as 500m or 2"));
     }
-    if let Some(memory) = memory.as_deref().filter(|text| units::size_bytes(text).is_none_or(|bytes| bytes == 0)) {
-        problems.push(format!("spec.resources.{kind}.memory is {memory:?}; write a size such as 512Mi"));
+    for (field, size) in [("memory", memory), ("ephemeral-storage", ephemeral_storage)] {
+        if let Some(size) = size.as_deref().filter(|text| units::size_bytes(text).is_none_or(|bytes| bytes == 0)) {
+            problems.push(format!("spec.resources.{kind}.{field} is {size:?}; write a size such as 512Mi"));
+        }
     }
 }
 
 /// Kubernetes would refuse the pod, long after the edit.
 fn check_requests_within_limits(requests: &ResourceAmounts, limits: &ResourceAmounts, problems: &mut Vec<String>) {
     let parse: fn(&str) -> Option<u64> = units::cpu_millis;
-    let pairs =
-        [("cpu", &requests.cpu, &limits.cpu, parse), ("memory", &requests.memory, &limits.memory, units::size_bytes)];
+    let pairs = [
+        ("cpu", &requests.cpu, &limits.cpu, parse),
+        ("memory", &requests.memory, &limits.memory, units::size_bytes),
+        ("ephemeral-storage", &requests.ephemeral_storage, &limits.ephemeral_storage, units::size_bytes),
+    ];
     for (what, request, limit, parse) in pairs {
         let Some((request, limit)) = request.as_deref().zip(limit.as_deref()) else { continue };
         if parse(request).zip(parse(limit)).is_some_and(|(request, limit)| request > limit) {

@@ -67,6 +67,7 @@ pub mod mutants;
 mod network;
 pub mod observation;
 pub mod participants;
+mod placement;
 mod planner;
 mod pods;
 mod preview;

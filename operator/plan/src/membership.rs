@@ -13,12 +13,14 @@ use crate::observation::{
     Deletion, MemberId, MemberRecord, MemberReport, RetireReason, Retirement, Running, StartAs, Termination,
     UNSCHEDULABLE, VOLUME_ELSEWHERE, Volume,
 };
+use crate::placement::{crowds_domain, vacate_node};
 use crate::planner::{Next, Pass, act, record_ref, volume_ref};
-use crate::repair::{RESTART_MS_MAX, Replaced, crowds_domain, doomed, is_coming_back, replaceable, replaced};
+use crate::repair::{RESTART_MS_MAX, Replaced, doomed, is_coming_back, replaceable, replaced};
 use crate::report::{Blocked, Decision, Operation, Waiting};
 use crate::rollout::{fix_template, is_up, runs};
 use crate::step::{MemberStep, ObjectStep, RecordFor};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, LAG_ENTRIES_MAX, quorum};
+use crate::volumes::{cannot_expand, is_misprovisioned};
 
 /// A learner that runs and came no further for this long is dropped, in milliseconds.
 pub const LEARNER_DEADLINE_MS: u64 = 600_000;
@@ -192,7 +194,9 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     let is_wrong = |r: &&MemberRecord| {
         let volume = pass.view.volume(r);
         volume.is_some_and(|v| {
-            asked_bytes(v) > storage.size_bytes || (storage.class.is_some() && v.class != storage.class)
+            asked_bytes(v) > storage.size_bytes
+                || cannot_expand(pass, v)
+                || (storage.class.is_some() && v.class != storage.class)
         })
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
@@ -201,7 +205,7 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     act(mark(record, leader, RetireReason::VolumeChange))
 }
 
-fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: RetireReason) -> ObjectStep {
+pub(crate) fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: RetireReason) -> ObjectStep {
     ObjectStep::MarkRetiring {
         record: record_ref(record),
         member_id: record.member_id,
@@ -389,19 +393,21 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     if record.start.is_none() || record.running == Running::Stopped {
         return act(start(record, pass));
     }
-    let late =
-        learner_is_late(pass, leader, record).then(|| Decision::act(mark(record, leader, RetireReason::Abandoned)));
+    let is_hopeless = learner_is_late(pass, leader, record) || is_misprovisioned(pass, record);
+    let late = is_hopeless.then(|| Decision::act(mark(record, leader, RetireReason::Abandoned)));
     let behind = still_behind(pass, leader, record, id);
     match behind {
         Some(waiting) if !is_planted(Mutant::PromoteWithoutCatchUp) => {
             // A learner counts for nothing yet, so a spec that was corrected is taken at once. While nobody knows when it will run, the
             // others go on, and the last concern tells of it.
-            let next = fix_template(pass, record).or(late);
+            let next = fix_template(pass, record).or(late).or_else(|| vacate_node(pass, leader, record));
             next.or_else(|| (!may_never_run(pass, leader, record)).then_some(Decision::Wait(waiting)))
         }
         _ => Some(match make_voter(pass, leader, record, id) {
             // The next one may be placed better.
-            Decision::Wait(Waiting::DomainMajority { .. }) if is_old(pass, record) => {
+            Decision::Wait(Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })
+                if is_old(pass, record) || displaces_voter(pass, leader, record) =>
+            {
                 Decision::act(mark(record, leader, RetireReason::Abandoned))
             }
             decision => decision,
@@ -439,7 +445,7 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
     can_spare_one && lasts && pass.view.is_idle(record) && (is_refused || is_unplaced(record) || is_proven())
 }
 
-fn is_unplaced(record: &MemberRecord) -> bool {
+pub(crate) fn is_unplaced(record: &MemberRecord) -> bool {
     let reason = record.pod.as_ref().and_then(|pod| pod.waiting_reason.as_deref());
     reason == Some(UNSCHEDULABLE) || is_tied(record)
 }
@@ -458,6 +464,13 @@ fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
         (None, id) => id.map_or(0, |id| leader.silence_ms(id)),
     };
     runs && is_old(pass, record) && (idle_ms > LEARNER_DEADLINE_MS || is_planted(Mutant::AbandonByAge))
+}
+
+/// A voter cannot be scheduled, possibly because this learner took its node.
+fn displaces_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> bool {
+    let stays = |r: &MemberRecord| pass.replaced.is_none_or(|replaced| replaced.record.name != r.name);
+    pass.now_ms.saturating_sub(learner.created_ms) > RESTART_MS_MAX
+        && pass.keepers(leader).iter().any(|r| stays(r) && is_unplaced(r))
 }
 
 fn is_old(pass: &Pass<'_>, record: &MemberRecord) -> bool {

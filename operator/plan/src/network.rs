@@ -1,5 +1,6 @@
 //! Validates `spec.network`: the NetworkPolicy and the client Service.
 
+use quorate_api::scheduling::{LabelSelectorOperator, LabelSelectorRequirement};
 use quorate_api::{ClientService, Network, NetworkPeer, NetworkPolicyMode, ServiceType};
 
 use crate::defaults::Defaults;
@@ -56,6 +57,12 @@ fn check_peer(field: &str, peer: &NetworkPeer, problems: &mut Vec<String>) {
             "spec.network.{field} has an entry with {}; name pods by selectors or addresses by cidr",
             if by_pods { "both selectors and a cidr" } else { "neither selectors nor a cidr" }
         ));
+    }
+    let requirements = namespace_selector.iter().chain(pod_selector).flat_map(|selector| &selector.match_expressions);
+    for LabelSelectorRequirement { key, operator, values } in requirements {
+        if matches!(operator, LabelSelectorOperator::In | LabelSelectorOperator::NotIn) == values.is_empty() {
+            problems.push(format!("spec.network.{field} has the expression {key} {operator:?} {values:?}; In and NotIn need values, and the other operators allow none"));
+        }
     }
     if let Some(cidr) = cidr.as_ref().filter(|cidr| !is_network(cidr)) {
         problems.push(format!("spec.network.{field} has the cidr {cidr:?}; write one such as 10.1.0.0/16"));

@@ -252,6 +252,8 @@ impl RetireReason {
     }
 }
 
+/// Part of the reason for a refused `GrowVolume` that no retry can change.
+pub const NOT_EXPANDABLE: &str = "the storage class cannot expand volumes";
 /// What the scheduler says of a pod that no node takes.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
 /// What is told instead if its volume keeps the pod from some nodes.
@@ -338,6 +340,8 @@ pub struct Volume {
     pub remount_since_ms: Option<u64>,
     /// Storage class of the claim; absent where there is none.
     pub class: Option<String>,
+    /// The spec named the class when the claim was created.
+    pub is_class_explicit: bool,
     pub deletion: Deletion,
 }
 

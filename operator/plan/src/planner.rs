@@ -20,7 +20,7 @@ use crate::preview::preview;
 use crate::recovery::adoption::adopt;
 use crate::recovery::rebuild::{rebuild, report_committed};
 use crate::recovery::restore::{delete_superseded, finish_restore};
-use crate::repair::{Replaced, awaited};
+use crate::repair::{RESTART_MS_MAX, Replaced, awaited};
 use crate::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
 use crate::rollout::{heal_without_leader, roll};
 use crate::scale_to_zero::scale_to_zero;
@@ -197,7 +197,7 @@ fn budget(pass: &mut Pass<'_>) -> Next {
     let wanted = match pass.cluster.budget {
         PodDisruptionBudget::Disabled => None,
         PodDisruptionBudget::Enabled => {
-            let voters = active.unwrap_or(waking).max(replicas);
+            let voters = active.unwrap_or(waking).max(if is_growth_stuck(pass) { 0 } else { replicas });
             (voters > 0).then(|| budget_floor(voters))
         }
     };
@@ -209,6 +209,15 @@ fn budget(pass: &mut Pass<'_>) -> Next {
     let known = active.is_some() || is_asleep || pass.cluster.budget == PodDisruptionBudget::Disabled;
     let step = ObjectStep::SetBudget { min_available: wanted }.into();
     (wanted != current && (raises || known) && !pass.is_put_off(&step)).then_some(Decision::act(step))
+}
+
+/// A new member cannot start. A budget for the larger size would block all drains; it is raised again before the member is promoted.
+fn is_growth_stuck(pass: &Pass<'_>) -> bool {
+    let Some(leader) = pass.view.leader.filter(|leader| !leader.is_changing()) else { return false };
+    let voters = pass.voter_records(leader);
+    let mut joining = pass.records().into_iter().filter(|r| r.retirement.is_none() && !voters.contains(r)).peekable();
+    let is_stuck = |r: &MemberRecord| pass.view.is_idle(r) && pass.now_ms.saturating_sub(r.created_ms) > RESTART_MS_MAX;
+    joining.peek().is_some() && joining.all(is_stuck)
 }
 
 /// Nobody may be asked about membership: only what cannot hurt is done.

@@ -83,9 +83,10 @@ fn key_of(
 
 fn check_toleration(toleration: &Toleration, problems: &mut Vec<String>) {
     let Toleration { key, operator, value, effect, toleration_seconds } = toleration;
-    let words = key.iter().chain(value).all(|text| is_plain(text)) && key.as_deref() != Some("");
+    let words = key.iter().chain(value).all(|text| is_plain(text));
+    let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
     let exists = *operator == TolerationOperator::Exists;
-    if !words || (exists && value.is_some()) || (!exists && key.is_none()) {
+    if !words || (exists && is_set(value)) || (!exists && !is_set(key)) {
         problems.push(format!(
             "spec.podTemplate.tolerations has key {key:?}, operator {operator:?}, value {value:?}; Exists takes no value, \
              Equal takes a key"

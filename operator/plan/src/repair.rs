@@ -5,14 +5,12 @@
 //! silent one may come back, or the spec may change, and the learner goes instead. Who serves, and whose volume or record somebody
 //! deleted, is replaced in the same way: it counts for the disruption budget until another has what it has.
 
-use quorate_api::FailureDomainKey;
-
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberId, MemberRecord, Pod, RetireReason, Running};
 use crate::planner::Pass;
 use crate::report::Waiting;
 use crate::rollout::{is_up, runs};
-use crate::topology::{VoterPlace, builds_majority};
+
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
 /// The silence from which a member that is waited for is told to be silent and counts as down, not as restarting, in
@@ -124,49 +122,4 @@ pub(crate) fn awaited(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
     }
     let told = pass.view.report(record).map(|w| w.not_ready_reason.clone()).filter(|reason| !reason.is_empty());
     Waiting::MemberStarting { member, reason: told.unwrap_or_else(|| ClusterView::why_down(record)) }
-}
-
-/// The domain that would get a majority of the voters if `new` took the place of `old`, or when all who leave are gone then: its
-/// loss would be the cluster's.
-pub(crate) fn crowds_domain(
-    pass: &Pass<'_>,
-    leader: ConfirmedLeader<'_>,
-    new: MemberId,
-    old: MemberId,
-) -> Option<Waiting> {
-    let voters = || leader.voters().map(|v| v.id);
-    let swapped: Vec<MemberId> = voters().filter(|id| *id != old).chain([new]).collect();
-    let leaves = |id: &MemberId| pass.record_of(*id).is_some_and(|r| r.retirement.is_some());
-    let stay: Vec<MemberId> = voters().filter(|id| *id != old && !leaves(id)).chain([new]).collect();
-    // While another newcomer is to follow, where that will be is not known.
-    let keepers = pass.keepers(leader).into_iter().filter(|r| r.member_id != Some(old));
-    let is_last = keepers.count() + 1 >= pass.cluster.replicas;
-    crowded_after(pass, leader, new, &swapped)
-        .or_else(|| is_last.then(|| crowded_after(pass, leader, new, &stay)).flatten())
-}
-
-fn crowded_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, new: MemberId, after: &[MemberId]) -> Option<Waiting> {
-    let before: Vec<MemberId> = leader.voters().map(|v| v.id).collect();
-    let member = pass.record_of(new).map(|r| r.name.clone()).unwrap_or_default();
-    pass.cluster.domains.iter().find_map(|key| {
-        let place = |id: &MemberId| {
-            let pod = pass.record_of(*id).and_then(|r| r.pod.as_ref());
-            VoterPlace { domain: pod.and_then(|pod| domain_of(pod, *key)), is_caught_up: true }
-        };
-        let places = |ids: &[MemberId]| ids.iter().map(place).collect::<Vec<_>>();
-        let (domain, inside) = builds_majority(&places(&before), &places(after))?;
-        Some(Waiting::DomainMajority {
-            member: member.clone(),
-            domain: domain.to_owned(),
-            inside,
-            inside_max: after.len() - quorum(after.len()),
-        })
-    })
-}
-
-pub(crate) fn domain_of(pod: &Pod, key: FailureDomainKey) -> Option<&str> {
-    match key {
-        FailureDomainKey::Zone => pod.zone.as_deref(),
-        FailureDomainKey::Hostname => pod.node.as_deref(),
-    }
 }

@@ -115,6 +115,8 @@ pub enum Waiting {
     QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
     /// The new member would give one failure domain a majority.
     DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
+    /// A voter has no node, and may return to the failure domain of the new member.
+    PlacementUnknown { member: String, other: String },
     /// Another voter is down already, and one at a time is.
     OneAtATime { member: String, other: String },
     /// Nobody can take over from the leader.
@@ -149,6 +151,7 @@ impl Waiting {
             Waiting::QuorumAtRisk { .. } => "QuorumAtRisk",
             Waiting::DomainMajority { .. } => "DomainMajority",
             Waiting::OneAtATime { .. } => "OneAtATime",
+            Waiting::PlacementUnknown { .. } => "PlacementUnknown",
             Waiting::NoSuccessor { .. } => "NoSuccessor",
             Waiting::PodStopping { .. } => "PodStopping",
             Waiting::VolumeDeleting { .. } => "VolumeDeleting",
@@ -177,6 +180,7 @@ impl Waiting {
             Waiting::ObservationIncomplete { .. }
             | Waiting::ChangeInFlight
             | Waiting::MemberStarting { .. }
+            | Waiting::PlacementUnknown { .. }
             | Waiting::OneAtATime { .. }
             | Waiting::NoSuccessor { .. }
             | Waiting::PodStopping { .. }
@@ -225,6 +229,9 @@ impl fmt::Display for Waiting {
                 "{domain} would hold a majority of the voters with {member}: {inside}, and at most {inside_max} are allowed. Make room \
                  for members in other zones or on other nodes"
             ),
+            Waiting::PlacementUnknown { member, other } => {
+                write!(f, "{member} does not vote until {other} is scheduled, because they may share a node")
+            }
             Waiting::OneAtATime { member, other } => {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }

@@ -9,14 +9,14 @@ use quorate_member::ReplicationPolicy;
 
 use crate::observation::{ConfigMember, MemberReport};
 use crate::participants::{self, participant_of};
+use crate::placement::domain_of;
 use crate::planner::{Next, Pass};
-use crate::repair::domain_of;
 use crate::report::Decision;
 use crate::step::{MemberStep, Step};
 use crate::view::ConfirmedLeader;
 
 /// Followed by a member's id: the zone or node by which replication policies name it.
-const FAILURE_DOMAIN: &str = "failure-domain/";
+pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
 /// Whether members take new transactions with other clusters. They do unless told otherwise.
 const TRANSACTIONS: &str = "transactions";
 const REFUSED: &str = "refused";

@@ -15,7 +15,7 @@ use crate::observation::{
     ConfigMember, MemberRecord, MemberReport, Observation, Pod, ReplicationHealth, Role, TlsReport, TransactionsReport,
 };
 use crate::participants::{FoundParticipant, Standing, participants};
-use crate::repair::domain_of;
+use crate::placement::domain_of;
 use crate::report::{Blocked, Decision, Operation, Plan, Waiting};
 use crate::topology::{VoterPlace, majority_domain, survives};
 use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};

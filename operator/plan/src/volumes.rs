@@ -3,12 +3,12 @@
 use quorate_api::Approval;
 
 use crate::manual_requests::other_down;
-use crate::observation::{MemberRecord, Volume};
+use crate::observation::{MemberRecord, NOT_EXPANDABLE, Volume};
 use crate::planner::{Next, Pass, volume_ref};
 use crate::repair::doomed;
-use crate::report::{Decision, Waiting};
+use crate::report::{Decision, Operation, Waiting};
 use crate::rollout::restart;
-use crate::step::ObjectStep;
+use crate::step::{ObjectStep, Step};
 use crate::view::ConfirmedLeader;
 
 /// A file system that can grow while it is in use has done so by then, in milliseconds.
@@ -72,9 +72,28 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
 
 /// More was asked for than there is yet.
 pub(crate) fn await_growth(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next {
-    pass.view.records.values().find_map(|record| {
+    let (member, have, need) = pass.view.records.values().find_map(|record| {
         let volume = pass.view.volume(record)?;
         let (have, need) = (volume.capacity_bytes?, volume.size_bytes);
-        (have < need).then(|| Decision::Wait(Waiting::VolumeGrowing { member: record.name.clone(), have, need }))
+        (have < need).then(|| (record.name.clone(), have, need))
+    })?;
+    pass.operate(Operation::ExpandVolume, Some(&member));
+    Some(Decision::Wait(Waiting::VolumeGrowing { member, have, need }))
+}
+
+/// The API server refused to expand the claim because of its storage class.
+pub(crate) fn cannot_expand(pass: &Pass<'_>, volume: &Volume) -> bool {
+    let mut refused = pass.view.observed.put_off.iter().filter(|tried| tried.why.contains(NOT_EXPANDABLE));
+    volume.size_bytes < pass.cluster.storage.size_bytes
+&& refused.any(|tried| matches!(&tried.step, Step::Object(ObjectStep::GrowVolume { volume: of, .. }) if of.uid == volume.uid))
+}
+
+/// The claim was never bound, and the spec has been corrected since. The class and size of an unbound claim are immutable.
+pub(crate) fn is_misprovisioned(pass: &Pass<'_>, record: &MemberRecord) -> bool {
+    let storage = &pass.cluster.storage;
+    let unbound = pass.view.volume(record).filter(|v| v.capacity_bytes.is_none() && pass.view.is_idle(record));
+    unbound.is_some_and(|v| {
+        let is_other_class = if storage.class.is_some() { v.class != storage.class } else { v.is_class_explicit };
+        is_other_class || v.asked_bytes.is_some_and(|bytes| bytes > storage.size_bytes)
     })
 }

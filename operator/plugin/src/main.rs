@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::{CommandFactory, Parser};
 use kube::api::{Patch, PatchParams};
-use quorate_api::{ConsistentCluster, names, unknown_fields};
+use quorate_api::{ConsistentCluster, manifest, names};
 use quorate_kubectl::args::{Cli, Command, Output};
 use quorate_kubectl::availability::availability;
 use quorate_kubectl::colors::Colors;
@@ -198,26 +198,15 @@ async fn show_plan(
 }
 
 fn read_manifest(path: &Path) -> Result<Value> {
-    let text = if path == Path::new("-") {
-        let mut text = String::new();
-        std::io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
-        text
+    let bytes = if path == Path::new("-") {
+        let mut bytes = Vec::new();
+        std::io::stdin().read_to_end(&mut bytes).context("cannot read standard input")?;
+        bytes
     } else {
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?
+        std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?
     };
-    let manifest: Value =
-        serde_yaml_ng::from_str(&text).with_context(|| format!("{} is not one YAML document", path.display()))?;
-    if manifest["kind"] != "ConsistentCluster" {
-        bail!("{}: kind is {}, not ConsistentCluster", path.display(), manifest["kind"]);
-    }
-    let unknown = unknown_fields(&manifest);
-    if !unknown.is_empty() {
-        bail!("{}: {} is not a field; correct or remove it", path.display(), unknown.join(", "));
-    }
-    if manifest["metadata"]["name"].as_str().is_none_or(str::is_empty) {
-        bail!("{}: metadata.name is missing", path.display());
-    }
-    Ok(manifest)
+    let parsed = manifest::decode(&bytes).and_then(|text| manifest::parse(&text).map_err(|all| all.join("; ")));
+    Ok(parsed.map_err(|problem| anyhow!("{}: {problem}", path.display()))?.0)
 }
 
 /// The cluster as it would be, which the API server says, and what changes.

@@ -291,7 +291,7 @@ pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
 
 /// What the operator says it does or waits for.
 fn why(status: &ConsistentClusterStatus) -> String {
-    let text = |kind: &str| status.condition(kind).map(|c| c.message.clone());
+    let text = |kind: &str| status.condition(kind).filter(|c| c.reason != "Idle").map(|c| c.message.clone());
     let held = status.condition("Stalled").filter(|c| c.status == ConditionStatus::True).map(|c| c.message.clone());
     held.or_else(|| text("Progressing")).unwrap_or_else(|| "the operator has not seen the request yet".to_owned())
 }

@@ -11,10 +11,11 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Status;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
+use quorate_plan::observation::NOT_EXPANDABLE;
 use quorate_plan::{
     ClusterId, ClusterIdentity, ConfigId, Deletion, Eviction, Intent, MemberId, ObjectStep, RecordFor, RecordRef,
     RetireReason, StartAs, ValidatedCluster, VolumeRef,
@@ -87,11 +88,10 @@ impl KubernetesPlatform {
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
                     // The API server speaks of the claim, which nobody edited.
-                    ActError::Failed(why) => ActError::Failed(format!(
-                        "spec.storage.size is {size}: {why}; if the storage class cannot grow its volumes, set \
-                         spec.storage.changePolicy to Replace and the size back"
-                    )),
-                    news @ ActError::Conflict(_) => news,
+                    ActError::Failed(why) if why.contains("support resize") => ActError::Failed(format!(
+"spec.storage.size is {size}, but {NOT_EXPANDABLE}; with spec.storage.changePolicy Replace, members move to new volumes")),
+ActError::Failed(why) => ActError::Failed(format!("spec.storage.size is {size}: {why}")),
+news @ ActError::Conflict(_) => news,
                 })
             }
             ObjectStep::ReleaseVolume { volume } => {
@@ -187,7 +187,12 @@ impl Act<'_> {
 
     async fn apply_service(&self, api: &Api<Service>, service: &Service, owner: &str) -> ActResult {
         let name = service.name_any();
-        self.refuse_foreign(api, &name, owner).await?;
+        let live = self.refuse_foreign(api, &name, owner).await?;
+        if let Some(repair) = live.and_then(|live| edited::service_repair(&live, self.identity)) {
+            patch(api, &name, patch_params(MANAGER), Patch::Merge(&repair))
+                .await
+                .map_err(|e| verdict(&format!("Service {name}"), &e))?;
+        }
         let applied = patch(api, &name, patch_params(MANAGER).force(), Patch::Apply(service)).await;
         applied.map_err(|e| verdict(&format!("Service {name}"), &e))
     }
@@ -210,19 +215,19 @@ impl Act<'_> {
     }
 
     /// An object that somebody else made under our name is left alone, and said so.
-    async fn refuse_foreign<K>(&self, api: &Api<K>, name: &str, owner: &str) -> ActResult
+    async fn refuse_foreign<K>(&self, api: &Api<K>, name: &str, owner: &str) -> Result<Option<K>, ActError>
     where
         K: Resource<Scope = k8s_openapi::NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
         K::DynamicType: Default,
     {
         let kind = K::kind(&K::DynamicType::default()).into_owned();
         let what = format!("{kind} {name}");
-        let Some(live) = timed(api.get_opt(name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(()) };
+        let Some(live) = timed(api.get_opt(name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(None) };
         let owned = live.meta().owner_references.iter().flatten().any(|o| o.uid == owner);
         // Its record may have been taken away from over it; the label says whose it is.
         let label = live.labels().get(names::LABEL_CLUSTER_UID);
         if owned || label == Some(&self.identity.lineage) {
-            return Ok(());
+            return Ok(Some(live));
         }
         Err(ActError::Failed(format!(
             "{what} exists but does not belong to this cluster; {}",
@@ -435,11 +440,21 @@ impl Act<'_> {
             Eviction::Delete => self.delete_pod(record, pod_uid).await,
             Eviction::Evict => {
                 let name = names::pod(&record.name);
-                let delete_options = Some(DeleteParams { preconditions: uid_only(pod_uid), ..DeleteParams::default() });
-                let params = EvictParams { delete_options, post_options: post_params() };
-                match timed(self.api::<Pod>().evict(&name, &params)).await {
+                // `Api::evict` misspells `deleteOptions`, so the API server would ignore the precondition.
+                let eviction = json!({
+                    "apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name},
+                    "deleteOptions": {"preconditions": {"uid": pod_uid}},
+                });
+                match timed(self.api::<Pod>().create_subresource::<_, Value>(
+                    "eviction",
+                    &name,
+                    &post_params(),
+                    &eviction,
+                ))
+                .await
+                {
                     Ok(_) => Ok(()),
-                    Err(kube::Error::Api(status)) if status.code == 429 || has_two_budgets(&status) => {
+                    Err(kube::Error::Api(status)) if self.is_own_budget(&status) || has_two_budgets(&status) => {
                         if refused(pod_uid) > EVICTIONS_REFUSED_MAX {
                             return self.delete_pod(record, pod_uid).await;
                         }
@@ -449,6 +464,13 @@ impl Act<'_> {
                 }
             }
         }
+    }
+
+    /// Rate limiting and a user's budget also answer 429, and must not be overruled.
+    fn is_own_budget(&self, status: &Status) -> bool {
+        let mut causes = status.details.iter().flat_map(|details| &details.causes);
+        self.seen.observation.objects.budget_min_available.is_some()
+            && causes.any(|cause| cause.reason == "DisruptionBudget")
     }
 
     async fn delete_pod(&self, record: &RecordRef, pod_uid: &str) -> ActResult {

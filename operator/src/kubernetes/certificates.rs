@@ -9,9 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
-use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, Client};
+use kube::Client;
 use quorate_api::{TlsMode, units};
 use quorate_plan::certificates::{
     self, CertificateChange, CertificateHolder, CertificateInfo, CertificateInventory, InUse,
@@ -21,7 +19,6 @@ use quorate_plan::{
 };
 use quorate_proto::admin::v1::TlsPlane;
 
-use super::request::timed;
 use super::{cert_manager, observe};
 use crate::clock;
 use crate::members::AdminCredentials;
@@ -76,8 +73,6 @@ pub(super) struct CertificateState {
     pub access: Option<Arc<AdminCredentials>>,
     /// Those that sign for members, in PEM.
     authorities: Option<String>,
-    /// The Secrets that were read for it, and the resource version of each that was there.
-    read: BTreeMap<String, Option<String>>,
 }
 
 /// Why certificates could not be kept; the text holds nothing secret.
@@ -115,7 +110,7 @@ impl CertificateController {
         }
         let mut rotated = Vec::new();
         let issuer = CertificateIssuer { cluster, lifetimes: self.lifetimes };
-        let secrets = Secrets { client, cluster, observed, renew_only, issuer, versions: Mutex::default() };
+        let secrets = Secrets { client, cluster, observed, renew_only, issuer };
         let outcome = self.work(&secrets, &mut rotated).await;
         let asked = self.ask_cert_manager(&secrets).await;
         let missing = secrets.missing().await;
@@ -144,8 +139,7 @@ impl CertificateController {
         }
         report.fault = report.fault.or(asked).or(missing).or_else(|| self.in_danger(&uid));
         let mut kept = self.states.lock().expect("no panic happens while this is written");
-        let read = secrets.versions.into_inner().expect("no panic happens while this is written");
-        kept.insert(uid, CertificateState { report, access, authorities, read });
+        kept.insert(uid, CertificateState { report, access, authorities });
     }
 
     /// Reads the operator's own credentials where the certificates could not be reconciled: without them, the operator could not ask the members
@@ -201,18 +195,6 @@ impl CertificateController {
         kept.report.rotated.clear();
         shown.fault = shown.fault.or_else(|| self.in_danger(uid));
         Some(shown)
-    }
-
-    /// Whether every Secret is as it was when certificates were last kept. Nobody watches Secrets: who may watch them may read all
-    /// of them at any time.
-    pub async fn is_unchanged(&self, client: &Client, identity: &ClusterIdentity) -> bool {
-        let Some(CertificateState { read, .. }) = self.state(&identity.uid) else { return true };
-        let api = Api::<Secret>::namespaced(client.clone(), &identity.namespace);
-        let same = read.iter().map(async |(name, version)| {
-            let found = timed(api.get_metadata_opt(name)).await;
-            found.is_ok_and(|found| found.and_then(|secret| secret.metadata.resource_version) == *version)
-        });
-        join_all(same).await.into_iter().all(|is_same| is_same)
     }
 
     /// The cluster is gone.
@@ -413,10 +395,11 @@ mod tests {
         let rotated = vec!["orders-x: a new certificate".to_owned()];
         let report =
             TlsReport { fault: None, waits: Some("a mode".to_owned()), rotated: rotated.clone(), not_after: Some(7) };
-        controller.states.lock().unwrap().insert(
-            "2f1c".to_owned(),
-            CertificateState { report, access: None, authorities: None, read: BTreeMap::new() },
-        );
+        controller
+            .states
+            .lock()
+            .unwrap()
+            .insert("2f1c".to_owned(), CertificateState { report, access: None, authorities: None });
         let shown = || controller.status("2f1c").map(|report| (report.rotated, report.waits, report.not_after));
         assert_eq!(shown(), Some((rotated, Some("a mode".to_owned()), Some(7))));
         assert_eq!(shown(), Some((Vec::new(), Some("a mode".to_owned()), Some(7))));

@@ -2,17 +2,23 @@
 //! taken by an edit, and one of a record that is somebody else's was put there. Objects in watches have no such notes; they are read
 //! live now and then. Pure.
 
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
-use serde_json::Value;
+use quorate_api::names;
+use quorate_plan::ClusterIdentity;
+use serde_json::{Value, json};
 
+use super::objects::service_ports;
 use super::request::MANAGER;
 
 /// Fields that must stay as we applied them, by the way to each. What else is set on a Service by hand, such as its type, may be meant.
 pub(super) const SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"], &["f:spec", "f:selector"]];
 /// That of the leader selects nobody.
 pub(super) const LEADER_SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"]];
-pub(super) const POLICY: &[&[&str]] = &[&["f:spec", "f:ingress"], &["f:spec", "f:podSelector"]];
-pub(super) const BUDGET: &[&[&str]] = &[&["f:spec", "f:selector"], &["f:spec", "f:minAvailable"]];
+pub(super) const POLICY: &[&[&str]] =
+    &[&["f:spec", "f:ingress"], &["f:spec", "f:podSelector"], &["f:spec", "f:policyTypes"]];
+pub(super) const BUDGET: &[&[&str]] =
+    &[&["f:spec", "f:selector"], &["f:spec", "f:minAvailable"], &["f:spec", "f:unhealthyPodEvictionPolicy"]];
 /// What a record's pods are made from. Labels and annotations that others add there do no harm.
 pub(super) const TEMPLATE: &[&str] = &["f:spec", "f:template", "f:spec"];
 
@@ -20,6 +26,25 @@ pub(super) const TEMPLATE: &[&str] = &["f:spec", "f:template", "f:spec"];
 pub(super) fn is_ours(meta: &ObjectMeta, fields: &[&[&str]]) -> bool {
     let applied = entries(meta).find(|entry| entry.operation.as_deref() == Some("Apply") && is_by_us(entry));
     applied.is_none_or(|entry| fields.iter().all(|way| has(entry, way)))
+}
+
+/// The merge patch that undoes edits which server-side apply cannot undo: it merges ports by number, and keeps a selector that it never set.
+/// Ports that a user added are kept.
+pub(super) fn service_repair(live: &Service, identity: &ClusterIdentity) -> Option<Value> {
+    let (name, spec) = (live.metadata.name.as_ref()?, live.spec.as_ref()?);
+    let mut ports = spec.ports.clone().unwrap_or_default();
+    for wanted in service_ports(identity, name) {
+        let matches = |port: &ServicePort| {
+            port.name == wanted.name || (port.port, &port.protocol) == (wanted.port, &wanted.protocol)
+        };
+        let at = ports.iter().position(matches).unwrap_or(ports.len());
+        let ServicePort { node_port, app_protocol, .. } = ports.get(at).cloned().unwrap_or_default();
+        ports.retain(|port| !matches(port));
+        ports.insert(at, ServicePort { node_port, app_protocol, ..wanted });
+    }
+    let selector = spec.selector.as_ref().filter(|_| *name != names::leader_service(&identity.name));
+    let differs = spec.ports.as_ref() != Some(&ports) || spec.selector.as_ref() != selector;
+    differs.then(|| json!({"metadata": {"resourceVersion": live.metadata.resource_version}, "spec": {"ports": ports, "selector": selector}}))
 }
 
 /// Whether somebody else set anything below this field.
@@ -55,8 +80,6 @@ fn has(entry: &ManagedFieldsEntry, way: &[&str]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn meta(entries: &Value) -> ObjectMeta {

@@ -80,9 +80,7 @@ impl Observer for KubernetesPlatform {
         let mut seen =
             observe::observe_cached(&self.cache, &self.client, &self.zones, intent, Some(&self.home)).await?;
         seen.observation.objects.operator_image.clone_from(&self.image);
-        if !self.certificates.is_unchanged(&self.client, intent.identity()).await {
-            return None;
-        }
+        // Secrets are not watched, so the next live reading detects changes to them.
         self.show_certificates(intent, &mut seen);
         seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());
         seen.observation.put_off = self.put_off(&intent.identity().uid);

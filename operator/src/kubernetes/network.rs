@@ -8,7 +8,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use quorate_api::{Labels, NetworkPeer, TlsMode, names};
+use quorate_api::{NetworkPeer, TlsMode, names};
 use quorate_plan::ValidatedCluster;
 
 use super::objects::{self, ADMIN_PORT, CLIENT_PORT, METRICS_PORT, PEER_PORT};
@@ -96,13 +96,17 @@ fn rule(ports: &[i32], from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule
 fn given(peers: &[NetworkPeer]) -> Option<Vec<NetworkPolicyPeer>> {
     let peer = |peer: &NetworkPeer| {
         let NetworkPeer { namespace_selector, pod_selector, cidr } = peer;
-        let of = |labels: &Labels| labels.match_labels.clone();
+
         match cidr {
             Some(cidr) => NetworkPolicyPeer {
                 ip_block: Some(IPBlock { cidr: cidr.clone(), ..IPBlock::default() }),
                 ..NetworkPolicyPeer::default()
             },
-            None => pods(namespace_selector.as_ref().map(of), pod_selector.as_ref().map(of)),
+            None => NetworkPolicyPeer {
+                namespace_selector: objects::as_written(namespace_selector),
+                pod_selector: objects::as_written(pod_selector),
+                ip_block: None,
+            },
         }
     };
     (!peers.is_empty()).then(|| peers.iter().map(peer).collect())

@@ -216,7 +216,8 @@ pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> Pers
     let mut labels = member_labels(identity, record, false);
     labels.remove(names::LABEL_INSTANCE);
     let stamps = [(names::ANNOTATION_RECORD_UID, record_uid), (names::ANNOTATION_SIZE, storage.size.as_str())];
-    let stamps = stamps.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let class = storage.class.as_deref().map(|class| (names::ANNOTATION_CLASS, class));
+    let stamps = stamps.into_iter().chain(class).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
     PersistentVolumeClaim {
         metadata: ObjectMeta {
             name: Some(names::volume(record)),
@@ -250,7 +251,7 @@ pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
     let founded = cluster.defaults.number().map(|number| (names::ANNOTATION_DEFAULTS.to_owned(), number.to_owned()));
     let image = cluster.founding_image.as_ref().map(|image| (names::ANNOTATION_IMAGE.to_owned(), image.clone()));
     peer.annotations.get_or_insert_default().extend(founded.into_iter().chain(image));
-    let port = service_port;
+
     let service = |metadata, spec| Service { metadata, spec: Some(spec), ..Service::default() };
     [
         service(
@@ -260,14 +261,17 @@ pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
                 // Members find each other before they are ready, or they would never be.
                 publish_not_ready_addresses: Some(true),
                 selector: Some(pod_selector(identity)),
-                ports: Some(vec![port("client", CLIENT_PORT), port("peer", PEER_PORT), port("admin", ADMIN_PORT)]),
+                ports: Some(service_ports(identity, &names::peer_service(&identity.name))),
                 ..ServiceSpec::default()
             },
         ),
         client_service(cluster, stamped(names::client_service(&identity.name))),
         service(
             stamped(names::leader_service(&identity.name)),
-            ServiceSpec { ports: Some(vec![port("client", CLIENT_PORT)]), ..ServiceSpec::default() },
+            ServiceSpec {
+                ports: Some(service_ports(identity, &names::leader_service(&identity.name))),
+                ..ServiceSpec::default()
+            },
         ),
     ]
 }
@@ -330,10 +334,21 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
             // Members find each other before they are ready, or they would never be.
             publish_not_ready_addresses: Some(true),
             selector: Some(selector),
-            ports: Some(vec![service_port("client", CLIENT_PORT), service_port("peer", PEER_PORT)]),
+            ports: Some(service_ports(identity, record)),
             ..ServiceSpec::default()
         }),
         ..Service::default()
+    }
+}
+
+pub(super) fn service_ports(identity: &ClusterIdentity, service: &str) -> Vec<ServicePort> {
+    let (client, peer) = (service_port("client", CLIENT_PORT), service_port("peer", PEER_PORT));
+    if service == names::peer_service(&identity.name) {
+        vec![client, peer, service_port("admin", ADMIN_PORT)]
+    } else if service == names::client_service(&identity.name) || service == names::leader_service(&identity.name) {
+        vec![client]
+    } else {
+        vec![client, peer]
     }
 }
 

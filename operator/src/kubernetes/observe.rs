@@ -280,6 +280,7 @@ fn shared_objects(
     let as_applied = |service: &&Arc<Service>| {
         let is_leaders = service.metadata.name.as_ref() == Some(&names::leader_service(cluster));
         edited::is_ours(&service.metadata, if is_leaders { edited::LEADER_SERVICE } else { edited::SERVICE })
+            && edited::service_repair(service, identity).is_none()
     };
     let peer = own(&names::peer_service(cluster), &identity.uid);
     let shared = [
@@ -487,7 +488,8 @@ fn last_exit(member: &core::ContainerStatus) -> Option<String> {
 }
 
 /// The scheduler's words for nodes that cannot reach the volume of a pod.
-const VOLUME_CONFLICT: &str = "volume node affinity conflict";
+/// Kubernetes 1.33 changed them.
+const VOLUME_CONFLICT: [&str; 2] = ["volume node affinity conflict", "didn't match PersistentVolume's node affinity"];
 
 pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
@@ -501,7 +503,8 @@ pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     };
     let placement = || {
         let said = unplaced(pod)?;
-        let is_tied = said.message.as_ref().is_some_and(|message| message.contains(VOLUME_CONFLICT));
+        let is_tied =
+            said.message.as_ref().is_some_and(|message| VOLUME_CONFLICT.iter().any(|words| message.contains(words)));
         if is_tied { Some(VOLUME_ELSEWHERE.to_owned()) } else { said.reason.clone() }
     };
     reason.or_else(placement)
@@ -552,6 +555,7 @@ pub(super) fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
         capacity_bytes: capacity.and_then(|q| units::quantity_bytes(&q.0)),
         remount_since_ms: remount.and_then(|c| c.last_transition_time.as_ref()).map(|since| millis(Some(since))),
         class: claim.spec.as_ref()?.storage_class_name.clone(),
+        is_class_explicit: annotation(meta, names::ANNOTATION_CLASS).is_some(),
         deletion: deletion(meta),
     })
 }

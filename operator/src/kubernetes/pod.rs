@@ -261,10 +261,7 @@ fn probe(port: i32, path: &str, failure_threshold: i32) -> Probe {
 
 fn resources(cluster: &ValidatedCluster) -> Option<ResourceRequirements> {
     let of = |amounts: &ResourceAmounts| {
-        let ResourceAmounts { cpu, memory } = amounts;
-        let both = [("cpu", cpu), ("memory", memory)];
-        let given: BTreeMap<String, Quantity> =
-            both.into_iter().filter_map(|(k, v)| Some((k.to_owned(), Quantity(v.clone()?)))).collect();
+        let given: BTreeMap<String, Quantity> = as_written(amounts);
         (!given.is_empty()).then_some(given)
     };
     let (requests, limits) = (of(&cluster.requests), of(&cluster.limits));

@@ -28,6 +28,8 @@ use crate::events::{self, EventDraft, Severity};
 use crate::platform::{ActError, PrunableVolume, RenamedRevision, TerminatingPod};
 use crate::reconcile::PassResult;
 
+/// The API server rejects an Event with a longer note.
+const NOTE_BYTES_MAX: usize = 1_024;
 /// Numbers that move all the time reach the status this often when nothing else changes.
 const VOLATILE_EVERY: Duration = Duration::from_secs(30);
 
@@ -145,8 +147,14 @@ impl Publisher {
                 Severity::Warning => EventType::Warning,
             },
             reason: note.reason.to_owned(),
-            // The API server takes no more.
-            note: Some(note.text.chars().take(1_000).collect()),
+
+            note: Some(
+                note.text
+                    .char_indices()
+                    .take_while(|(at, c)| at + c.len_utf8() <= NOTE_BYTES_MAX)
+                    .map(|(_, c)| c)
+                    .collect(),
+            ),
             action: note.reason.to_owned(),
             secondary: None,
         };

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use quorate_api::{ConsistentCluster, TlsMode, names, unknown_fields};
+use quorate_api::{ConsistentCluster, TlsMode, manifest, names};
 use quorate_plan::{ClusterIdentity, Intent, RefusedSpec};
-use serde_json::Value;
 
 use super::platform::LocalPlatform;
 
@@ -27,8 +26,7 @@ impl Manifest {
     /// # Errors
     /// What is wrong with it.
     pub fn check(&self) -> Result<()> {
-        let text =
-            std::fs::read_to_string(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
+        let text = read(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
         let intent = parse(&text).map(|cluster| {
             let name = cluster.metadata.name.clone().unwrap_or_default();
             intent_of(cluster, &ClusterIdentity::new(&name, NAMESPACE, "of-nobody", 1), &self.file)
@@ -46,8 +44,7 @@ impl Manifest {
     /// # Errors
     /// The generation could not be written down.
     pub fn intent(&mut self, platform: &LocalPlatform) -> Result<Intent> {
-        let text = std::fs::read_to_string(&self.file)
-            .with_context(|| format!("cannot read {}: put it back", self.file.display()));
+        let text = read(&self.file).with_context(|| format!("cannot read {}: put it back", self.file.display()));
         let key = text.as_ref().map_or_else(|error| format!("{error:#}"), Clone::clone);
         if let Some((known, intent)) = &self.known
             && *known == key
@@ -107,26 +104,15 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &
 }
 
 fn parse(text: &str) -> Result<ConsistentCluster, Vec<String>> {
-    let value: Value =
-        serde_yaml_ng::from_str(text).map_err(|error| vec![format!("not one YAML document: {error}")])?;
-    let (version, kind) = (&value["apiVersion"], &value["kind"]);
-    if version != "quorate.dev/v1alpha1" || kind != "ConsistentCluster" {
-        return Err(vec![format!(
-            "apiVersion and kind are {version} and {kind}; write quorate.dev/v1alpha1 and ConsistentCluster"
-        )]);
-    }
-    let unknown = unknown_fields(&value);
-    if !unknown.is_empty() {
-        return Err(unknown.into_iter().map(|path| format!("{path} is not a field; correct or remove it")).collect());
-    }
-    let generate = value["metadata"]["name"].as_str().is_none_or(str::is_empty);
-    if generate {
-        return Err(vec!["metadata.name is missing; name the cluster".to_owned()]);
-    }
-    if !value["metadata"]["deletionTimestamp"].is_null() {
+    let (_, cluster) = manifest::parse(text)?;
+    if cluster.metadata.deletion_timestamp.is_some() {
         return Err(vec!["metadata.deletionTimestamp is not yours to set; remove it".to_owned()]);
     }
-    serde_json::from_value(value).map_err(|error| vec![format!("spec: {error}")])
+    Ok(cluster)
+}
+
+fn read(file: &Path) -> Result<String> {
+    manifest::decode(&std::fs::read(file)?).map_err(anyhow::Error::msg)
 }
 
 /// The incarnation local clusters are born with, and keep.

@@ -177,6 +177,7 @@ fn volume(file: VolumeFile, class: Option<String>) -> Volume {
         asked_bytes: None,
         capacity_bytes: None,
         remount_since_ms: None,
+        is_class_explicit: false,
         class,
         deletion: Deletion::No,
     }

@@ -135,7 +135,7 @@ fn metrics_are_read_where_they_are_served() {
 
 #[test]
 fn a_list_takes_the_place_of_the_namespace() {
-    let labels = |labels: &[(&str, &str)]| Some(Labels { match_labels: pairs(labels) });
+    let labels = |labels: &[(&str, &str)]| Some(Labels { match_labels: pairs(labels), ..Labels::default() });
     let listed = cluster(|spec| {
         spec.network.allow_from = vec![
             NetworkPeer { pod_selector: labels(SHOP), ..NetworkPeer::default() },

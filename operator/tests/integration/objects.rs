@@ -114,6 +114,7 @@ fn a_new_claim_is_as_large_as_the_largest() {
             asked_bytes: Some(1 << 30),
             capacity_bytes: None,
             remount_since_ms: None,
+            is_class_explicit: false,
             class: None,
             deletion: Deletion::No,
         };

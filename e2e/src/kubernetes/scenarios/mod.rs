@@ -4,6 +4,7 @@ mod backups;
 mod basic;
 mod common;
 mod concurrent_edits;
+mod conformance;
 mod disks;
 mod edits;
 mod fields;
@@ -100,6 +101,12 @@ pub const TABLE: &[Scenario] = &[
     by_plugin(more("drill_all_volumes_lost", |c| Box::pin(recovery::all_volumes_lost(c)))),
     blind(more("drill_operator_killed_in_each_phase", |c| Box::pin(recovery::operator_killed(c)))),
     by_plugin(more("drill_100_mb_quorum_lost", |c| Box::pin(recovery::quorum_lost(c, "loaded", 100)))),
+    by_plugin(more("real_scheduler_replaces_without_a_spare_node", |c| Box::pin(conformance::no_spare_node(c)))),
+    more("real_scheduler_reports_a_volume_on_a_lost_node", |c| Box::pin(conformance::volume_on_lost_node(c))),
+    more("real_api_storage_class_and_size_are_corrected", |c| Box::pin(conformance::storage_corrected(c))),
+    more("real_api_drift_is_repaired", |c| Box::pin(conformance::drift(c))),
+    more("real_api_refusal_spares_the_leader_service", |c| Box::pin(conformance::leader_service(c))),
+    more("real_api_accepts_standard_forms", |c| Box::pin(conformance::standard_forms(c))),
     more("missing_secret_is_named", |c| Box::pin(tls::missing_secret(c))),
     more("cluster_of_an_older_operator_stays_plain", |c| Box::pin(tls::older(c))),
     more("tls_off_to_required_live_and_back", |c| Box::pin(tls::off_to_required(c))),

@@ -124,7 +124,7 @@ fn amounts_are_texts_or_numbers() {
     let mut found = Vec::new();
     schemas("", &version["schema"]["openAPIV3Schema"], &mut found);
     let quantities = found.iter().filter(|(_, schema)| schema["x-kubernetes-int-or-string"] == true);
-    assert_eq!(quantities.count(), 7);
+    assert_eq!(quantities.count(), 9);
 }
 
 /// Tools that wait for a cluster take one without a generation in its status to be done.

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use kube::ResourceExt;
 use quorate_plan::certificates::{Authorities, CertificateInfo, IssuedCertificate};
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 
 /// Names of the entries. A member's two certificates are for its peers, and for clients and the operator.
 pub(super) const CA: &str = "ca.crt";
@@ -63,6 +64,15 @@ pub(super) fn certificate(pem: &ByteString) -> Option<CertificateInfo> {
         sha256: sha256([der.as_slice()]),
         not_before: validity.not_before.timestamp(),
         not_after: validity.not_after.timestamp(),
+    })
+}
+
+/// Whether the leaf certificates have an Authority Key Identifier. Those issued by 0.1 do not.
+pub(super) fn identifies_authority(secret: &Secret) -> bool {
+    let leaves = [LEAF, PEER, SERVER].into_iter().filter_map(|entry| secret.data.as_ref()?.get(&crt(entry)));
+    leaves.flat_map(|pem| ders(&pem.0)).all(|der| {
+        x509_parser::parse_x509_certificate(&der)
+            .is_ok_and(|(_, leaf)| leaf.extensions().iter().any(|e| e.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER))
     })
 }
 

@@ -106,6 +106,8 @@ impl CertificateIssuer<'_> {
         params.distinguished_name.push(DnType::CommonName, role);
         let uri = objects::role_uri(identity, role);
         params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(invalid)?));
+        // RFC 5280 requires it, and strict verifiers such as Python 3.13 enforce it.
+        params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match role {
             "peer" => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
@@ -132,7 +134,9 @@ mod tests {
 
     use x509_parser::extensions::GeneralName;
 
-    use super::super::contents::{ANNOTATION_ISSUER, NEXT, authorities, ders, goes_with, held_in};
+    use super::super::contents::{
+        ANNOTATION_ISSUER, NEXT, authorities, ders, goes_with, held_in, identifies_authority,
+    };
     use super::*;
     use crate::kubernetes::testing::cluster;
 
@@ -162,6 +166,7 @@ mod tests {
             let leaf = ders(&data[&crt(entry)].0).remove(0);
             let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).expect("a certificate");
             assert_eq!(leaf.issuer(), root.subject(), "{holder:?}");
+            assert!(identifies_authority(&secret(data.clone(), &by)), "{holder:?}");
             let names = leaf.subject_alternative_name().expect("readable").expect("there are names").value;
             let uri = format!("quorate://2f1c/{role}");
             let uris: Vec<_> = names.general_names.iter().filter(|n| matches!(n, GeneralName::URI(_))).collect();

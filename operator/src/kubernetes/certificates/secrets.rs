@@ -2,7 +2,6 @@
 //! the status or a log.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
@@ -17,7 +16,7 @@ use quorate_plan::{CertificateSource, ClusterIdentity, Observation, ValidatedClu
 use super::CertificateFault;
 use super::contents::{
     ANNOTATION_ISSUER, CA, ISSUER, LEAF, NEXT, PREVIOUS, SecretData, authorities, beside_others, bundle, crt,
-    goes_with, held_in, key,
+    goes_with, held_in, identifies_authority, key,
 };
 use super::issuer::CertificateIssuer;
 use crate::kubernetes::request::{MANAGER, timed};
@@ -32,8 +31,6 @@ pub(super) struct Secrets<'a> {
     /// Certificates are renewed, but no authority is created or exchanged.
     pub renew_only: bool,
     pub issuer: CertificateIssuer<'a>,
-    /// Of what was read last, by name.
-    pub versions: Mutex<BTreeMap<String, Option<String>>>,
 }
 
 impl Secrets<'_> {
@@ -62,8 +59,6 @@ impl Secrets<'_> {
     /// A Secret of this cluster; one that somebody else made under its name is a fault.
     async fn read(&self, name: &str) -> Result<Option<Secret>, CertificateFault> {
         let found = timed(self.api().get_opt(name)).await.map_err(|error| refusal(&error, name))?;
-        let version = found.as_ref().and_then(ResourceExt::resource_version);
-        self.versions.lock().expect("no panic happens while this is written").insert(name.to_owned(), version);
         let Some(secret) = found else { return Ok(None) };
         // Its record may have been taken away from over it; the label says whose it is.
         let identity = &self.cluster.identity;
@@ -187,6 +182,7 @@ impl Secrets<'_> {
                 goes_with(secret, Some(&owner))
                     && secret.labels().get(names::LABEL_CLUSTER_UID) == Some(&identity.lineage)
                     && self.issuer.is_named(holder, secret)
+                    && identifies_authority(secret)
             };
             if let Some(what) = secret.filter(fits).and_then(|s| held_in(&s, data)) {
                 held.insert(holder.clone(), what);

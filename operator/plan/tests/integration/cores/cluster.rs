@@ -542,6 +542,7 @@ impl Cluster {
             asked_bytes: None,
             capacity_bytes: None,
             remount_since_ms: None,
+            is_class_explicit: false,
             class: None,
             deletion: Deletion::No,
         };

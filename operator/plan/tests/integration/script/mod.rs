@@ -411,6 +411,7 @@ impl Stage {
             asked_bytes: None,
             capacity_bytes: None,
             remount_since_ms: None,
+            is_class_explicit: false,
             class: None,
             deletion: Deletion::No,
         });
@@ -495,6 +496,10 @@ impl Stage {
                 }
                 Some(("approval", "Disruptive")) => self.spec.approval = quorate_api::Approval::Disruptive,
                 Some(("approval", "Manual")) => self.spec.approval = quorate_api::Approval::Manual,
+                Some(("podAntiAffinity", "Required")) => {
+                    self.spec.topology.pod_anti_affinity = quorate_api::PodAntiAffinity::Required
+                }
+                Some(("class", class)) => self.spec.storage.storage_class_name = Some(class.to_owned()),
                 Some(("size", size)) => self.spec.storage.size = size.to_owned(),
                 Some(("onClusterDelete", "Delete")) => {
                     self.spec.storage.on_cluster_delete = quorate_api::ReclaimPolicy::Delete

@@ -815,6 +815,7 @@ impl World {
             asked_bytes: None,
             capacity_bytes: None,
             remount_since_ms: None,
+            is_class_explicit: false,
             class: self.spec.storage.storage_class_name.clone(),
             deletion: Deletion::No,
         };

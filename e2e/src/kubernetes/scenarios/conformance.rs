@@ -1,0 +1,130 @@
+//! Behavior that depends on details of the real scheduler and API server.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::common::{all_claims, beside, edit, object, ready_reason, up};
+use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
+use crate::poll;
+
+async fn delete(cluster: &Cluster, name: &str) -> Result<String> {
+    cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
+    Ok(String::new())
+}
+
+async fn spec_of(cluster: &Cluster, object: &str) -> Result<Value> {
+    Ok(serde_json::from_str(&cluster.mine(&["get", object, "-o", "jsonpath={.spec}"]).await?)?)
+}
+
+/// Every node runs a member, and anti-affinity is required.
+pub async fn no_spare_node(cluster: &Cluster) -> Result<String> {
+    let name = "apart";
+    let mut manifest = beside(name, 3, json!({}));
+    manifest["spec"]["topology"] = json!({"podAntiAffinity": "Required"});
+    cluster.apply(&manifest).await?;
+    up(cluster, name).await?;
+    let leader = text(&object(cluster, name).await?, "/status/leader/name");
+    cluster.plugin(&["replace", name, &leader]).await?;
+    up(cluster, name).await?;
+    let quorum = object(cluster, name).await?["status"]["quorum"].take();
+    ensure!(quorum["survives"]["node"] == true, "{quorum}");
+    delete(cluster, name).await
+}
+
+/// A mistyped class is corrected, and then the volume grows on a class that cannot expand.
+pub async fn storage_corrected(cluster: &Cluster) -> Result<String> {
+    let name = "mistyped";
+    cluster.apply(&beside(name, 1, json!({"size": "256Mi", "storageClassName": "standrad"}))).await?;
+    all_claims(cluster, name, 1, "/spec/storageClassName", "standrad").await?;
+    edit(cluster, name, json!({"storage": {"storageClassName": null, "changePolicy": "Replace"}})).await?;
+    up(cluster, name).await?;
+    edit(cluster, name, json!({"storage": {"size": "512Mi"}})).await?;
+    all_claims(cluster, name, 1, "/status/capacity/storage", "512Mi").await?;
+
+    delete(cluster, name).await
+}
+
+/// The operator recognizes the scheduler's message for a volume on a node that does not exist.
+pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
+    let name = "stranded";
+    cluster.apply(&beside(name, 1, json!({"storageClassName": name}))).await?;
+    let node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["lost"]});
+    let volume = json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name},
+        "spec": {
+            "storageClassName": name, "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": "/lost"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [node]}]}},
+        },
+    });
+    cluster.apply(&volume).await?;
+    poll::until("the conflict to be reported", LIMIT, POLL, async || {
+        let conditions = object(cluster, name).await?["status"]["conditions"].to_string();
+        ensure!(conditions.contains("VolumeNodeAffinityConflict"), "{conditions}");
+        Ok(())
+    })
+    .await?;
+    delete(cluster, name).await?;
+    cluster.kubectl(&["delete", "pv", name], None).await?;
+    Ok(String::new())
+}
+
+pub async fn drift(cluster: &Cluster) -> Result<String> {
+    let edits = [
+        ("service/orders", "/ports/0/targetPort", json!(9)),
+        ("service/orders-peer", "/ports/0/port", json!(9)),
+        ("service/orders-leader", "/selector", json!({"app": "other"})),
+        ("networkpolicy/orders", "/policyTypes", json!(["Ingress", "Egress"])),
+        ("pdb/orders", "/unhealthyPodEvictionPolicy", json!("AlwaysAllow")),
+    ];
+    let mut before = Vec::new();
+    for (object, path, value) in edits {
+        before.push((object, spec_of(cluster, object).await?));
+        let patch = json!([{"op": "add", "path": format!("/spec{path}"), "value": value}]).to_string();
+        cluster.mine(&["patch", object, "--type=json", "-p", &patch]).await?;
+    }
+    for (object, spec) in before {
+        poll::until(&format!("{object} to be repaired"), LIMIT, POLL, async || {
+            let now = spec_of(cluster, object).await?;
+            ensure!(now == spec, "{now}");
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(String::new())
+}
+
+/// The leader Service follows a failover while the API server refuses the client Service.
+pub async fn leader_service(cluster: &Cluster) -> Result<String> {
+    cluster.edit(json!({"network": {"clientService": {"type": "NodePort", "nodePort": 2379}}})).await?;
+    ready_reason(cluster, NAME, "ReconcileFailed").await?;
+    let (leader, _) = cluster.leader().await?;
+    cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
+    let read = ["/etcdctl", "--endpoints=https://orders-leader:2379", "get", "from"];
+    poll::until("the leader Service to answer", LIMIT, POLL, async || cluster.exec(&read).await).await?;
+    cluster.edit(json!({"network": {"clientService": null}})).await?;
+    Ok(String::new())
+}
+
+/// Selectors, tolerations, resources and durations in the forms that other Kubernetes resources accept.
+pub async fn standard_forms(cluster: &Cluster) -> Result<String> {
+    let name = "forms";
+    let peer =
+        json!({"namespaceSelector": {"matchExpressions": [{"key": "team", "operator": "In", "values": ["shop"]}]}});
+    let mut manifest = beside(name, 1, json!({}));
+    let spec = &mut manifest["spec"];
+    spec["network"] = json!({"allowFrom": [peer]});
+    spec["podTemplate"] = json!({"tolerations": [{"key": "", "operator": "Exists", "effect": ""}]});
+    spec["resources"] = json!({"limits": {"ephemeral-storage": "100Mi"}});
+    spec["timing"] = json!({"profile": "Custom", "heartbeat": "0.1s", "election": "1.5s"});
+    spec["options"] = json!({"autoCompactionRetention": "1.5d", "maxBatchDelay": "500us"});
+    spec["maxClusterVersion"] = json!("0.1");
+    cluster.apply(&manifest).await?;
+    up(cluster, name).await?;
+    let policy = spec_of(cluster, "networkpolicy/forms").await?;
+    ensure!(policy["ingress"][1]["from"] == json!([peer]), "{policy}");
+    let version = text(&object(cluster, name).await?, "/status/clusterVersion");
+    ensure!(version == "0.1", "the cluster version is {version:?}");
+    edit(cluster, name, json!({"maxClusterVersion": null})).await?;
+    cluster.mine(&["wait", "qcc/forms", "--for=jsonpath={.status.clusterVersion}=0.2", "--timeout=120s"]).await?;
+    delete(cluster, name).await
+}

@@ -1,0 +1,134 @@
+//! Reads a ConsistentCluster from a file without an API server, in the forms that kubectl accepts.
+
+use kube::CustomResourceExt;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::ConsistentCluster;
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark as Windows PowerShell writes it.
+///
+/// # Errors
+/// The bytes have another encoding.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units: Option<Vec<u16>> = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit)).collect();
+        String::from_utf16(&units?).ok()
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
+    };
+    text.filter(|text| !text.contains('\0'))
+        .ok_or_else(|| "the encoding is not supported; save the file as UTF-8".to_owned())
+}
+
+/// Finds the one ConsistentCluster among the YAML or JSON documents of `text`. Returns it as written, and parsed.
+///
+/// # Errors
+/// One sentence per problem, with the path of the field. An unknown field is an error.
+pub fn parse(text: &str) -> Result<(Value, ConsistentCluster), Vec<String>> {
+    let mut found = documents(text).map_err(|error| vec![format!("invalid YAML: {error}")])?;
+    found.retain(|document| document["kind"] == "ConsistentCluster");
+    let [written] = <[Value; 1]>::try_from(found)
+        .map_err(|found| vec![format!("{} documents have kind ConsistentCluster; exactly one must", found.len())])?;
+    let mut problems = Vec::new();
+    if written["apiVersion"] != "quorate.dev/v1alpha1" {
+        problems.push(format!("apiVersion is {}; write quorate.dev/v1alpha1", written["apiVersion"]));
+    }
+    if written["metadata"]["name"].as_str().is_none_or(str::is_empty) {
+        problems.push("metadata.name is missing; name the cluster".to_owned());
+    }
+    let crd = json!(ConsistentCluster::crd());
+    let spec = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+    let schema = json!({"properties": {"apiVersion": {}, "kind": {}, "metadata": {}, "spec": spec, "status": {}}});
+    let mut value = written.clone();
+    prune("", &mut value, &schema, &mut problems);
+    if value["spec"].is_null() {
+        value["spec"] = json!({});
+    }
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    Ok((written, serde_path_to_error::deserialize(value).map_err(|error| vec![error.to_string()])?))
+}
+
+fn documents(text: &str) -> Result<Vec<Value>, serde_yaml_ng::Error> {
+    let mut all = Vec::new();
+    for document in serde_yaml_ng::Deserializer::from_str(text) {
+        let mut yaml = serde_yaml_ng::Value::deserialize(document)?;
+        yaml.apply_merge()?;
+        let value: Value = serde_yaml_ng::from_value(yaml)?;
+        match value["items"].as_array() {
+            Some(items) => all.extend(items.iter().cloned()),
+            None => all.push(value),
+        }
+    }
+    Ok(all)
+}
+
+/// Drops nulls, as the API server does, and reports fields that the schema lacks.
+fn prune(path: &str, value: &mut Value, schema: &Value, problems: &mut Vec<String>) {
+    for (index, item) in value.as_array_mut().into_iter().flatten().enumerate() {
+        prune(&format!("{path}[{index}]"), item, &schema["items"], problems);
+    }
+    let Some(fields) = value.as_object_mut() else { return };
+    for (key, inner) in fields.iter_mut() {
+        let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+        if schema["properties"].as_object().is_some_and(|known| !known.contains_key(key)) {
+            problems.push(format!("{path} is not a field; correct or remove it"));
+        }
+        prune(&path, inner, &schema["properties"][key], problems);
+    }
+    fields.retain(|_, inner| !inner.is_null());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PLAIN: &str =
+        "apiVersion: quorate.dev/v1alpha1\nkind: ConsistentCluster\nmetadata: {name: orders}\nspec:\n  replicas: 5\n";
+
+    #[test]
+    fn output_of_editors_and_templates_is_accepted() {
+        let (written, expected) = parse(PLAIN).unwrap();
+        for text in [
+            PLAIN.replace('\n', "\r\n"),
+            format!("---\n# Source: chart\n---\n{PLAIN}---\n"),
+            format!("kind: Namespace\n---\n{PLAIN}...\n"),
+            format!("{PLAIN}  storage:\n  image: null\n"),
+            PLAIN.replace("replicas: 5", "<<: {replicas: 5}"),
+            json!({"kind": "List", "items": [written]}).to_string(),
+        ] {
+            let marked = format!("\u{feff}{text}");
+            let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect::<Vec<_>>();
+            for bytes in [text.as_bytes(), marked.as_bytes(), &utf16(u16::to_le_bytes), &utf16(u16::to_be_bytes)] {
+                assert_eq!(parse(&decode(bytes).unwrap()).unwrap().1, expected, "{text}");
+            }
+        }
+        let (_, cluster) = parse(&format!(
+            "{PLAIN}  podTemplate: {{nodeSelector: {{disk: ssd}}}}\n  resources: {{limits: {{cpu: 0.5}}}}"
+        ))
+        .unwrap();
+        assert_eq!(cluster.spec.pod_template.node_selector["disk"], "ssd");
+        assert_eq!(cluster.spec.resources.limits.cpu.as_deref(), Some("0.5"));
+    }
+
+    #[test]
+    fn errors_name_the_field() {
+        for (more, expected) in [
+            ("  storage: {sise: 1}", "spec.storage.sise is not a field"),
+            ("  podTemplate: {env: [{name: A, valu: b}]}", "spec.podTemplate.env[0].valu is not a field"),
+            ("  paused: maybe", "spec.paused: invalid type"),
+            ("  replicas: 3", "duplicate entry"),
+            ("extra: 1", "extra is not a field"),
+            ("---\nkind: ConsistentCluster", "2 documents"),
+        ] {
+            let problems = parse(&format!("{PLAIN}{more}")).unwrap_err().join("; ");
+            assert!(problems.contains(expected), "{problems}");
+        }
+        assert!(decode(b"caf\xe9").unwrap_err().contains("UTF-8"));
+    }
+}
