@@ -6,7 +6,7 @@
 //! deleted, is replaced in the same way: it counts for the disruption budget until another has what it has.
 
 use crate::mutants::{Mutant, is_planted};
-use crate::observation::{Deletion, MemberId, MemberRecord, Pod, RetireReason, Running};
+use crate::observation::{Deletion, MemberRecord, Pod, RetireReason, Running};
 use crate::planner::Pass;
 use crate::report::Waiting;
 use crate::rollout::{is_up, runs};

@@ -318,6 +318,7 @@ mod tests {
 
     pub(super) fn record(name: &str) -> RecordFile {
         let template = Template {
+            max_cluster_version: None,
             hash: "t".into(),
             image: "i".into(),
             heartbeat_ms: 50,
