@@ -35,6 +35,10 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.clusterVersion
+      name: Version
+      priority: 1
+      type: string
     - jsonPath: .status.raft.term
       name: Term
       priority: 1
@@ -62,6 +66,29 @@ spec:
                 - Disruptive
                 - Manual
                 type: string
+              bootstrap:
+                description: The initial data of a new cluster. By default, a new cluster is empty.
+                nullable: true
+                properties:
+                  restore:
+                    description: Backup to install before the first client is served. It is ignored if the cluster already has data, including retained volumes.
+                    nullable: true
+                    properties:
+                      claimName:
+                        description: PersistentVolumeClaim in this namespace that holds the backup. It is mounted read-only. Omit it in local mode.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      path:
+                        description: |-
+                          Path of the backup within the volume; in local mode, relative to the manifest. A directory of backups selects the newest one.
+                          Defaults to the root of the volume.
+                        maxLength: 1024
+                        type: string
+                    required:
+                    - claimName
+                    type: object
+                type: object
               consistency:
                 default: {}
                 description: How members answer reads. Reads that ask for nothing are always linearizable; these fields are about reads that etcd calls serializable.
@@ -124,6 +151,15 @@ spec:
                   type: object
                 maxItems: 16
                 type: array
+              maxClusterVersion:
+                description: |-
+                  Highest cluster version that the members may enable, such as "0.1". Set it before an upgrade to keep a rollback possible, and remove
+                  it to enable the new features. It never lowers the cluster version. A change restarts the members one at a time. Defaults to the
+                  annotation quorate.dev/max-cluster-version, or to no limit.
+                maxLength: 11
+                nullable: true
+                pattern: ^[0-9]+\.[0-9]+$
+                type: string
               network:
                 default: {}
                 description: Who may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
@@ -143,6 +179,33 @@ spec:
                           description: Namespaces of the pods. Defaults to the cluster's own namespace; {} means all namespaces.
                           nullable: true
                           properties:
+                            matchExpressions:
+                              description: Requirements that must all match, in addition to matchLabels.
+                              items:
+                                properties:
+                                  key:
+                                    maxLength: 316
+                                    minLength: 1
+                                    type: string
+                                  operator:
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    items:
+                                      maxLength: 253
+                                      type: string
+                                    maxItems: 16
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 16
+                              type: array
                             matchLabels:
                               additionalProperties:
                                 maxLength: 63
@@ -154,6 +217,33 @@ spec:
                           description: The pods in those namespaces. Defaults to all of them.
                           nullable: true
                           properties:
+                            matchExpressions:
+                              description: Requirements that must all match, in addition to matchLabels.
+                              items:
+                                properties:
+                                  key:
+                                    maxLength: 316
+                                    minLength: 1
+                                    type: string
+                                  operator:
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    items:
+                                      maxLength: 253
+                                      type: string
+                                    maxItems: 16
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 16
+                              type: array
                             matchLabels:
                               additionalProperties:
                                 maxLength: 63
@@ -243,6 +333,33 @@ spec:
                           description: Namespaces of the pods. Defaults to the cluster's own namespace; {} means all namespaces.
                           nullable: true
                           properties:
+                            matchExpressions:
+                              description: Requirements that must all match, in addition to matchLabels.
+                              items:
+                                properties:
+                                  key:
+                                    maxLength: 316
+                                    minLength: 1
+                                    type: string
+                                  operator:
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    items:
+                                      maxLength: 253
+                                      type: string
+                                    maxItems: 16
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 16
+                              type: array
                             matchLabels:
                               additionalProperties:
                                 maxLength: 63
@@ -254,6 +371,33 @@ spec:
                           description: The pods in those namespaces. Defaults to all of them.
                           nullable: true
                           properties:
+                            matchExpressions:
+                              description: Requirements that must all match, in addition to matchLabels.
+                              items:
+                                properties:
+                                  key:
+                                    maxLength: 316
+                                    minLength: 1
+                                    type: string
+                                  operator:
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    items:
+                                      maxLength: 253
+                                      type: string
+                                    maxItems: 16
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 16
+                              type: array
                             matchLabels:
                               additionalProperties:
                                 maxLength: 63
@@ -294,7 +438,7 @@ spec:
                       keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]{1,9}|([0-9]{1,6}(h|m|s))+)$
+                    pattern: ^[0-9]{1,9}$|^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                   leaseReads:
                     description: |-
@@ -326,7 +470,7 @@ spec:
                       10ms.
                     maxLength: 20
                     nullable: true
-                    pattern: ^[0-9]{1,4}(ms|s)$
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                   maxBatchSize:
                     description: Most writes that wait for each other to be sent or logged as one batch. Defaults to 100; 1 turns batching off.
@@ -1128,6 +1272,7 @@ spec:
                         effect:
                           description: Effect of the taint. Defaults to every effect.
                           enum:
+                          - ''
                           - NoSchedule
                           - PreferNoSchedule
                           - NoExecute
@@ -1137,7 +1282,6 @@ spec:
                         key:
                           description: Key of the taint. If it is not set, operator must be Exists, and every taint is tolerated.
                           maxLength: 316
-                          minLength: 1
                           nullable: true
                           type: string
                         operator:
@@ -1254,7 +1398,7 @@ spec:
                 default: 10m
                 description: How long one step may take, such as 10m, before the condition Stalled becomes True.
                 maxLength: 20
-                pattern: ^([0-9]{1,6}(h|m|s))+$
+                pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
               repair:
                 default:
@@ -1267,7 +1411,7 @@ spec:
                       How long a member may be unreachable before it is replaced by a new one, such as 10m. At least 1m; 0s turns this off. A member is
                       replaced only while the others form a quorum. A member whose volume is lost is replaced at once.
                     maxLength: 20
-                    pattern: ^([0-9]{1,6}(h|m|s))+$
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                 type: object
               replicas:
@@ -1324,7 +1468,7 @@ spec:
                     description: How long a write waits for those members, such as 5s. More than 10m counts as 10m. Defaults to 5s.
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]{1,6}(ms|s|m))+$
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                 type: object
               resources:
@@ -1338,10 +1482,16 @@ spec:
                     description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
                     properties:
                       cpu:
-                        description: CPU cores, such as 500m or 2.
+                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                        x-kubernetes-int-or-string: true
+                      ephemeral-storage:
+                        description: Node-local storage for logs, such as 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
                       memory:
                         description: Memory in bytes, such as 512Mi.
@@ -1355,10 +1505,16 @@ spec:
                     description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
                     properties:
                       cpu:
-                        description: CPU cores, such as 500m or 2.
+                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
                         maxLength: 20
                         nullable: true
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                        x-kubernetes-int-or-string: true
+                      ephemeral-storage:
+                        description: Node-local storage for logs, such as 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
                         x-kubernetes-int-or-string: true
                       memory:
                         description: Memory in bytes, such as 512Mi.
@@ -1379,8 +1535,8 @@ spec:
                   changePolicy:
                     default: Expand
                     description: |-
-                      Which changes of size and class are allowed. Expand: volumes can only grow, in place. Replace: a smaller size or another class is
-                      allowed too, and members are replaced one at a time by new ones with new volumes.
+                      Which changes of size and class are allowed. Expand: volumes can only grow, in place. Replace: a smaller size, another class,
+                      or a larger size on a class that cannot expand is allowed too, and members are replaced one at a time by new ones with new volumes.
                     enum:
                     - Expand
                     - Replace
@@ -1403,7 +1559,9 @@ spec:
                     type: object
                   onClusterDelete:
                     default: Retain
-                    description: Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. A new cluster never uses kept volumes.
+                    description: |-
+                      Whether volumes are kept (Retain) or deleted (Delete) when the ConsistentCluster is deleted. Retain also keeps the CA Secret, and
+                      a new ConsistentCluster of the same name adopts both.
                     enum:
                     - Retain
                     - Delete
@@ -1446,13 +1604,13 @@ spec:
                       this and twice this. At least 3 heartbeats, at most 50s. Only with profile Custom.
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]{1,6}(ms|s))+$
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$
                     type: string
                   heartbeat:
                     description: Time between two heartbeats of the leader, such as 50ms. At least 5ms. Only with profile Custom.
                     maxLength: 20
                     nullable: true
-                    pattern: ^([0-9]{1,6}(ms|s))+$
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$
                     type: string
                   profile:
                     default: LAN
@@ -1749,6 +1907,10 @@ spec:
               clusterID:
                 nullable: true
                 type: string
+              clusterVersion:
+                description: The version whose features all members have enabled, such as 0.2. Members cannot be rolled back to an earlier version.
+                nullable: true
+                type: string
               conditions:
                 items:
                   properties:
@@ -1936,7 +2098,7 @@ spec:
                     nullable: true
                     type: string
                   type:
-                    description: Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero or Delete.
+                    description: Bootstrap, ScaleOut, ScaleIn, Upgrade, ReplaceMember, ScaleToZero, ExpandVolume, Recover or Delete.
                     type: string
                 required:
                 - type
