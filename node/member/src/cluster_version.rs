@@ -3,14 +3,21 @@
 //! Each member tells its version when it connects, and counts as known only as long as that connection lives: one that comes
 //! back as an older build is soon known as that. The leader proposes the lowest version of all members once it knows them all,
 //! those included that are about to join. What follows from the agreement is told in [`quorate_state::cluster_version`].
+//!
+//! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
 
 use std::collections::BTreeMap;
 
-use quorate_raft::types::{MemberId, Time};
+use quorate_raft::types::{MemberId, Membership, Time};
 use quorate_state::{ClusterVersion, Command};
 
 use crate::io::MemberEffect;
 use crate::member::Member;
+
+/// The version of the first release. Every supported build understands it.
+pub const FIRST_RELEASE: ClusterVersion = ClusterVersion::new(0, 1);
+/// How long the leader of a new cluster waits for the remaining initial members before it chooses a version without them.
+pub const INITIAL_MEMBERS_WAIT_US: u64 = 1_000_000;
 
 /// Versions of the members that are connected, as they told them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -46,16 +53,40 @@ impl PeerVersions {
         let others = members.into_iter().filter(|member| **member != own).map(|member| self.of(*member));
         others.chain([Some(ClusterVersion::SPOKEN)]).min().flatten()
     }
+
+    /// The first version of a cluster, chosen by the connected members. `None` if they are not a majority of the voters.
+    ///
+    /// An absent member that has published client URLs has run before and must be able to return, so it counts as the first
+    /// release. Any other absent member is treated like one added later: if its build is too old, it exits with an error.
+    pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
+        let of = |id: MemberId| if id == own { Some(ClusterVersion::SPOKEN) } else { self.of(id) };
+        let connected = config.voters.iter().filter_map(|id| of(*id)).count();
+        let members = config.members.iter();
+        let versions =
+            members.filter_map(|(id, info)| of(*id).or((!info.client_urls.is_empty()).then_some(FIRST_RELEASE)));
+        versions.min().filter(|_| 2 * connected > config.voters.len())
+    }
 }
 
 impl Member {
+    /// Whether this member leads a cluster that has no version yet. Clients wait for the first version.
+    pub fn needs_first_version(&self) -> bool {
+        self.overview.cluster_version() < FIRST_RELEASE && self.is_serving_leader()
+    }
+
     /// Proposes what all members understand, if that is more than the cluster has agreed on.
     pub(crate) fn agree_on_version(&mut self, now: Time, versions: &PeerVersions, out: &mut Vec<MemberEffect>) {
         if !self.is_serving_leader() || self.node().status().is_change_in_flight {
             return;
         }
-        let lowest = versions.lowest(self.node().id(), self.config.members.keys());
-        if let Some(version) = lowest.filter(|lowest| *lowest > self.overview.cluster_version()) {
+        let own = self.node().id();
+        let lowest = if self.needs_first_version() && now.since(self.serving_since) >= INITIAL_MEMBERS_WAIT_US {
+            versions.for_new_cluster(own, &self.config)
+        } else {
+            versions.lowest(own, self.config.members.keys())
+        };
+        let allowed = lowest.map(|lowest| lowest.min(self.settings.version_max));
+        if let Some(version) = allowed.filter(|allowed| *allowed > self.overview.cluster_version()) {
             self.propose_own(now, &Command::ClusterVersion(version), out);
         }
     }
@@ -79,6 +110,21 @@ mod tests {
         assert_eq!(versions.lowest(OWN, &ALL), Some(OLD));
         versions.disconnected(third);
         assert_eq!(versions.lowest(OWN, &ALL), None, "it may come back as anything");
+    }
+
+    #[test]
+    fn a_new_cluster_ignores_only_members_that_never_started() {
+        let members = ALL.map(|id| (id, Default::default())).into();
+        let mut config = Membership { voters: ALL.into(), members, ..Membership::default() };
+        let mut versions = PeerVersions::default();
+        assert_eq!(versions.for_new_cluster(OWN, &config), None, "a minority does not choose");
+        versions.connected(ALL[1], ClusterVersion::SPOKEN);
+        assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SPOKEN));
+        let third = versions.connected(ALL[2], FIRST_RELEASE);
+        assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE));
+        versions.disconnected(third);
+        config.members.get_mut(&ALL[2]).expect("a member").client_urls.push("http://c:2379".to_owned());
+        assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE), "it may return with an older build");
     }
 
     /// A dial that was given up can be welcomed after the one that took its place.

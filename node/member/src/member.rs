@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_raft::Node;
 use quorate_raft::io::{self as core, RaftEvent};
 use quorate_raft::types::{Index, MemberId, Membership, Record, Term, Time, Token};
-use quorate_state::{Overview, StateReader};
+use quorate_state::{ClusterVersion, Overview, StateReader};
 
 use crate::batches::{BatchLimits, BatchSizes, Batches};
 use crate::disk_space::{OwnSpace, Space};
@@ -31,6 +31,8 @@ pub struct MemberSettings {
     pub patience: Patience,
     pub batches: BatchLimits,
     pub space: OwnSpace,
+    /// The highest cluster version that this member proposes as the leader.
+    pub version_max: ClusterVersion,
     #[cfg(feature = "mutants")]
     pub mutant: Option<crate::mutant::Mutant>,
 }
@@ -45,6 +47,7 @@ impl MemberSettings {
             patience: Patience::of(election_us),
             batches: BatchLimits::default(),
             space: OwnSpace::default(),
+            version_max: ClusterVersion::SPOKEN,
             #[cfg(feature = "mutants")]
             mutant: None,
         }
@@ -116,6 +119,7 @@ pub struct Member {
     pub(crate) applied_asked: Option<(MemberId, Index)>,
     /// The term in which this member serves as the leader.
     serving: Option<Term>,
+    pub(crate) serving_since: Time,
     tokens: u64,
     expire_due: Time,
 }
@@ -141,6 +145,7 @@ impl Member {
             watching: Watching::default(),
             applied_asked: None,
             serving: None,
+            serving_since: Time(0),
             tokens: settings.first_token,
             expire_due: Time(0),
             settings,
@@ -325,7 +330,7 @@ impl Member {
                 self.asking.hurry(now);
                 self.report_space(now, out);
             }
-            RaftEvent::LeaderReady { term, .. } => self.serving = Some(*term),
+            RaftEvent::LeaderReady { term, .. } => (self.serving, self.serving_since) = (Some(*term), now),
             RaftEvent::ConfigActive { config, .. } => self.config = Arc::new(config.clone()),
             RaftEvent::ConfigCommitted { config, .. } => self.committed_config = Arc::new(config.clone()),
             RaftEvent::SteppedDown { .. } => {

@@ -126,7 +126,10 @@ impl LeaseService {
     /// The leader's answer, whoever leads. None: there is no such lease, or it is about to end.
     pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
         let handle = &self.0.keeper.handle;
-        if handle.overview().require(Feature::Leases).is_err() {
+        // A member that has just restarted may not have applied the cluster version yet.
+        if handle.overview().require(Feature::Leases).is_err()
+            && handle.current_overview().await?.require(Feature::Leases).is_err()
+        {
             // Nobody can have been granted one, and an older leader would not understand the question.
             return Ok(None);
         }

@@ -24,7 +24,7 @@ fn with_scheme_of(mode: Mode, url: &str) -> String {
 /// Sees to it that the configuration tells this member's name, its client URLs and the scheme of its peer URLs right.
 pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<String>, peers: Mode) {
     loop {
-        tokio::time::sleep(PUBLISH_EVERY).await;
+        handle.pause(PUBLISH_EVERY).await;
         let status = handle.status();
         let (at, config): (ConfigId, Arc<Membership>) =
             (status.raft.committed_config.at, status.raft.committed_config.config.clone());

@@ -105,7 +105,7 @@ impl Applier {
         }
     }
 
-    /// Runs until the driver is gone. An entry that cannot be decoded is a broken invariant: the process ends.
+    /// Runs until the driver is gone. An entry that cannot be decoded stops the member.
     pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
         while let Ok(first) = inputs.recv() {
             let others = std::iter::from_fn(|| inputs.try_recv().ok());
@@ -171,10 +171,10 @@ impl Applier {
             }
             Payload::Data(data) => {
                 self.applied_bytes += data.len() as u64 + ENTRY_OVERHEAD_BYTES;
-                // A committed command was checked before it was proposed, so bytes that are none mean that this member or the one
-                // that proposed is broken: it must not go on from a state others do not have.
-                let proposal = decode_proposal(data).expect("a committed command decodes on every member alike");
-                let Proposal { origin, token, command } = proposal;
+                // Skipping the entry would make this member's state differ from the others'.
+                let Some(Proposal { origin, token, command }) = decode_proposal(data) else {
+                    return self.stop(versions::why_undecodable(&format!("log entry {index} of term {term}")));
+                };
                 if let Command::ClusterVersion(agreed) = &command {
                     turn.step_aside();
                     if self.ends_as_too_old(*agreed, turn.machine().cluster_version()) {
@@ -239,10 +239,15 @@ impl Applier {
             tracing::warn!(%error, "the version that the cluster agreed on is not kept beside the log");
         }
         if let Some(why) = versions::why_too_old(agreed) {
-            self.is_too_old = true;
-            self.inbox.tell(DriverInput::TooOld { why });
+            self.stop(why);
         }
         self.is_too_old
+    }
+
+    /// Applies nothing more and makes the driver exit with this message.
+    fn stop(&mut self, why: String) {
+        self.is_too_old = true;
+        self.inbox.tell(DriverInput::TooOld { why });
     }
 
     fn install(&mut self, state: &mut StateWriter, staged: Staged) {
@@ -286,7 +291,8 @@ impl Applier {
         let bytes_max = self.shared.memory.bounds().checkpoint_bytes();
         let enough = if self.has_compacted { bytes_max / 16 } else { bytes_max };
         let is_due = index >= self.checkpointed + self.checkpoint_every || self.applied_bytes >= enough;
-        if self.is_checkpointing || !is_due {
+        // After a stop, `self.term` belongs to an entry that was not applied.
+        if self.is_too_old || self.is_checkpointing || !is_due {
             return;
         }
         self.is_checkpointing = true;

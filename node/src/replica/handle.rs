@@ -39,6 +39,7 @@ pub const EVENT_BATCHES_BUFFERED: usize = 4096;
 /// Requests end in the driver after the time they have; this long after it nobody waits for the driver any more.
 const DRIVER_LATE: Duration = Duration::from_secs(1);
 
+pub(crate) const INITIALIZATION_POLL: Duration = Duration::from_millis(20);
 /// Of a member that can serve: an election timeout, within these bounds.
 const PROBE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 
@@ -229,9 +230,28 @@ impl Handle {
         self.inbox.send(DriverInput::Read { level, sender })?;
         self.answer(receiver).await?;
         if matches!(level, ReadLevel::Latest(_)) {
+            if self.shared.current_at_us.load(Ordering::Acquire) == 0 {
+                self.initialized().await;
+            }
             self.shared.current_at_us.fetch_max(began_us, Ordering::Release);
         }
         Ok(())
+    }
+
+    /// Waits, for a bounded time, until a new cluster has its version, its client URLs and its first register epoch.
+    ///
+    /// The first linearizable read after a start includes this wait, and so does [`Handle::current_overview`].
+    pub(crate) async fn initialized(&self) {
+        let mut initialized = self.shared.initialized.subscribe();
+        let waited = tokio::time::timeout(self.leaderless_patience(), initialized.wait_for(|done| *done));
+        // After a timeout, the request itself reports what is missing.
+        let _ = Box::pin(waited).await;
+    }
+
+    /// Sleeps between two rounds of a background task. The pause is short while clients wait for initialization.
+    pub(crate) async fn pause(&self, usual: Duration) {
+        let is_initialized = *self.shared.initialized.borrow();
+        tokio::time::sleep(if is_initialized { usual } else { INITIALIZATION_POLL }).await;
     }
 
     /// How often this member looks whether it can serve.

@@ -50,6 +50,8 @@ pub(crate) struct Shared {
     pub compacting: tokio::sync::Notify,
     /// Held by the driver while it runs.
     pub ending: Arc<()>,
+    /// See [`super::handle::Handle::initialized`].
+    pub initialized: tokio::sync::watch::Sender<bool>,
     /// True once this member stops and leads no more, or was removed: clients are sent to other members.
     pub leaving: tokio::sync::watch::Sender<bool>,
     /// Reads that wait for a view.
@@ -107,6 +109,7 @@ impl Shared {
             fullness: Fullness::default(),
             compacting: tokio::sync::Notify::new(),
             ending: Arc::default(),
+            initialized: tokio::sync::watch::Sender::new(true),
             leaving: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),

@@ -4,6 +4,7 @@
 
 pub(crate) mod bootstrap;
 pub mod cli;
+mod initialization;
 pub(crate) mod listen;
 pub(crate) mod threads;
 
@@ -310,6 +311,7 @@ impl Origin<'_> {
             fullness: disk::Fullness::default(),
             compacting: tokio::sync::Notify::new(),
             ending: ending.clone(),
+            initialized: tokio::sync::watch::Sender::new(false),
             leaving: tokio::sync::watch::Sender::new(false),
             reads: AtomicUsize::new(0),
             current_at_us: AtomicU64::new(0),
@@ -328,6 +330,7 @@ impl Origin<'_> {
                 delay_max_us: u64::try_from(self.args.max_batch_delay.as_micros()).unwrap_or(u64::MAX),
             },
             space: driver::own_space(shared),
+            version_max: self.args.version_max(),
             #[cfg(feature = "mutants")]
             mutant: self.args.member_mutant,
             ..MemberSettings::of(self.args.election_timeout * 1_000)
@@ -346,7 +349,8 @@ impl Origin<'_> {
             before: *self.opened.log.lineage(),
             to: MemberId(0),
             token_hash: bootstrap::token_hash(self.args),
-            version: ClusterVersion::SPOKEN,
+            // Announcing the limit makes every leader respect it, including one of an older release.
+            version: self.args.version_max(),
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
         let newest = node.status().committed_config;
@@ -408,6 +412,7 @@ fn start_services(
     registers: &Registers,
 ) -> Result<()> {
     tokio::spawn(publish(handle.clone(), args.name.clone(), args.advertise_client_urls.clone(), tls.peer.mode));
+    tokio::spawn(initialization::run(handle.clone(), local.clone(), registers.clone()));
     tokio::spawn(compaction::finish(handle.clone()));
     tokio::spawn(leases.keeper().clone().end_expired());
     tokio::spawn(registers.clone().follow());

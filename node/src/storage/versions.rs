@@ -88,6 +88,15 @@ pub(crate) fn why_too_old(agreed: ClusterVersion) -> Option<String> {
     })
 }
 
+/// The message for data that has a valid checksum but cannot be decoded.
+pub(crate) fn why_undecodable(what: &str) -> String {
+    format!(
+        "cannot decode {what}: it was probably written by a release newer than {}; the data directory is intact, so start \
+         this member with that release",
+        env!("CARGO_PKG_VERSION")
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -23,7 +23,8 @@ use super::link::{connect, read_frame, write_frame};
 use super::{Local, NO_SNAPSHOT};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::storage::checkpoints::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots};
+use crate::storage::checkpoints::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots, is_undecodable};
+use crate::storage::versions::why_undecodable;
 
 /// No progress for this long ends a stream. The receiver needs some seconds to look at what it has, and to load it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -219,7 +220,12 @@ pub(super) async fn receive(
             other => bail!("unexpected frame {other:?} within a snapshot"),
         }
     }
-    let staged = spawn_blocking(move || incoming.finish()).await??;
+    let staged = spawn_blocking(move || incoming.finish()).await?.inspect_err(|error| {
+        if is_undecodable(error) {
+            let what = format!("the snapshot from member {from} ({})", error.root_cause());
+            inbox.tell(DriverInput::TooOld { why: why_undecodable(&what) });
+        }
+    })?;
     inbox.send(DriverInput::SnapshotReady { from, term, staged: Box::new(staged) })?;
     write_frame(stream, &Frame::SnapshotTaken).await
 }

@@ -194,6 +194,8 @@ impl Cluster for Api {
         self.admit(request.metadata(), if is_linearizable { ForLearner::Refused } else { ForLearner::Allowed })?;
         if is_linearizable {
             self.handle().linearizable_overview().await.map_err(status::of_call)?;
+        } else if self.handle().status().raft.leader.is_some() {
+            self.handle().initialized().await;
         }
         Ok(Response::new(pb::MemberListResponse { header: self.cluster_header(), members: self.members() }))
     }

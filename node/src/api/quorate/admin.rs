@@ -7,7 +7,7 @@ use quorate_proto::admin::v1::admin_server::Admin;
 use quorate_raft::RoleName;
 use quorate_raft::io::Change;
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership};
-use quorate_state::{Command, Overview, SettingChange};
+use quorate_state::{Command, Feature, Overview, SettingChange};
 use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
@@ -290,6 +290,8 @@ impl Admin for Api {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
+        let overview = self.current_overview().await?;
+        overview.require(Feature::Settings).map_err(status::of_state)?;
         tracing::info!(?settings, "the cluster's settings are changed");
         self.propose(&Command::Configure(changes)).await?;
         Ok(Response::new(pb::ConfigureResponse {}))

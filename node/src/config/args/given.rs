@@ -121,10 +121,17 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
     let mut remarks = Vec::new();
     let file = values.remove(CONFIG_FILE).map(|value| value.text).filter(|path| !path.is_empty());
     if let Some(path) = file.or_else(|| Some(variable(CONFIG_FILE, true, around)?.0)) {
+        add_variables(&ours, &mut values, around);
+        // Ignoring this flag would make an upgrade irreversible.
+        let limit = values.remove_entry("max-cluster-version");
         if !values.is_empty() {
-            remarks.push(format!("--{CONFIG_FILE} is given: other flags and variables do not count, as in etcd"));
+            let name =
+                |(flag, value): (String, Value)| if value.place.is_empty() { format!("--{flag}") } else { value.place };
+            let ignored: Vec<String> = values.into_iter().map(name).collect();
+            remarks.push(format!("ignoring {} because --{CONFIG_FILE} is set, as in etcd", ignored.join(", ")));
         }
         values = in_file(&ours, &path, around, &mut remarks)?;
+        values.extend(limit);
     } else {
         add_variables(&ours, &mut values, around);
         remarks.extend(of_no_flag(&ours, around));

@@ -13,6 +13,7 @@ use anyhow::{Result, bail};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{CommandFactory, Error, FromArgMatches, Parser, ValueEnum};
+use quorate_state::ClusterVersion;
 
 use crate::config::compaction::CompactionArgs;
 use crate::config::urls::{authority, parse_cluster};
@@ -90,6 +91,10 @@ pub struct Args {
     /// fits every cluster
     #[arg(long, default_value = TOKEN_DEFAULT)]
     pub initial_cluster_token: String,
+    /// Keep the cluster version at or below this version, such as 0.1, so that an upgrade can be rolled back. Setting it on one
+    /// member is enough. Features of later versions are unavailable until it is removed. It never lowers the cluster version
+    #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]
+    pub max_cluster_version: Option<ClusterVersion>,
     /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
     #[arg(long, default_value_t = 50)]
     pub heartbeat_interval: u64,
@@ -268,6 +273,11 @@ impl Args {
             self.advertise_client_urls = reachable(&self.listen_client_urls);
         }
         self.listen_metrics_urls.append(&mut self.listen_client_http_urls);
+    }
+
+    /// The highest cluster version that this member agrees to.
+    pub(crate) fn version_max(&self) -> ClusterVersion {
+        self.max_cluster_version.unwrap_or(ClusterVersion::SPOKEN)
     }
 
     /// Loads the certificates of all listeners.

@@ -250,3 +250,20 @@ fn the_page_of_flags_says_what_is_so() {
     }
     assert_eq!(std::fs::read_to_string(&path).expect("docs/etcd-flags.md"), page, "run it with UPDATE=1");
 }
+
+#[test]
+fn the_version_limit_comes_from_any_source_and_must_be_known() {
+    let (file, variable) = ("--config-file=etcd.yaml", [("QUORATE_MAX_CLUSTER_VERSION", "0.1")]);
+    for args in [
+        by_words(&["--max-cluster-version", "v0.1.3"]),
+        by_variables(&variable),
+        read(&[file], &[], "max-cluster-version: 0.1").expect("valid"),
+        read(&[file], &variable, "name: a").expect("valid"),
+    ] {
+        assert_eq!(args.version_max(), ClusterVersion::new(0, 1));
+    }
+    for bad in ["0.0", "3.5", "1", "latest", "0,1", "0.1.x"] {
+        let error = read(&["--max-cluster-version", bad], &[], "").expect_err(bad);
+        assert!(["--max-cluster-version", bad, "from 0.1"].iter().all(|part| error.contains(part)), "{error}");
+    }
+}

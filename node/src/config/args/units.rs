@@ -2,8 +2,23 @@
 
 use std::time::Duration;
 
+use quorate_member::cluster_version::FIRST_RELEASE;
+use quorate_state::ClusterVersion;
+
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     quorate_duration::parse(text).map_err(|error| error.to_string())
+}
+
+/// `0.1`, or a release name such as `v0.1.3`. An unknown version is an error because it would hold nothing back.
+pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
+    let numbers: Result<Vec<u16>, _> = text.strip_prefix('v').unwrap_or(text).split('.').map(str::parse).collect();
+    let version = match numbers.as_deref() {
+        Ok(&[major, minor] | &[major, minor, _]) => Some(ClusterVersion::new(major, minor)),
+        _ => None,
+    };
+    let newest = ClusterVersion::SPOKEN;
+    let known = version.filter(|version| (FIRST_RELEASE..=newest).contains(version));
+    known.ok_or_else(|| format!("use a cluster version from {FIRST_RELEASE} to {newest}"))
 }
 
 /// A level by any name that etcd or syslog have for it, or a filter by module. Anything else would silence the log.

@@ -61,7 +61,7 @@ impl Registers {
     pub(crate) async fn follow(self) {
         let mut told = 0;
         loop {
-            sleep(LOOK_EVERY).await;
+            self.0.handle.pause(LOOK_EVERY).await;
             let (overview, status) = (self.0.handle.overview(), self.0.handle.status());
             let newest = Arc::new(epoch_of(&overview));
             if newest.number > told {

@@ -87,6 +87,9 @@ impl Registers {
 
     /// A client's call, in the newest epoch this member knows. Also gives the number of the epoch it ended in.
     pub(crate) async fn call(&self, task: Task) -> Result<(Done, u64), RegisterCallError> {
+        if self.desk().epoch().number == 0 {
+            self.0.handle.initialized().await;
+        }
         let epoch = self.desk().epoch();
         if epoch.number == 0 {
             return Err(RegisterCallError::NotBegun);

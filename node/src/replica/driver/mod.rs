@@ -34,6 +34,8 @@ const BATCH_INPUTS_MAX: usize = 4096;
 const UNSEEN_MAX: usize = 256;
 /// Connections to members that left are looked for this often, and the versions of those that are connected.
 const SWEEP_EVERY_US: u64 = 500_000;
+/// The same interval while a new cluster waits for its first version.
+const FIRST_SWEEPS_US: u64 = 10_000;
 
 /// Where effects go.
 pub(crate) struct Outlets {
@@ -126,13 +128,14 @@ impl Driver {
             self.take_inputs()?;
             self.tick()?;
             let now = (self.clock)();
-            self.submit(now)?;
-            self.publish_if_due(now);
-            if now.since(self.swept) >= SWEEP_EVERY_US {
+            let sweep_every_us = if self.member.needs_first_version() { FIRST_SWEEPS_US } else { SWEEP_EVERY_US };
+            if now.since(self.swept) >= sweep_every_us {
                 self.swept = now;
                 self.out.peers.forget_strangers(now, self.member.config());
                 self.step(now, MemberInput::Versions(self.out.peers.versions()))?;
             }
+            self.submit(now)?;
+            self.publish_if_due(now);
         }
         Ok(())
     }

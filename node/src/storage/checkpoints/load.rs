@@ -13,6 +13,7 @@ use quorate_state::snapshot::{self, CHUNK_HEADER_BYTES, ChunkHeader, DecodedChun
 use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd};
 
 use super::{Chain, RunFile, RunKind, decode_meta, parse_name};
+use crate::storage::versions::why_undecodable;
 
 /// Threads that decode; more than the memory's bandwidth can feed are of no use.
 const DECODERS_MAX: usize = 8;
@@ -178,6 +179,11 @@ pub(crate) struct Unreadable {
     pub may_pass: bool,
 }
 
+/// Whether a chunk with a valid checksum holds a record that this build cannot decode. That is not corruption.
+pub(crate) fn is_undecodable(error: &anyhow::Error) -> bool {
+    error.chain().any(|cause| matches!(cause.downcast_ref(), Some(RestoreError::Record(_))))
+}
+
 /// Whether reading failed, and not what was read.
 fn is_of_disk(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
@@ -235,6 +241,10 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadPatience) -> Re
         };
         if let Some(other) = chain.runs.iter().find_map(|(_, path)| of_other_format(path)) {
             return Err(other.into());
+        }
+        if is_undecodable(&error) {
+            let what = format!("the checkpoint in {} ({})", chain.dir.display(), error.root_cause());
+            bail!(why_undecodable(&what));
         }
         let (at, error) = chain.find_bad(error);
         let path = chain.runs[at].1.clone();

@@ -33,7 +33,7 @@ use crate::system::durable_file;
 
 pub(crate) use incoming::{IncomingSnapshot, PushError, Staged};
 use load::{Claimed, Newest, ReadPatience};
-pub(crate) use load::{RunReader, Unreadable};
+pub(crate) use load::{RunReader, Unreadable, is_undecodable};
 
 /// Runs of one chain; each is a file to open at start and when a snapshot is sent.
 pub(crate) const RUNS_MAX: usize = 64;

@@ -85,6 +85,10 @@ impl Member {
         Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a valid address").connect_lazy()
     }
 
+    pub fn client_channel(&self) -> Channel {
+        Member::channel(self.client)
+    }
+
     pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(Member::channel(self.client))
     }

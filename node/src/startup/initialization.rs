@@ -1,0 +1,39 @@
+//! Holds back the first requests until the log entries that every cluster begins with are applied.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_member::cluster_version::INITIAL_MEMBERS_WAIT_US;
+use quorate_raft::types::MemberId;
+use tokio::time::{Instant, sleep};
+
+use crate::features::registers::Registers;
+use crate::replica::handle::{Handle, INITIALIZATION_POLL};
+use crate::transport::Local;
+
+/// The longest wait while a leader is known. A 0.1 leader writes these entries only after every member has started.
+const WAIT_MAX: Duration = Duration::from_micros(3 * INITIAL_MEMBERS_WAIT_US);
+
+pub(super) async fn run(handle: Handle, local: Arc<Local>, registers: Registers) {
+    let mut leaderless_at = Instant::now();
+    while !is_complete(&handle, &local, &registers) && leaderless_at.elapsed() < WAIT_MAX {
+        if handle.status().raft.leader.is_none() {
+            leaderless_at = Instant::now();
+        }
+        sleep(INITIALIZATION_POLL).await;
+    }
+    handle.shared.initialized.send_replace(true);
+    let (agreed, limit) = (handle.overview().cluster_version(), local.hello.version);
+    if agreed > limit {
+        tracing::warn!("--max-cluster-version={limit} cannot lower the cluster version, which is already {agreed}");
+    }
+}
+
+fn is_complete(handle: &Handle, local: &Local, registers: &Registers) -> bool {
+    let config = &handle.status().raft.committed_config.config;
+    let has_urls = |id: &MemberId| config.members.get(id).is_some_and(|info| !info.client_urls.is_empty());
+    let mut connected = config.voters.iter().filter(|id| local.versions.of(**id).is_some());
+    // The first epoch follows the first cluster version in the log.
+    let has_epoch = handle.overview().catalog().register_epoch().is_some() && registers.desk().epoch().number > 0;
+    has_epoch && has_urls(&local.hello.member) && connected.all(has_urls)
+}
