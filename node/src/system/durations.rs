@@ -1,27 +1,35 @@
 //! A histogram of disk and network latencies.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use prometheus::core::Metric as _;
+use prometheus::{Histogram, HistogramOpts, proto};
 
-/// Upper bounds of the buckets of [`Durations`], in microseconds: each about twice the one before.
-pub const DURATION_BUCKETS_US: [u64; 17] = [
-    125, 250, 500, 1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 64_000, 128_000, 256_000, 512_000, 1_000_000, 2_000_000,
-    4_000_000, 8_000_000,
+/// Upper bounds in seconds.
+const BUCKETS: [f64; 17] = [
+    0.000_125, 0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.0, 2.0, 4.0,
+    8.0,
 ];
 
-/// How long something took, each time since the start.
-#[derive(Debug, Default)]
-pub struct Durations {
-    pub count: AtomicU64,
-    pub sum_us: AtomicU64,
-    pub buckets: [AtomicU64; DURATION_BUCKETS_US.len()],
+#[derive(Debug)]
+pub struct Durations(Histogram);
+
+impl Default for Durations {
+    fn default() -> Durations {
+        // The name is not exported: one histogram can appear under several names.
+        let options = HistogramOpts::new("seconds", "Latency.").buckets(BUCKETS.to_vec());
+        Durations(Histogram::with_opts(options).expect("the bounds increase"))
+    }
 }
 
 impl Durations {
     pub(crate) fn record(&self, took_us: u64) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(took_us, Ordering::Relaxed);
-        if let Some(at) = DURATION_BUCKETS_US.iter().position(|bound| took_us <= *bound) {
-            self.buckets[at].fetch_add(1, Ordering::Relaxed);
-        }
+        self.0.observe(seconds(took_us));
     }
+
+    pub(crate) fn sample(&self) -> proto::Metric {
+        self.0.metric()
+    }
+}
+
+pub(crate) fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
 }

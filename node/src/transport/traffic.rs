@@ -105,7 +105,7 @@ mod tests {
         let answered = |term, round| {
             let (received, durable, promise_us, last_index) = (0, 0, 0, 0);
             traffic.note_received(&Msg::HeartbeatReply { term, round, received, durable, promise_us, last_index });
-            traffic.round_trips.count.load(Ordering::Relaxed)
+            traffic.round_trips.sample().get_histogram().get_sample_count()
         };
         assert_eq!(answered(1, 1), 0, "nobody asked");
         sent(1, 5);

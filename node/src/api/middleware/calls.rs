@@ -13,6 +13,9 @@ use http_body::{Frame, SizeHint};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::api::monitoring::page::Page;
+use crate::system::durations::seconds;
+
 const UNARY: &str = "unary";
 const FROM_SERVER: &str = "server_stream";
 const BOTH_WAYS: &str = "bidi_stream";
@@ -140,47 +143,33 @@ impl CallCounts {
         Some(CountedCall { method, since: Instant::now(), is_over: false })
     }
 
-    /// In Prometheus' text format.
-    pub(crate) fn page(&self, write: &mut dyn FnMut(std::fmt::Arguments<'_>)) {
+    pub(crate) fn collect(&self, page: &mut Page) {
         let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let labels = |method: &Method| {
-            let Method { service, name, kind, .. } = method;
-            format!("grpc_method=\"{name}\",grpc_service=\"{service}\",grpc_type=\"{kind}\"")
+            [("grpc_method", method.name), ("grpc_service", method.service), ("grpc_type", method.kind)]
         };
-        write(format_args!(
-            "# HELP grpc_server_started_total Calls begun.\n# TYPE grpc_server_started_total counter\n"
-        ));
+        let started = page.counters("grpc_server_started_total", "RPCs started.");
         for method in self.methods.values() {
-            write(format_args!("grpc_server_started_total{{{}}} {}\n", labels(method), of(&method.began)));
+            started.add(&labels(method), of(&method.began));
         }
-        write(format_args!(
-            "# HELP grpc_server_handled_total Calls ended.\n# TYPE grpc_server_handled_total counter\n"
-        ));
+        let handled = page.counters("grpc_server_handled_total", "RPCs completed, by status code.");
         for method in self.methods.values() {
-            for (code, ended) in CODES.iter().zip(&method.ended) {
-                // Those that went well are told from the start, so that a rate of failures has something to be a part of.
-                if *code == CODES[0] || of(ended) > 0 {
-                    let labels = labels(method);
-                    write(format_args!("grpc_server_handled_total{{grpc_code=\"{code}\",{labels}}} {}\n", of(ended)));
+            for (code, ended) in CODES.into_iter().zip(&method.ended) {
+                // OK is always exported, so that an error ratio has a denominator.
+                if code == CODES[0] || of(ended) > 0 {
+                    handled.add(&[&[("grpc_code", code)], &labels(method)[..]].concat(), of(ended));
                 }
             }
         }
-        let name = "grpc_server_handling_seconds";
-        write(format_args!("# HELP {name} How long calls with one answer took.\n# TYPE {name} histogram\n"));
+        let latency = page.histograms("grpc_server_handling_seconds", "Latency of unary RPCs.", 3);
         for method in self.methods.values().filter(|method| method.kind == UNARY && of(&method.began) > 0) {
-            let labels = labels(method);
-            let mut below = 0;
-            for (bound, bucket) in BUCKETS_MS.iter().zip(&method.took) {
-                below += of(bucket);
-                let (whole, part) = (bound / 1_000, bound % 1_000);
-                write(format_args!("{name}_bucket{{{labels},le=\"{whole}.{part:03}\"}} {below}\n"));
-            }
-            // Read last, so that no bucket is above it.
-            let count: u64 = method.ended.iter().map(of).sum::<u64>().max(below);
-            let took_us = of(&method.took_us);
-            write(format_args!("{name}_bucket{{{labels},le=\"+Inf\"}} {count}\n"));
-            write(format_args!("{name}_sum{{{labels}}} {}.{:06}\n", took_us / 1_000_000, took_us % 1_000_000));
-            write(format_args!("{name}_count{{{labels}}} {count}\n"));
+            let buckets = BUCKETS_MS.iter().zip(&method.took).map(|(ms, count)| (seconds(ms * 1_000), of(count)));
+            latency.add_buckets(
+                &labels(method),
+                buckets,
+                seconds(of(&method.took_us)),
+                method.ended.iter().map(of).sum(),
+            );
         }
     }
 

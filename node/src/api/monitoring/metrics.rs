@@ -1,17 +1,17 @@
 //! Everything worth measuring, in Prometheus' text format. Read from what is published anyway; counts nothing itself.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_member::BATCH_SIZE_BUCKETS;
 use quorate_member::monitoring::LAG_LIMITS_US;
-use quorate_member::{BATCH_SIZE_BUCKETS, BatchSizes};
 use quorate_patterns::TransactionId;
 use quorate_raft::RoleName;
 use quorate_raft::types::{MemberId, MemberInfo};
 
 use crate::api::monitoring::health;
+use crate::api::monitoring::page::{Page, PageFamily};
 use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION, is_learner};
 use crate::features::registers::Registers;
 use crate::features::transactions::unix_ms;
@@ -19,67 +19,9 @@ use crate::replica::findings::{AuditFindings, ViolationKind};
 use crate::replica::handle::NodeStatus;
 use crate::storage::disk::DiskHealth;
 use crate::system::clock;
-use crate::system::durations::{DURATION_BUCKETS_US, Durations};
+use crate::system::durations::seconds;
 use crate::tls::Plane;
 use crate::transport::PeerTraffic;
-
-/// Builds the text. Names that etcd has too follow under etcd's name, so that its dashboards and tools work.
-struct Page(String);
-
-impl Page {
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        // Writing to a string cannot fail.
-        let _ = write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-    }
-    fn value(&mut self, name: &str, value: impl Display) {
-        let _ = writeln!(self.0, "{name} {value}");
-    }
-    fn gauge(&mut self, names: &[&str], help: &str, value: impl Display) {
-        for name in names {
-            self.head(name, "gauge", help);
-            self.value(name, &value);
-        }
-    }
-    fn counter(&mut self, names: &[&str], help: &str, value: impl Display) {
-        for name in names {
-            self.head(name, "counter", help);
-            self.value(name, &value);
-        }
-    }
-
-    /// Writes that a leader proposed together.
-    fn batch_sizes(&mut self, name: &str, sizes: &BatchSizes) {
-        self.head(name, "histogram", "Writes that this member, as the leader, proposed together.");
-        let mut below = 0;
-        for (bound, bucket) in BATCH_SIZE_BUCKETS.iter().zip(&sizes.buckets) {
-            below += bucket;
-            self.value(&format!("{name}_bucket{{le=\"{bound}\"}}"), below);
-        }
-        self.value(&format!("{name}_bucket{{le=\"+Inf\"}}"), sizes.count);
-        self.value(&format!("{name}_sum"), sizes.sum);
-        self.value(&format!("{name}_count"), sizes.count);
-    }
-
-    /// `labels` with their commas at the end, or nothing.
-    fn durations(&mut self, name: &str, labels: &str, durations: &Durations) {
-        // The count is read last and the buckets first, so that no bucket is above it.
-        let mut below = 0;
-        for (bound_us, bucket) in DURATION_BUCKETS_US.iter().zip(&durations.buckets) {
-            below += bucket.load(Ordering::Relaxed);
-            self.value(&format!("{name}_bucket{{{labels}le=\"{}\"}}", seconds(*bound_us)), below);
-        }
-        let count = durations.count.load(Ordering::Relaxed).max(below);
-        self.value(&format!("{name}_bucket{{{labels}le=\"+Inf\"}}"), count);
-        let of_all = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.trim_end_matches(',')) };
-        self.value(&format!("{name}_sum{of_all}"), seconds(durations.sum_us.load(Ordering::Relaxed)));
-        self.value(&format!("{name}_count{of_all}"), count);
-    }
-}
-
-/// Exact, without floating point.
-fn seconds(us: u64) -> String {
-    format!("{}.{:06}", us / 1_000_000, us % 1_000_000)
-}
 
 #[allow(clippy::too_many_lines, reason = "a list of series")]
 pub(crate) fn text(api: &Api) -> String {
@@ -87,9 +29,9 @@ pub(crate) fn text(api: &Api) -> String {
     let raft = &status.raft;
     let is_leader = raft.role == RoleName::Leader;
     let contact_us = if is_leader { 0 } else { raft.leader_contact.map_or(now_us, |at| now_us.saturating_sub(at.0)) };
-    let mut page = Page(String::with_capacity(8 << 10));
-    page.head("quorate_info", "gauge", "What runs here.");
-    page.value(&format!("quorate_info{{version=\"{VERSION}\",etcd_version=\"{ETCD_VERSION}\"}}"), 1);
+    let mut page = Page::default();
+    page.gauges("quorate_info", "Version of this member.")
+        .add(&[("version", VERSION), ("etcd_version", ETCD_VERSION)], 1);
     page.gauge(&["quorate_term"], "Current term.", raft.term);
     page.gauge(
         &["quorate_commit_index", "etcd_server_proposals_committed_total"],
@@ -216,15 +158,17 @@ pub(crate) fn text(api: &Api) -> String {
         behind,
     );
     audits(&mut page, api.handle().audit_findings());
-    page.batch_sizes("quorate_batch_size", &status.batch_sizes);
+    let sizes = &status.batch_sizes;
+    let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
+    family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
     // The last one is the second flush that a write waits for in etcd. Here there is one.
     for name in [
         "quorate_log_flush_seconds",
         "etcd_disk_wal_fsync_duration_seconds",
         "etcd_disk_backend_commit_duration_seconds",
     ] {
-        page.head(name, "histogram", "Seconds that a flush of the log took.");
-        page.durations(name, "", api.handle().flushes());
+        page.histograms(name, "Seconds that a flush of the log took.", 6)
+            .add_sample(&[], api.handle().flushes().sample());
     }
     peers(&mut page, &api.handle().traffic().all());
     let clients = &api.connections().clients;
@@ -238,10 +182,7 @@ pub(crate) fn text(api: &Api) -> String {
     disk(&mut page, api.handle().disk());
     registers(&mut page, api.registers());
     let calls = api.calls();
-    // Writing to a string cannot fail.
-    calls.page(&mut |line| {
-        let _ = page.0.write_fmt(line);
-    });
+    calls.collect(&mut page);
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
     page.counter(&["etcd_network_client_grpc_received_bytes_total"], "From clients.", of(&calls.received_bytes));
     page.counter(&["etcd_network_client_grpc_sent_bytes_total"], "To clients.", of(&calls.sent_bytes));
@@ -258,12 +199,11 @@ pub(crate) fn text(api: &Api) -> String {
         ("etcd_cluster_version", "cluster_version", ETCD_CLUSTER_VERSION.to_owned()),
         ("etcd_server_id", "server_id", format!("{:x}", identity.member_id.0)),
     ] {
-        page.head(name, "gauge", "What runs here, as etcd tells it.");
-        page.value(&format!("{name}{{{label}=\"{value}\"}}"), 1);
+        page.gauges(name, "Identity of this member, in the form that etcd reports.").add(&[(label, &value)], 1);
     }
     tls(&mut page, api);
     process(&mut page);
-    page.0
+    page.encode()
 }
 
 /// Elections, and how the leader sees the others.
@@ -276,27 +216,27 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
         monitored.election_storms,
     );
     let members = &status.raft.newest_config.config.members;
-    let label = |id: MemberId| format!("member=\"{}\"", replica_name(members, id));
-    page.head("quorate_replication_lag_bytes", "gauge", "What a replica lacks of this leader's log.");
+    let name = |id: MemberId| replica_name(members, id);
+    let family = page.gauges("quorate_replication_lag_bytes", "Bytes of this leader's log that a replica lacks.");
     for peer in peers {
-        page.value(&format!("quorate_replication_lag_bytes{{{}}}", label(peer.id)), peer.behind_bytes);
+        family.add(&[("member", &name(peer.id))], peer.behind_bytes);
     }
-    page.head("quorate_replica_heartbeat_age_seconds", "gauge", "Since a replica last answered this leader.");
+    let family =
+        page.gauges("quorate_replica_heartbeat_age_seconds", "Time since a replica last answered this leader.");
     for peer in peers {
         // It never did: since this member leads.
         let heard_us = peer.last_ack.map_or(status.led_since_us, |at| at.0);
-        let name = format!("quorate_replica_heartbeat_age_seconds{{{}}}", label(peer.id));
-        page.value(&name, seconds(now_us.saturating_sub(heard_us)));
+        family.add(&[("member", &name(peer.id))], seconds(now_us.saturating_sub(heard_us)));
     }
-    page.head("quorate_replication_lag_seconds", "gauge", "Age of the oldest entry that a replica lacks.");
+    let family = page.gauges("quorate_replication_lag_seconds", "Age of the oldest entry that a replica lacks.");
     for (id, lag) in &monitored.replicas {
-        page.value(&format!("quorate_replication_lag_seconds{{{}}}", label(*id)), seconds(lag.behind_us));
+        family.add(&[("member", &name(*id))], seconds(lag.behind_us));
     }
-    page.head("quorate_replication_lag_alerts_total", "counter", "Times that age rose above 5 s, and above 60 s.");
+    let family =
+        page.counters("quorate_replication_lag_alerts_total", "Times that a replica's lag exceeded 5 s or 60 s.");
     for (id, lag) in &monitored.replicas {
         for ((severity, _), alerts) in LAG_LIMITS_US.iter().zip(&lag.alerts) {
-            let name = "quorate_replication_lag_alerts_total";
-            page.value(&format!("{name}{{{},severity=\"{severity}\"}}", label(*id)), alerts);
+            family.add(&[("member", &name(*id)), ("severity", severity)], *alerts);
         }
     }
 }
@@ -309,62 +249,56 @@ fn replica_name(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> Strin
     if name.is_empty() || is_shared {
         return format!("{:x}", id.0);
     }
-    name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    name.to_owned()
 }
 
 /// Each other member is named by its id, as etcd does.
 fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
     let mut count = |name: &str, label: &str, help: &str, of: fn(&PeerTraffic) -> &AtomicU64| {
-        page.head(name, "counter", help);
+        let family = page.counters(name, help);
         for (id, peer) in traffic {
-            page.value(&format!("{name}{{{label}=\"{:x}\"}}", id.0), of(peer).load(Ordering::Relaxed));
+            family.add(&[(label, &format!("{:x}", id.0))], of(peer).load(Ordering::Relaxed));
         }
     };
     count("etcd_network_peer_sent_bytes_total", "To", "To another member.", |peer| &peer.sent_bytes);
     count("etcd_network_peer_received_bytes_total", "From", "From another member.", |peer| &peer.received_bytes);
     count("etcd_network_peer_sent_failures_total", "To", "Messages that were dropped.", |peer| &peer.unsent);
     let name = "etcd_network_peer_round_trip_time_seconds";
-    page.head(name, "histogram", "From a heartbeat of this leader to its answer.");
+    let family = page.histograms(name, "Round-trip time of this leader's heartbeats.", 6);
     for (id, peer) in traffic {
-        page.durations(name, &format!("To=\"{:x}\",", id.0), &peer.round_trips);
+        family.add_sample(&[("To", &format!("{:x}", id.0))], peer.round_trips.sample());
     }
 }
 
 fn tls(page: &mut Page, api: &Api) {
-    let mut of_each = |name: &str, kind: &str, help: &str, value: &dyn Fn(&Plane) -> Option<i64>| {
-        page.head(name, kind, help);
+    let of_each = |family: &mut PageFamily, value: &dyn Fn(&Plane) -> Option<i64>| {
         for plane in api.tls().planes() {
             if let Some(value) = value(plane) {
-                page.value(&format!("{name}{{plane=\"{}\"}}", plane.role.name()), value);
+                family.add(&[("plane", plane.role.name())], value);
             }
         }
     };
     let count = |number: &AtomicU64| i64::try_from(number.load(Ordering::Relaxed)).ok();
-    of_each(
-        "quorate_tls_certificate_not_after_seconds",
-        "gauge",
-        "When the certificate in use ends, since 1970.",
-        &|p| p.told().map(|told| told.not_after),
-    );
-    of_each("quorate_tls_reloads_total", "counter", "New certificates taken since the start.", &|p| count(&p.reloads));
-    of_each("quorate_tls_reload_failures_total", "counter", "Files that could not be used: the old ones stay.", &|p| {
-        count(&p.reload_failures)
-    });
-    of_each(
-        "quorate_tls_refused_connections_total",
-        "counter",
-        "Connections refused for want of TLS or of a right.",
-        &|p| count(&p.refused),
-    );
+    let family =
+        page.gauges("quorate_tls_certificate_not_after_seconds", "Expiry of the certificate in use, in Unix time.");
+    of_each(family, &|plane| plane.told().map(|told| told.not_after));
+    let family = page.counters("quorate_tls_reloads_total", "Certificate reloads.");
+    of_each(family, &|plane| count(&plane.reloads));
+    let family =
+        page.counters("quorate_tls_reload_failures_total", "Failed reloads; the previous certificate stays in use.");
+    of_each(family, &|plane| count(&plane.reload_failures));
+    let family =
+        page.counters("quorate_tls_refused_connections_total", "Connections refused by TLS or certificate checks.");
+    of_each(family, &|plane| count(&plane.refused));
 }
 
 fn audits(page: &mut Page, findings: &AuditFindings) {
     let checks = findings.checks.load(Ordering::Relaxed);
     page.counter(&["quorate_consistency_checks_total"], "Audits this member has made as the leader.", checks);
     let name = "quorate_consistency_violations_total";
-    page.head(name, "counter", "What those audits found that must never be.");
+    let family = page.counters(name, "Consistency violations found by audits.");
     for kind in ViolationKind::ALL {
-        page.value(&format!("{name}{{type=\"{}\"}}", kind.name()), findings.violations(kind));
+        family.add(&[("type", kind.name())], findings.violations(kind));
     }
 }
 
@@ -403,9 +337,9 @@ fn registers(page: &mut Page, registers: &Registers) {
     );
     let of = |number: &AtomicU64| number.load(Ordering::Relaxed);
     page.counter(&["quorate_register_handovers_total"], "Moves to other members done here.", of(&counts.handovers));
-    page.head("quorate_register_calls_failed_total", "counter", "Calls without a quorum, or refused.");
+    let family = page.counters("quorate_register_calls_failed_total", "Calls without a quorum, or refused.");
     for (call, failed) in [("read", &counts.reads_failed), ("write", &counts.writes_failed)] {
-        page.value(&format!("quorate_register_calls_failed_total{{call=\"{call}\"}}"), of(failed));
+        family.add(&[("call", call)], of(failed));
     }
 }
 
@@ -440,7 +374,7 @@ fn process(page: &mut Page) {
         page.gauge(&["process_start_time_seconds"], "When this process started, since 1970.", seconds(started_us));
     }
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    let used = format!("{}.{:09}", used.tv_sec, used.tv_nsec);
+    let used = used.tv_sec as f64 + used.tv_nsec as f64 / 1e9;
     page.counter(&["process_cpu_seconds_total"], "Time of processors that was used.", used);
 }
 
@@ -464,21 +398,6 @@ mod tests {
         let member = |name: &&str| MemberInfo { name: (*name).to_owned(), ..MemberInfo::default() };
         let members = (10..).map(MemberId).zip(names.iter().map(member)).collect();
         let labels: Vec<String> = (10..15).map(|id| replica_name(&members, MemberId(id))).collect();
-        assert_eq!(labels, ["a", "b", "c", "d", "b\\\"\\\\\\n"]);
-    }
-
-    #[test]
-    fn the_histogram_counts_upwards_and_ends_in_its_count() {
-        let flushes = Durations::default();
-        for took_us in [100, 200, 300, 99_000_000] {
-            flushes.record(took_us);
-        }
-        let mut page = Page(String::new());
-        page.durations("x", "", &flushes);
-        assert!(page.0.contains("x_bucket{le=\"0.000125\"} 1\n"), "{}", page.0);
-        assert!(page.0.contains("x_bucket{le=\"0.000500\"} 3\n"), "{}", page.0);
-        assert!(page.0.contains("x_bucket{le=\"8.000000\"} 3\n"), "{}", page.0);
-        assert!(page.0.contains("x_bucket{le=\"+Inf\"} 4\n"), "{}", page.0);
-        assert!(page.0.contains("x_sum 99.000600\nx_count 4\n"), "{}", page.0);
+        assert_eq!(labels, ["a", "b", "c", "d", names[4]]);
     }
 }
