@@ -75,7 +75,8 @@ fn endpoint(url: &str, files: TlsFiles<'_>) -> Result<Endpoint> {
 
 fn credentials(files: TlsFiles<'_>) -> Result<ClientTlsConfig> {
     let read = |flag: &str, path: &Path| {
-        std::fs::read(path).with_context(|| format!("{flag} {}: it cannot be read", path.display()))
+        let pem = std::fs::read(path).map(|bytes| crate::tls::pem::normalize(&bytes));
+        pem.with_context(|| format!("{flag} {}: it cannot be read", path.display()))
     };
     let authorities = files.cacert.context("give the authorities of the members' certificates by --cacert")?;
     let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read("--cacert", authorities)?));

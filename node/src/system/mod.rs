@@ -7,4 +7,5 @@ pub(crate) mod durations;
 pub(crate) mod ids;
 pub mod memory;
 pub(crate) mod notify;
+pub(crate) mod text;
 pub(crate) mod threads;

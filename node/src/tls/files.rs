@@ -14,16 +14,26 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::anchors::{Anchors, is_version_1};
+use super::pem::normalize;
 use super::roles::{Called, Callers, Facts, Rule};
 use super::speech::Speech;
 
 /// Where the files of one plane are.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Paths {
+    /// The prefix of the flags that set these paths, such as `peer-`.
+    pub prefix: &'static str,
     pub cert: PathBuf,
     pub key: PathBuf,
     /// Authorities. Without them callers show no certificate, and nobody can be dialled.
     pub trusted: Option<PathBuf>,
+}
+
+impl Paths {
+    /// A flag and its value, for error messages.
+    fn named(&self, flag: &str, path: &Path) -> String {
+        format!("--{}{flag} {}", self.prefix, path.display())
+    }
 }
 
 /// The bytes of the files at one time. No `Debug`: one of them is a secret.
@@ -36,11 +46,13 @@ pub(super) struct Content {
 
 impl Content {
     pub(super) fn read(paths: &Paths) -> Result<Content> {
-        let read = |path: &Path| std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
+        let read = |flag: &str, path: &Path| {
+            std::fs::read(path).with_context(|| format!("cannot read {}", paths.named(flag, path)))
+        };
         Ok(Content {
-            cert: read(&paths.cert)?,
-            key: read(&paths.key)?,
-            trusted: paths.trusted.as_deref().map(read).transpose()?,
+            cert: read("cert-file", &paths.cert)?,
+            key: read("key-file", &paths.key)?,
+            trusted: paths.trusted.as_deref().map(|path| read("trusted-ca-file", path)).transpose()?,
         })
     }
 
@@ -74,34 +86,35 @@ fn sha256(parts: &[CertificateDer<'static>]) -> String {
     context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let all = all.with_context(|| format!("{} is not PEM", path.display()))?;
-    ensure!(!all.is_empty(), "{} holds no certificate: write PEM", path.display());
+fn certificates(pem: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize(pem)).collect();
+    let all = all.with_context(|| format!("{file} is not valid PEM"))?;
+    ensure!(!all.is_empty(), "{file} holds no certificate: use a PEM file with a BEGIN CERTIFICATE block");
     Ok(all)
 }
 
 /// Certificates that belong together, or why these do not.
 pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speech) -> Result<Loaded> {
     let provider = &speech.provider;
-    let chain = certificates(&content.cert, &paths.cert)?;
-    // What is wrong with a key is not told further than where it is.
-    let Ok(key) = PrivateKeyDer::from_pem_slice(&content.key) else {
-        bail!("{} holds no private key: write PEM of PKCS#8, PKCS#1 or SEC1", paths.key.display());
+    let (cert_file, key_file) = (paths.named("cert-file", &paths.cert), paths.named("key-file", &paths.key));
+    let chain = certificates(&content.cert, &cert_file)?;
+    // The parser's error could quote the key.
+    let Ok(key) = PrivateKeyDer::from_pem_slice(&normalize(&content.key)) else {
+        bail!("{key_file} holds no private key: use an unencrypted PKCS#8, PKCS#1 or SEC1 key in PEM format");
     };
     ensure!(
         !is_version_1(&chain[0]),
-        "{} is of X.509 version 1, which names no host: make it anew with subjectAltName (openssl x509 -req -extfile …)",
-        paths.cert.display()
+        "{cert_file} is an X.509 version 1 certificate: reissue it with subjectAltName (openssl x509 -req -extfile …)"
     );
-    let facts = Facts::of(&chain[0]).with_context(|| format!("{}", paths.cert.display()))?;
-    let pair = || format!("{} and {} do not belong together", paths.cert.display(), paths.key.display());
+    let facts = Facts::of(&chain[0]).with_context(|| cert_file.clone())?;
+    let pair = || format!("{cert_file} and {key_file} do not belong together");
     let mut roots = RootCertStore::empty();
     let mut trusted = Vec::new();
     if let (Some(pem), Some(path)) = (&content.trusted, &paths.trusted) {
-        trusted = certificates(pem, path)?;
+        let file = paths.named("trusted-ca-file", path);
+        trusted = certificates(pem, &file)?;
         for authority in &trusted {
-            roots.add(authority.clone()).with_context(|| format!("{}: not an authority", path.display()))?;
+            roots.add(authority.clone()).with_context(|| format!("{file}: invalid CA certificate"))?;
         }
     }
     let roots = Arc::new(roots);

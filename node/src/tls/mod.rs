@@ -9,6 +9,7 @@ mod anchors;
 mod args;
 mod files;
 mod participants;
+pub(crate) mod pem;
 mod roles;
 mod served;
 mod speech;
@@ -287,7 +288,7 @@ pub struct Tls {
 struct Flags<'a> {
     role: Role,
     /// Before `cert-file` and so on.
-    prefix: &'a str,
+    prefix: &'static str,
     cert: &'a Option<PathBuf>,
     key: &'a Option<PathBuf>,
     trusted: &'a Option<PathBuf>,
@@ -334,9 +335,8 @@ impl Flags<'_> {
             common_names: self.common_names.to_vec(),
             participants: (self.role == Role::Client).then(|| participants.clone()),
         };
-        let paths = Paths { cert: cert.clone(), key: key.clone(), trusted: self.trusted.clone() };
+        let paths = Paths { prefix, cert: cert.clone(), key: key.clone(), trusted: self.trusted.clone() };
         Plane::open(rule, first, paths, self.speech.clone())
-            .with_context(|| format!("--{prefix}cert-file, --{prefix}key-file, --{prefix}trusted-ca-file"))
     }
 }
 

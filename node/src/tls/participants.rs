@@ -66,7 +66,7 @@ impl Participant {
             "begin with the name that the members of that cluster have as --tls-cluster"
         );
         let authorities: Result<Vec<CertificateDer<'static>>, _> =
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+            CertificateDer::pem_slice_iter(&super::pem::normalize(pem.as_bytes())).collect();
         let authorities = authorities.context("what follows the name of the cluster is not PEM")?;
         ensure!(
             (1..=AUTHORITIES_MAX).contains(&authorities.len()),

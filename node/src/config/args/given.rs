@@ -12,6 +12,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, Error};
 
 use super::etcd::{self, Here};
+use super::yaml;
 
 const CONFIG_FILE: &str = "config-file";
 /// Answered by clap, whatever else is said.
@@ -80,8 +81,19 @@ impl Ours<'_> {
         ours.or_else(|| etcd::flag(name).map(|flag| flag.is_switch)).or((name == CONFIG_FILE).then_some(false))
     }
 
-    fn is_duration(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|arg| arg.get_value_parser().type_id() == TypeId::of::<Duration>())
+    /// Converts a YAML boolean or number to the syntax of the flag. Text flags are left alone: a member may be named `no`.
+    fn typed(&self, name: &str, value: &serde_json::Value) -> Option<String> {
+        if self.is_switch(name)? {
+            return yaml::boolean(value).map(|is_on| is_on.to_string());
+        }
+        let kind = self.0.get(name)?.get_value_parser().type_id();
+        let number = yaml::number(value)?;
+        if kind == TypeId::of::<Duration>() {
+            // In etcd's file, a duration without a unit is in nanoseconds.
+            return Some(number + "ns");
+        }
+        let is_integer = [TypeId::of::<u64>(), TypeId::of::<i64>(), TypeId::of::<usize>()].iter().any(|id| kind == *id);
+        (is_integer || name == "auto-compaction-retention").then_some(number)
     }
 
     /// The flag that a name was meant for, if it is mistyped. Hardly any short word is far from every other.
@@ -231,10 +243,8 @@ fn of_no_flag(ours: &Ours<'_>, around: &Around<'_>) -> Vec<String> {
 fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<String>) -> Result<Values, Error> {
     let wrong = |why: String| refusal(format!("--{CONFIG_FILE} {path:?}: {why}"));
     let text = (around.file)(path).map_err(|error| wrong(error.to_string()))?;
-    let keys: Option<BTreeMap<String, serde_json::Value>> =
-        serde_yaml_ng::from_str(&text).map_err(|error| wrong(error.to_string()))?;
     let mut values = Values::new();
-    for (key, value) in keys.unwrap_or_default() {
+    for (key, value) in yaml::mapping(&text).map_err(wrong)? {
         let entries = match value {
             serde_json::Value::Object(group) => {
                 group.into_iter().map(|(inner, value)| (grouped(&key, &inner), value)).collect()
@@ -243,22 +253,18 @@ fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<S
         };
         for (key, value) in entries {
             let name = ours.settled(&key);
-            let text = plain(&value);
+            let text = ours.typed(name, &value).or_else(|| plain(&value));
             if text.as_ref().is_some_and(String::is_empty) {
                 continue;
             }
             if ours.is_switch(name).is_none() {
                 if let Some(flag) = ours.meant_by(name) {
-                    return Err(wrong(format!("nobody knows the key {key:?}: write {flag:?}, or leave it out")));
+                    return Err(wrong(format!("unknown key {key:?}: did you mean {flag:?}?")));
                 }
                 remarks.push(format!("{key:?} in {path} has no effect: no flag has this name"));
                 continue;
             }
-            let mut text = text.ok_or_else(|| wrong(format!("{key} is neither a value nor a list: write one")))?;
-            // Go's durations are numbers of nanoseconds, and etcd takes nothing else here.
-            if value.is_number() && ours.is_duration(name) {
-                text.push_str("ns");
-            }
+            let text = text.ok_or_else(|| wrong(format!("{key} must be a single value or a list")))?;
             values.insert(name.to_owned(), Value { text, place: path.to_owned() });
         }
     }

@@ -5,6 +5,7 @@ mod given;
 #[cfg(test)]
 mod tests;
 pub(crate) mod units;
+mod yaml;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -198,7 +199,7 @@ impl Args {
         let variables =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         let variables = variables.collect();
-        let around = Around { variables: &variables, file: &|path| std::fs::read_to_string(path) };
+        let around = Around { variables: &variables, file: &|path| crate::system::text::decode(&std::fs::read(path)?) };
         let read = words
             .map_err(|word| Error::raw(ErrorKind::InvalidUtf8, format!("{word:?} is not UTF-8\n")))
             .and_then(|words| Args::read(words, &around));

@@ -267,3 +267,35 @@ fn the_version_limit_comes_from_any_source_and_must_be_known() {
         assert!(["--max-cluster-version", bad, "from 0.1"].iter().all(|part| error.contains(part)), "{error}");
     }
 }
+
+#[test]
+fn a_file_may_use_yaml_1_1_and_empty_documents() {
+    let from = |file: &str| read(&["--config-file=etcd.yaml"], &[], file);
+    for number in ["8e+07", "80_000_000", "80000000.0", "'80000000'", "0x4C4B400"] {
+        let args = from(&format!("---\n# empty\n---\nquota-backend-bytes: {number}\r\n---\n")).expect(number);
+        assert_eq!(args.quota_backend_bytes, 80_000_000, "{number}");
+    }
+    let file = "
+name: no
+initial-cluster-token: 1_000
+lease-reads: Yes
+enable-pprof: off
+audit-interval: 2e+09
+client-transport-security: &tls {cert-file: c.pem, trusted-ca-file: ca.pem}
+peer-transport-security: {<<: *tls, cert-file: p.pem}
+";
+    let args = from(file).expect("valid");
+    assert_eq!((args.name.as_str(), args.initial_cluster_token.as_str()), ("no", "1_000"));
+    assert_eq!((args.lease_reads, args.audit_interval, args.remarks.len()), (true, Duration::from_secs(2), 0));
+    assert_eq!((args.tls.peer_cert_file, args.tls.peer_trusted_ca_file), (Some("p.pem".into()), Some("ca.pem".into())));
+    assert_eq!(from("").expect("empty").name, "default");
+    for (file, part) in [
+        ("snapshot-count: 1.5", "snapshot-count"),
+        ("lease-reads: maybe", "lease-reads"),
+        ("name: a\n---\nname: b", "more than one"),
+        ("name: a\n  b: c", "line 2"),
+    ] {
+        let error = from(file).expect_err(file);
+        assert!(error.contains(part) && error.contains("etcd.yaml"), "{error}");
+    }
+}

@@ -31,7 +31,7 @@ fn loaded(cert: &str, key: &KeyPair, trusted: &Authority, args: &TlsArgs) -> Res
         key: key.serialize_pem().into_bytes(),
         trusted: Some(trusted.pem().into_bytes()),
     };
-    let paths = Paths { cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
+    let paths = Paths { prefix: "", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
     let rule = Rule { role: Role::Client, cluster: None, common_names: Vec::new(), participants: None };
     load(&content, &paths, &rule, &Speech::with_clients(args)?)
 }
@@ -155,4 +155,33 @@ fn older_tls_is_spoken_unless_it_is_ruled_out() {
         let error = load(&args).err().expect("refused").to_string();
         assert!(error.contains(words), "{error}");
     }
+}
+
+#[test]
+fn edited_pem_files_load_the_same_certificates() {
+    let (ours, other) = (authority("ours"), authority("other"));
+    let paths = Paths { prefix: "peer-", cert: "c".into(), key: "k".into(), trusted: Some("t".into()) };
+    let rule = Rule { role: Role::Peer, cluster: None, common_names: Vec::new(), participants: None };
+    let hashes = |content: &Content| {
+        load(content, &paths, &rule, &Speech::newest(false)).map(|loaded| (loaded.leaf_sha256, loaded.trust_sha256))
+    };
+    let edited = |edit: fn(String) -> Vec<u8>| Content {
+        cert: edit(ours.pem()),
+        key: edit(ours.key().serialize_pem()),
+        trusted: Some([edit(other.pem()), edit(ours.pem())].concat()),
+    };
+    let plain = edited(String::into_bytes);
+    let edits: [fn(String) -> Vec<u8>; 6] = [
+        |pem| format!("\u{feff}{pem}").into(),
+        |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |pem| pem.replace('\n', "\r\n").into(),
+        |pem| pem.replace('\n', " \n\t").into(),
+        |pem| pem.trim_end().into(),
+        |pem| [b"# Z\xfcrich\nBag Attributes\n", pem.as_bytes()].concat(),
+    ];
+    for (at, edit) in edits.into_iter().enumerate() {
+        assert_eq!(hashes(&edited(edit)).expect("valid"), hashes(&plain).expect("valid"), "edit {at}");
+    }
+    let error = hashes(&Content { key: plain.cert.clone(), ..plain }).expect_err("no key").to_string();
+    assert!(error.starts_with("--peer-key-file k "), "{error}");
 }

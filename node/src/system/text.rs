@@ -1,0 +1,37 @@
+//! Text files as editors and shells save them: UTF-8, or UTF-16 with a byte order mark.
+
+use std::io;
+
+/// Decodes a file and removes its byte order mark.
+pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
+    let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{what}: save the file as UTF-8"));
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, rest) = bytes.as_chunks();
+        let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
+        text.ok().filter(|_| rest.is_empty()).ok_or_else(|| invalid("invalid UTF-16"))
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).map(str::to_owned).map_err(|error| {
+            let line = rest[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
+            invalid(&format!("invalid UTF-8 in line {line}"))
+        }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_marks_select_the_encoding() {
+        let marked = "\u{feff}name: é\n";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+        for bytes in [marked.into(), marked[3..].into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(decode(&bytes).expect("text"), "name: é\n");
+        }
+        assert!(decode(b"a: b\nname: \xe9").is_err_and(|error| error.to_string().contains("line 2")));
+        assert!(decode(b"\xff\xfea").is_err());
+    }
+}
