@@ -21,7 +21,7 @@ use crate::writer::read_all;
 
 const ROUNDS: u32 = 50;
 /// What a member logs that can never be one again.
-const SILENCED: &str = "this member must not speak any more";
+const SILENCED: &str = "this member has halted permanently";
 /// Flips on one cluster: damage that nothing has read yet stays, and the history grows.
 const ROUNDS_PER_CLUSTER: u32 = 50;
 const BITS_MAX: u64 = 3;

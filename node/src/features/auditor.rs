@@ -42,8 +42,10 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
         };
         // A later one is of another leader's auditor.
         if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
-            let seen = seen.map_or_else(|| "nothing".to_owned(), |seen| format!("the mark of entry {}", seen.index));
-            let text = format!("member {member} showed {seen} after entry {} was acknowledged", mark.index);
+            let seen = seen
+                .map_or_else(|| "no probe write".to_owned(), |seen| format!("the probe write at index {}", seen.index));
+            let text =
+                format!("stale read: member {member} returned {seen} after index {} was acknowledged", mark.index);
             violations.push(AuditViolation { kind, text });
         }
         if let Some(hash) = state_hash {
@@ -166,8 +168,11 @@ mod tests {
         let kinds: Vec<_> = found.iter().map(|(kind, _)| *kind).collect();
         use ViolationKind::{Linearizability, ReadYourWrites};
         assert_eq!(kinds, [Linearizability, ReadYourWrites, Linearizability]);
-        assert_eq!(found[0].1, "member 1 showed the mark of entry 40 after entry 50 was acknowledged");
-        assert_eq!(found[2].1, "member 3 showed nothing after entry 50 was acknowledged");
+        assert_eq!(
+            found[0].1,
+            "stale read: member 1 returned the probe write at index 40 after index 50 was acknowledged"
+        );
+        assert_eq!(found[2].1, "stale read: member 3 returned no probe write after index 50 was acknowledged");
     }
 
     #[test]

@@ -163,7 +163,7 @@ async fn recover(
         Err(_) => None,
     };
     let Some(why) = why else { return recovered };
-    tracing::error!("this member must not speak any more: {why}");
+    tracing::error!("this member has halted permanently: {why}");
     lost.send_replace(why);
     interrupts.next().await;
     Ok(None)

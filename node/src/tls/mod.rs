@@ -322,7 +322,7 @@ impl Flags<'_> {
         let must_check = self.asks_for_certificates || self.role != Role::Client || !self.common_names.is_empty();
         ensure!(
             self.trusted.is_some() || !must_check,
-            "callers of the {} port show certificates: give the authorities by --{prefix}trusted-ca-file",
+            "the {} port requires client certificates: set --{prefix}trusted-ca-file",
             self.role.name()
         );
         if !speaks_tls {

@@ -96,13 +96,12 @@ async fn a_copy_of_a_data_directory_halts_with_its_original() {
     std::fs::remove_dir_all(&original).expect("removable");
     std::fs::rename(&copy, &original).expect("renamable");
     cluster.run(2, "new");
-    until("the second one is told", || async { cluster.log(2).contains("must not speak any more").then_some(()) })
-        .await;
+    until("the second one is told", || async { cluster.log(2).contains("has halted permanently").then_some(()) }).await;
     // And for ever: whichever starts is halted.
     cluster.members[2].kill();
     cluster.run(2, "new");
     until("it is told again", || async {
-        (cluster.log(2).matches("must not speak any more").count() > 1).then_some(())
+        (cluster.log(2).matches("has halted permanently").count() > 1).then_some(())
     })
     .await;
     cluster.members[0].put_surely("k2", "the others go on").await;

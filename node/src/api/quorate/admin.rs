@@ -27,7 +27,7 @@ fn to_wire(at: ConfigId) -> pb::ConfigId {
 
 fn from_wire(at: Option<pb::ConfigId>) -> Result<ConfigId, Status> {
     let at = at.ok_or_else(|| {
-        Status::invalid_argument("expect is not given: read committed_config_at by Status and send it along")
+        Status::invalid_argument("field \"expect\" is required: set it to committed_config_at from Status")
     })?;
     Ok(ConfigId { incarnation: at.incarnation, term: at.term, index: at.index })
 }

@@ -146,8 +146,8 @@ pub(crate) async fn change_members(
                 return changed;
             }
         } else if is_late {
-            tracing::warn!(%leaving, "a voter stays because it holds registers that have not arrived at their new members yet; if those that have not \
-                     answered are gone for good, set {REGISTERS_LOST}ID to yes for each");
+            tracing::warn!(%leaving, "cannot remove this voter until its registers are copied to the new members; if unreachable \
+                members are permanently lost, set {REGISTERS_LOST}ID to yes for each");
             return Err(CallError::Refused(Refusal::ChangeInFlight));
         }
         sleep(CHANGE_POLL).await;

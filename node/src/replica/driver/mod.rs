@@ -234,9 +234,7 @@ impl Driver {
             }
             DriverInput::WriteFailed { error } => self
                 .stop_speaking(now, &format!("the log failed, so this member may promise nothing any more: {error}")),
-            DriverInput::Halt { why } => {
-                self.stop_speaking(now, &format!("this member must not speak any more: {why}"))
-            }
+            DriverInput::Halt { why } => self.stop_speaking(now, &format!("this member has halted permanently: {why}")),
             DriverInput::TooOld { why } => self.stop_speaking(now, &why),
         }
     }
@@ -367,9 +365,9 @@ impl Driver {
     fn halt(&self, why: &str) -> anyhow::Error {
         let file = &self.out.halted;
         match crate::system::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
-            Ok(()) => anyhow::anyhow!("this member must not speak any more: {why}"),
+            Ok(()) => anyhow::anyhow!("this member has halted permanently: {why}"),
             Err(error) => anyhow::anyhow!(
-                "this member must not speak any more: {why}; and that cannot be noted in {}: {error}",
+                "this member has halted permanently: {why}; and that cannot be noted in {}: {error}",
                 file.display()
             ),
         }
