@@ -403,3 +403,15 @@ async fn who_has_no_grpc_calls_by_json() {
     cluster.members[0].put("foo", "new").await.expect("a write");
     assert!(lines.any(|line| line.contains(r#""value":"bmV3""#)));
 }
+
+/// Bitnami's image starts a member that has data, and goes on only once it has read this.
+#[tokio::test]
+async fn a_member_says_that_it_meets_the_others_in_the_words_of_etcd() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.leader().await;
+    until("each has said it", || async {
+        let says = |at| cluster.log(at).contains("established TCP streaming connection with remote peer");
+        (0..3).all(says).then_some(())
+    })
+    .await;
+}

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use crate::common::{Cluster, until};
+use crate::common::{Cluster, Member, until};
 use quorate_proto::admin::v1::ActivateRequest;
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest};
 use tonic::Code;
 
@@ -190,4 +192,126 @@ async fn a_seed_serves_nobody_until_it_is_activated_and_then_for_good() {
     cluster.run(0, "new");
     cluster.members[0].put_surely("k1", "v").await;
     cluster.await_count(0, 2).await;
+}
+
+async fn add_learner(cluster: &Cluster, by: usize, at: usize) -> u64 {
+    let peer_ur_ls = vec![cluster.members[at].peer_url()];
+    let added = until("a learner is added", || async {
+        let request = MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner: true };
+        cluster.members[by].cluster().member_add(request).await.ok()
+    });
+    added.await.into_inner().member.expect("the new member").id
+}
+
+#[tokio::test]
+async fn a_learner_answers_what_is_asked_of_itself() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.members[0].put_surely("k", "v").await;
+    let at = cluster.add();
+    let id = add_learner(&cluster, 0, at).await;
+    cluster.run(at, "existing");
+    cluster.await_count(at, 1).await;
+
+    let learner = &cluster.members[at];
+    let mut maintenance = learner.maintenance();
+    maintenance.defragment(pb::DefragmentRequest {}).await.expect("there is nothing to close");
+    maintenance.hash(pb::HashRequest {}).await.expect("it knows its state");
+    maintenance.alarm(pb::AlarmRequest::default()).await.expect("it knows what stands");
+    let hash = |member: &Member| {
+        let mut maintenance = member.maintenance();
+        async move { maintenance.hash_kv(pb::HashKvRequest { revision: 2 }).await.expect("hashes").into_inner().hash }
+    };
+    assert_eq!(hash(learner).await, hash(&cluster.members[0]).await);
+    let list = learner.cluster().member_list(MemberListRequest { linearizable: false }).await.expect("lists");
+    assert!(list.into_inner().members.iter().any(|member| member.id == id && member.is_learner));
+    let write = learner.put("k", "w").await.expect_err("it has no vote");
+    assert_eq!(write.code(), Code::FailedPrecondition);
+
+    // Other addresses do not make it a voter, nor keep it from becoming one.
+    let peer_ur_ls = vec![learner.peer_url(), "http://localhost:1".to_owned()];
+    cluster.members[0].cluster().member_update(pb::MemberUpdateRequest { id, peer_ur_ls }).await.expect("updates");
+    let list = cluster.members[0].cluster().member_list(MemberListRequest::default()).await.expect("lists");
+    let told = list.into_inner().members.into_iter().find(|member| member.id == id).expect("it is a member");
+    assert_eq!((told.is_learner, told.peer_ur_ls.len()), (true, 2));
+    until("it is promoted", || async {
+        cluster.members[0].cluster().member_promote(MemberPromoteRequest { id }).await.ok()
+    })
+    .await;
+    cluster.members[at].put_surely("k", "w").await;
+}
+
+#[tokio::test]
+async fn a_member_comes_in_while_another_is_down_and_that_one_comes_back_as_a_new_one() {
+    let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
+    for n in 0..100 {
+        cluster.members[0].put_surely(&format!("k{n}"), "v").await;
+    }
+    let list = cluster.members[0].cluster().member_list(MemberListRequest::default()).await.expect("lists");
+    let named = |name: &str| list.get_ref().members.iter().find(|member| member.name == name).map(|member| member.id);
+    let lost = until("its name is known", || async { named("m2") }).await;
+    cluster.members[2].kill();
+
+    let fourth = cluster.add();
+    let mut ids = vec![lost];
+    for at in [fourth, 2] {
+        if at == 2 {
+            until("the lost one is removed", || async {
+                cluster.members[0].cluster().member_remove(MemberRemoveRequest { id: lost }).await.ok()
+            })
+            .await;
+            std::fs::remove_dir_all(cluster.data_dir(2)).expect("wiped");
+        }
+        let id = add_learner(&cluster, 0, at).await;
+        assert!(!ids.contains(&id), "no id is used twice");
+        ids.push(id);
+        cluster.run(at, "existing");
+        until("it is promoted", || async {
+            cluster.members[0].cluster().member_promote(MemberPromoteRequest { id }).await.ok()
+        })
+        .await;
+        cluster.await_count(at, 100).await;
+    }
+    cluster.members[2].put_surely("k100", "by who came back").await;
+}
+
+#[tokio::test]
+async fn a_member_that_was_paused_tells_nothing_old() {
+    let cluster = Cluster::start(3, &[]);
+    cluster.members[0].put_surely("k", "0").await;
+    for round in 1..=3 {
+        let paused = cluster.leader().await;
+        let awake = (paused + 1) % 3;
+        cluster.members[paused].signal("STOP");
+        let value = round.to_string();
+        cluster.members[awake].put_surely("k", &value).await;
+        // It waits in the socket of who sleeps, and is the first that it reads.
+        let (read, ()) = tokio::join!(cluster.members[paused].get("k"), async {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            cluster.members[paused].signal("CONT");
+        });
+        if let Ok(read) = read {
+            assert_eq!(read, Some(value), "asked after the write was acknowledged");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_last_member_says_that_nobody_leads_and_keeps_its_clients() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.members[0].put_surely("k", "v").await;
+    cluster.await_count(2, 1).await;
+    cluster.members[0].kill();
+    cluster.members[1].kill();
+    let mut kv = cluster.members[2].kv();
+    let request = pb::RangeRequest { key: "k".into(), ..Default::default() };
+    let refused = until("it knows that nobody leads", || {
+        let (mut kv, request) = (kv.clone(), request.clone());
+        async move { kv.range(request).await.err().filter(|status| status.message() == "etcdserver: no leader") }
+    });
+    assert_eq!(refused.await.code(), Code::Unavailable);
+    let add = MemberAddRequest { peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()], is_learner: true };
+    let refused = cluster.members[2].cluster().member_add(add).await.expect_err("nobody leads");
+    assert_eq!(refused.message(), "etcdserver: no leader");
+    let own = kv.range(pb::RangeRequest { serializable: true, ..request }).await.expect("its own state it tells");
+    assert_eq!(own.into_inner().kvs[0].value, "v");
 }

@@ -1,0 +1,56 @@
+//! The metrics page of running members.
+
+use std::collections::BTreeSet;
+
+use crate::common::{Cluster, Member, http, until};
+use quorate_proto::admin::v1::Progress;
+
+/// Names of all series, without what a restart or a client may add to them.
+fn metrics(member: &Member) -> BTreeSet<String> {
+    let (_, page) = http(member.client_address(), "/metrics").expect("a response");
+    let names = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    names.map(str::to_owned).collect()
+}
+
+#[tokio::test]
+async fn no_metric_waits_for_its_first_event() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    until("it answers", || async { if member.refuses_clients() { None } else { Some(()) } }).await;
+    let first = metrics(member);
+    assert!(first.len() > 30, "{first:?}");
+    member.put_surely("k", "v").await;
+    member.put("", "v").await.expect_err("a key is needed");
+    for path in ["/health", "/readyz", "/livez", "/nothing"] {
+        http(member.client_address(), path).expect("a response");
+    }
+    assert_eq!(metrics(member), first);
+}
+
+#[tokio::test]
+async fn the_operator_is_told_what_metrics_say() {
+    let mut cluster = Cluster::start(3, &["--audit-interval=50ms"]);
+    let leader = cluster.leader().await;
+    cluster.members[leader].put_surely("k", "v").await;
+    // Back again, it sees who leads, and no election.
+    let late = (leader + 1) % 3;
+    cluster.members[late].kill();
+    cluster.run(late, "existing");
+    for member in &cluster.members {
+        until("both say the same", || async {
+            let status = member.status().await.filter(|status| status.leader_id != 0)?;
+            let (_, page) = http(member.client_address(), "/metrics")?;
+            let value = |name: &str| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+            let counted = (value("quorate_elections_total ")?, value("quorate_pending_entries ")?);
+            (counted == (status.elections, status.pending_entries)).then_some(())
+        })
+        .await;
+    }
+    until("the leader says how old its last audit is, and how far the others are", || async {
+        let status = cluster.members[cluster.leader().await].status().await?;
+        let is_audited = status.audit_age_ms.is_some_and(|age| age < 10_000);
+        let is_known = |peer: &Progress| peer.behind_bytes.is_some() && peer.behind_ms.is_some();
+        (is_audited && status.progress.len() == 2 && status.progress.iter().all(is_known)).then_some(())
+    })
+    .await;
+}
