@@ -86,7 +86,7 @@ mod tests {
         for (mode, text) in [
             (CompactionMode::Periodic, "-1"),
             (CompactionMode::Periodic, "10 minutes"),
-            (CompactionMode::Periodic, "5d"),
+            (CompactionMode::Periodic, "5x"),
             (CompactionMode::Periodic, "h"),
             (CompactionMode::Revision, "10m"),
         ] {

@@ -199,7 +199,7 @@ fn what_is_refused_names_itself_its_value_and_a_remedy() {
         (&["--discovery=https://d/1"], &["--discovery=https://d/1", "--initial-cluster"]),
         (&["--listen-client-url=http://h:1"], &["--listen-client-url", "--listen-client-urls"]),
         (&["--quota-backend-bytes=2Gi"], &["--quota-backend-bytes", "2Gi"]),
-        (&["--watch-progress-notify-interval=5"], &["--watch-progress-notify-interval", "10s"]),
+        (&["--watch-progress-notify-interval=5"], &["--watch-progress-notify-interval", "1.5s"]),
         (&["--name=a,b"], &["--name", "a,b"]),
         (
             &["--listen-client-urls=unix:///run/etcd"],
