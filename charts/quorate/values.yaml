@@ -1,7 +1,7 @@
 # The operator's image; it holds the member program too.
 image:
   repository: quorate
-  # The chart's appVersion when empty.
+  # The chart's appVersion when empty. Quote a tag that YAML would change, such as "1.0" or "007".
   tag: ""
   pullPolicy: IfNotPresent
 # For the operator's own pod; clusters have spec.imagePullSecrets.
@@ -84,12 +84,16 @@ rbac:
   aggregateClusterRoles: true
 # false: the definition is installed and upgraded by other means.
 installCRDs: true
+# With installCRDs, install admission policies that keep `helm rollback` from downgrading the CRDs, which would erase newer fields.
+preventCRDDowngrade: true
 
 # For Prometheus and Grafana; nothing is made unless it is asked for here.
 monitoring:
   # Labels that the Prometheus selects monitors and rules by, such as release: kube-prometheus-stack
   labels: {}
   interval: 30s
+  # Namespaces that get their own PodMonitor and PrometheusRule, for a Prometheus that ignores namespace selectors, as on OpenShift.
+  namespaces: []
   # A PodMonitor of the operator's own metrics.
   operator:
     enabled: false
