@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"slices"
 	"strings"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -24,8 +25,24 @@ func with(ctx context.Context, pairs ...string) context.Context {
 // told keeps what the members say besides their answers.
 var told metadata.MD
 
+// seen is the newest session token. A lagging member may return an older one.
+var seen string
+
+// position orders the tokens of one cluster. A token is CLUSTER.INCARNATION.INDEX.
+func position(token string) []uint64 {
+	var cluster, incarnation, index uint64
+	if _, err := fmt.Sscanf(token, "%x.%d.%d", &cluster, &incarnation, &index); err != nil {
+		return nil
+	}
+	return []uint64{incarnation, index}
+}
+
 func listen(ctx context.Context, method string, request, answer any, conn *grpc.ClientConn, call grpc.UnaryInvoker, options ...grpc.CallOption) error {
-	return call(ctx, method, request, answer, conn, append(options, grpc.Trailer(&told))...)
+	err := call(ctx, method, request, answer, conn, append(options, grpc.Trailer(&told))...)
+	if token := header("quorate-session"); slices.Compare(position(token), position(seen)) > 0 {
+		seen = token
+	}
+	return err
 }
 
 func header(name string) string { return strings.Join(told.Get(name), "") }
@@ -47,7 +64,6 @@ func main() {
 	fmt.Println("refused:", err)
 
 	// A read that holds this write, whichever member answers it.
-	seen := header("quorate-session")
 	read, err := client.Get(with(ctx, "quorate-session", seen), "orders/1", clientv3.WithSerializable())
 	check(err)
 	fmt.Println("read", string(read.Kvs[0].Value))
@@ -69,7 +85,10 @@ func main() {
 	check(lock.Lock(ctx))
 	key, err := client.Get(ctx, lock.Key())
 	check(err)
-	incarnation := strings.Split(header("quorate-session"), ".")[1]
+	if len(key.Kvs) == 0 {
+		log.Fatal("the lock is not held")
+	}
+	incarnation := strings.Split(seen, ".")[1]
 	fenced := with(ctx, "quorate-fence", fmt.Sprintf("%s@%s.%d", lock.Key(), incarnation, key.Kvs[0].CreateRevision))
 	_, err = client.Put(fenced, "inventory/stock", "41")
 	check(err)

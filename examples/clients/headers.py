@@ -14,10 +14,13 @@ class Listener(grpc.UnaryUnaryClientInterceptor):
     """Keeps what the members say besides their answers."""
 
     told = {}
+    session = None  # The newest session token. A lagging member may return an older one.
 
     def intercept_unary_unary(self, call, details, request):
         answer = call(details, request)
         self.told = dict(answer.trailing_metadata() or ())
+        tokens = filter(None, [self.session, self.told.get("quorate-session")])
+        self.session = max(tokens, key=lambda token: [int(part) for part in token.split(".")[1:]], default=None)
         return answer
 
 
@@ -40,7 +43,7 @@ def main():
     refused(lambda: client.put("orders/1", "lost"))
 
     # A read that holds this write, whichever member answers it.
-    client.metadata = [("quorate-session", listener.told["quorate-session"])]
+    client.metadata = [("quorate-session", listener.session)]
     print("read", client.get("orders/1", serializable=True)[0].decode())
 
     # A write that is made once, however often it is sent.
@@ -55,8 +58,11 @@ def main():
     # This package makes one key for each lock. All keys in one directory count as one line for one lock, so each lock has its own.
     lock = client.lock("inventory/stock/lock", ttl=30)
     lock.acquire()
-    _, key = client.get(lock.key)
-    incarnation = listener.told["quorate-session"].split(".")[1]
+    holder, key = client.get(lock.key)
+    # If this process paused until its lease expired, the key now belongs to the next holder, and so would the fence.
+    if holder != lock.uuid:
+        sys.exit("the lock is not held")
+    incarnation = listener.session.split(".")[1]
     fence = [("quorate-fence", f"{lock.key}@{incarnation}.{key.create_revision}")]
     client.metadata = fence
     client.put("inventory/stock", "41")

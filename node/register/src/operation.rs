@@ -66,7 +66,9 @@ pub enum Unreached {
     /// Not one member was asked to hold it.
     #[error("write quorum not reached: {0}; nothing was written")]
     NotWritten(Count),
-    #[error("write quorum not reached: {0}; whether it is written is unknown, and a later read tells")]
+    #[error(
+        "write quorum not reached: {0}; whether it is written is unknown: it may take effect at any later time, even after a read has missed it"
+    )]
     Unknown(Count),
     /// Registers moved on meanwhile: whoever brings them to their new members begins anew.
     #[error("the registers have moved on to epoch {0}")]
