@@ -117,6 +117,13 @@ impl FromStr for SessionToken {
 }
 
 impl SessionToken {
+    /// The token for the response to a request that carried `sent`. A lagging member must not move a client back.
+    #[must_use]
+    pub fn at_least(self, sent: SessionToken) -> SessionToken {
+        let is_ahead = (sent.incarnation, sent.index) > (self.incarnation, self.index);
+        if sent.cluster_id == self.cluster_id && is_ahead { sent } else { self }
+    }
+
     /// The entry that it names in the history of this cluster.
     ///
     /// # Errors

@@ -48,7 +48,8 @@ pub enum AcceptorAnswer {
 /// Begins to take over: gives a ballot that this cluster has never used. None: there is nothing to take over, or no higher ballot.
 pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Option<Ballot> {
     let known = tables.participation(message.id).filter(|known| known.state == ParticipantState::Prepared)?;
-    let acceptor = known.acceptor.as_ref()?;
+    // After a restore the next ballot may be one that the lost history already used for another value.
+    let acceptor = known.acceptor.as_ref().filter(|_| known.history == message.own)?;
     let ballot = Ballot { round: acceptor.promised.round.checked_add(1)?, proposer: message.own.cluster };
     let acceptor = Acceptor { promised: ballot, ..acceptor.clone() };
     tables.set_participation(message.id, Some(Participation { acceptor: Some(acceptor), ..known }));

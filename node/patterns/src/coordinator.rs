@@ -90,6 +90,8 @@ pub struct Enlisted {
     pub results: Bytes,
     /// At which it has committed, by its own count. 0 until then.
     pub revision: i64,
+    /// An administrator declared it destroyed, so the coordinator no longer waits for it.
+    pub is_abandoned: bool,
 }
 
 /// The record of a transaction.
@@ -127,6 +129,10 @@ pub enum CoordinatorStep {
     Finish { revisions: Vec<i64> },
     /// Only from before the decision.
     Abort { why: String },
+    /// Records a decision that the protocol can no longer reach. See [`crate::resolution`].
+    Impose { commits: bool, why: String },
+    /// Stops waiting for the named participants to apply the decision.
+    Abandon { names: Vec<String> },
 }
 
 impl TransactionRecord {
@@ -138,6 +144,11 @@ impl TransactionRecord {
             TransactionState::PreCommitted | TransactionState::Committing | TransactionState::Committed => Some(true),
             TransactionState::Aborting | TransactionState::Aborted => Some(false),
         }
+    }
+
+    /// Whether the record is still waiting for votes.
+    pub fn is_voting(&self) -> bool {
+        matches!(self.state, TransactionState::Initiated | TransactionState::Preparing)
     }
 
     /// # Errors
@@ -156,6 +167,8 @@ impl TransactionRecord {
             CoordinatorStep::Finish { revisions } => {
                 matches!(self.state, Committing | Aborting) && revisions.len() == self.participants.len()
             }
+            CoordinatorStep::Impose { .. } => self.decision().is_none(),
+            CoordinatorStep::Abandon { .. } => self.decision().is_some() && !self.state.is_over(),
             CoordinatorStep::Abort { .. } => {
                 matches!(self.state, Initiated | Preparing)
                     || (planted!(VictimAfterDecision) && matches!(self.state, Prepared | Committing))
@@ -179,11 +192,19 @@ impl TransactionRecord {
             CoordinatorStep::Commit => self.state = Committing,
             CoordinatorStep::Finish { revisions } => {
                 self.state = if self.state == Committing { Committed } else { Aborted };
-                for (one, revision) in self.participants.iter_mut().zip(revisions) {
+                // The share of an abandoned participant is kept, so that it can be applied by hand.
+                for (one, revision) in self.participants.iter_mut().zip(revisions).filter(|(one, _)| !one.is_abandoned)
+                {
                     (one.revision, one.operations) = (revision, Bytes::new());
                 }
             }
             CoordinatorStep::Abort { why } => (self.state, self.why) = (Aborting, why),
+            CoordinatorStep::Impose { commits, why } => {
+                (self.state, self.why) = (if commits { Committing } else { Aborting }, why);
+            }
+            CoordinatorStep::Abandon { names } => {
+                self.participants.iter_mut().for_each(|one| one.is_abandoned |= names.contains(&one.name));
+            }
         }
         Ok(())
     }
@@ -313,13 +334,14 @@ fn count_accepts(record: &TransactionRecord, attempt: &Attempt) -> NextMoves {
 }
 
 fn unanswered(record: &TransactionRecord, attempt: &Attempt, question: Question) -> Vec<(usize, Question)> {
-    (0..record.participants.len()).filter(|at| !attempt.done.contains_key(at)).map(|at| (at, question)).collect()
+    let is_awaited = |at: &usize| !attempt.done.contains_key(at) && !record.participants[*at].is_abandoned;
+    (0..record.participants.len()).filter(is_awaited).map(|at| (at, question)).collect()
 }
 
 fn finish(record: &TransactionRecord, attempt: &Attempt, question: Question) -> NextMoves {
     let questions = unanswered(record, attempt, question);
-    let step =
-        questions.is_empty().then(|| CoordinatorStep::Finish { revisions: attempt.done.values().copied().collect() });
+    let revisions = (0..record.participants.len()).map(|at| attempt.done.get(&at).copied().unwrap_or_default());
+    let step = questions.is_empty().then(|| CoordinatorStep::Finish { revisions: revisions.collect() });
     NextMoves { step, questions }
 }
 
@@ -344,7 +366,9 @@ pub fn fate_of(
     newest: u64,
     record: Option<&TransactionRecord>,
 ) -> Fate {
-    if id.coordinator != own && !planted!(CoordinatorIncarnationNotCompared) {
+    // A restored record proves a decision, but not its absence: the lost history may have continued after the backup.
+    let is_decided = record.is_some_and(|record| record.decision().is_some());
+    if id.coordinator != own && !is_decided && !planted!(CoordinatorIncarnationNotCompared) {
         return Fate::Unknowable;
     }
     let Some(record) = record else {
@@ -387,6 +411,8 @@ mod tests {
             CoordinatorStep::Commit,
             CoordinatorStep::Finish { revisions: vec![0; 2] },
             CoordinatorStep::Abort { why: String::new() },
+            CoordinatorStep::Impose { commits: true, why: String::new() },
+            CoordinatorStep::Impose { commits: false, why: String::new() },
         ];
         for protocol in [Protocol::TwoPhase, Protocol::ThreePhase] {
             for (state, step) in

@@ -31,6 +31,18 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
     }
 }
 
+/// Whether a linearizable read may return the values from before a prepared share. `fate` was obtained after the read began.
+pub fn may_read_past(prepared: &Participation, fate: Fate) -> bool {
+    match fate {
+        // The decision is applied first. To a lagging member, a commit that the coordinator has forgotten looks like an abort.
+        Fate::Commit | Fate::Abort => false,
+        // With three-phase commit the participants decide before the coordinator knows.
+        Fate::Undecided => prepared.acceptor.is_none(),
+        // A restore has lost the outcome, like any write after the backup. Waiting would not end without an administrator.
+        Fate::Unknowable => true,
+    }
+}
+
 /// Which cluster is behind one name of the settings, as all of its members were just asked.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
@@ -66,6 +78,10 @@ fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedC
     // Each of these may have been one of them.
     let mut nameless = given_up().filter(|one| one.before.is_none()).count();
     let is_lost = |one: &&ClusterHistory| match whereabouts(one.cluster, own, named) {
+        // A member that is still replaying its log reports an earlier incarnation.
+        Whereabouts::Answers(now) if now.incarnation < one.incarnation => {
+            named.iter().any(|other| other.is_given_up && other.now == Some(now))
+        }
         Whereabouts::Answers(now) => now != **one,
         Whereabouts::Silent if named.iter().any(|other| other.before.is_some_and(|it| it.cluster == one.cluster)) => {
             given_up().any(|other| other.before.is_some_and(|it| it.cluster == one.cluster))
@@ -100,7 +116,7 @@ pub enum PersonRefused {
          decision out, or name in `gone` those that were destroyed for good, as the settings participant/<name> call them"
     )]
     ParticipantsDecide { gone: usize, all: usize },
-    #[error("decision: this participant has accepted to {0} it, which others may have carried out: decide the same")]
+    #[error("decision: a participant has accepted to {0} it, which others may have carried out: decide the same")]
     Accepted(&'static str),
 }
 

@@ -11,7 +11,7 @@ pub struct ClusterHistory {
     pub incarnation: u64,
 }
 
-/// Issued by the coordinating cluster and never used again: `number` is the index of the log entry that began the transaction.
+/// Issued by the coordinating cluster and never used again: `number` follows from the index of the log entry that began the transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct TransactionId {
     pub coordinator: ClusterHistory,

@@ -54,9 +54,10 @@
 //!   keeps a *tombstone* of what it has ended. Tombstones of one coordinator are forgotten from the lowest number up, and what is
 //!   not above the newest forgotten one is refused.
 //! - *A participant is restored from a backup.* What it had promised may be gone, and its keys may have other values. So a vote
-//!   counts for one [`ClusterHistory`], and a decision is carried out in that one only.
+//!   counts for one [`ClusterHistory`], and a later one applies the decision only if the backup held the prepared share.
 //! - *The coordinator is restored from a backup.* "I have no record" would then mean "aborted" for a transaction that others have
-//!   committed. So that answer is given only by the history that issued the number. Otherwise nobody decides but a person.
+//!   committed. So that answer is given only by the history that issued the number. Otherwise a decision that some cluster
+//!   recorded is completed, or an administrator decides ([`resolution`]).
 //! - *A participant lets go of its locks when it votes.* Somebody changes what its compares have seen, and the transaction commits on
 //!   values that are gone. All locks are held to the end, those of keys that were only read too.
 //! - *A transaction is aborted to free its locks just when it is decided.* Victims are chosen by the same compare-and-set as
@@ -88,6 +89,7 @@ mod id;
 #[cfg(feature = "mutants")]
 pub mod mutant;
 pub mod participant;
+pub mod resolution;
 
 pub use consensus::{Acceptor, AcceptorAnswer, Ballot, Takeover, TakeoverMove};
 pub use coordinator::{

@@ -263,9 +263,11 @@ pub fn commit<T: ParticipantTables>(
 ) -> Result<i64, Unresolvable> {
     let Addressed { id, to, .. } = message;
     let known = tables.participation(id);
-    // A cluster that was restored still holds what it has noted as committed. What another one holds says nothing.
-    let is_done = known.as_ref().is_some_and(|known| known.state == ParticipantState::Committed && known.history == to);
-    if message.is_for_another_history() && !is_done {
+    // A restored cluster can answer for the history that voted only if the backup held the share or its commit.
+    let has_share = known.as_ref().is_some_and(|known| {
+        matches!(known.state, ParticipantState::Prepared | ParticipantState::Committed) && known.history == to
+    });
+    if message.is_for_another_history() && !has_share {
         return Err(unresolvable(message, to));
     }
     let Some(known) = known else {

@@ -187,7 +187,7 @@ impl World {
         self.propose(ticket, target)
     }
 
-    /// A write of somebody who sends it once.
+    /// A write that is made once: it is sent again only if it has a request ID.
     pub(crate) fn write_once(
         &mut self,
         who: u64,
@@ -199,6 +199,7 @@ impl World {
         self.at(self.now + CLIENT_TIMEOUT_US, WorldEvent::ClientTimeout { ticket });
         self.calls.invoke(ticket, who, call);
         if let Some(open) = self.calls.open.get_mut(&ticket) {
+            open.is_repeatable = matches!(&command, Command::Guarded { guard, .. } if guard.request.is_some());
             open.command = Some(command);
         }
         self.propose(ticket, target).map(|()| ticket)
@@ -347,7 +348,18 @@ impl World {
             return Ok(());
         };
         let (client, call) = (operation.client, operation.call.clone());
+        let revision = applied.revision();
         match applied.into_answer() {
+            // A locker's session is its lease.
+            Err(StateError::SessionNotFound) if client >= LOCKERS => {
+                self.not_executed(ticket);
+                Ok(())
+            }
+            Err(StateError::AttemptPending) => {
+                self.count("retries dropped while another attempt waits");
+                self.client_unknown(ticket);
+                Ok(())
+            }
             Err(late) if client >= LOCKERS && machine::is_too_late(late) => {
                 self.end_call(ticket, Outcome::Refused, Some(id));
                 Ok(())
@@ -362,12 +374,22 @@ impl World {
             }
             // What was never executed is read by nobody: the history is judged as if it had been refused.
             Err(StateError::RolledBack) => {
+                self.check_rolled_back(id, &call, revision)?;
                 self.count("writes rolled back");
                 self.not_executed(ticket);
                 Ok(())
             }
             Err(error) => Err(BrokenPromise(format!("I13 {id} refuses a right command: {error}"))),
         }
+    }
+
+    /// I10: no attempt of a put had been executed when it was rolled back at `revision`. Values are unique.
+    fn check_rolled_back(&mut self, id: MemberId, call: &Call, revision: Option<i64>) -> Result<(), BrokenPromise> {
+        let (Call::Put { key, value }, Some(process)) = (call, self.process(id)) else { return Ok(()) };
+        let versions = process.machine.view().versions();
+        let made = versions.iter().find(|kv| kv.key == key && kv.value == value && Some(kv.mod_revision) <= revision);
+        hold!(made.is_none(), "I10 {id} reports a rollback of {call:?}, which was executed: {made:?}");
+        Ok(())
     }
 
     /// Answers the reads whose index this member has applied.

@@ -8,7 +8,7 @@ use quorate_audit::{Answer, Call, Outcome};
 use quorate_member::{MemberInput, ReadLevel, Renewal, encode_proposal};
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::{Index, MemberId, Term, Token};
-use quorate_state::{Command, Fence, Guard, Put};
+use quorate_state::{Command, Fence, Guard, Put, RequestId};
 
 use crate::machine;
 use crate::oracle::{BrokenPromise, hold};
@@ -21,7 +21,7 @@ use crate::world::{World, WorldEvent};
 pub(crate) const LOCKERS: u64 = 2_000;
 const EXPIRIES: u64 = LOCKERS + 1_000;
 /// Keys in this line hold the lock in turn.
-const LINE: &str = "lock/";
+pub(crate) const LINE: &str = "lock/";
 /// What only the holder of the lock may write.
 pub(crate) const STOCK: &str = "stock";
 const PAUSE_US: (u64, u64) = (20_000, 300_000);
@@ -172,7 +172,8 @@ impl World {
             return self.locker_writes(number, target, call, command);
         }
         let call = Call::Put { key: STOCK.to_owned(), value: format!("{token} {number}.{writes}") };
-        let mut guard = Guard { fence: Some(Fence { lock_key: key.clone().into(), token }), request: None };
+        let request = locker.rng.chance(500).then_some(RequestId { session: locker.lease, number: writes });
+        let mut guard = Guard { fence: Some(Fence { lock_key: key.clone().into(), token }), request };
         if planted!(self, FenceAtClient) {
             // It looks at the lock once more, and then writes.
             let holds =

@@ -31,6 +31,11 @@ impl AppliedCommand {
         matches!(self.outcome, Ok(_) | Err(StateError::LeaseExists))
     }
 
+    /// The store revision of a command that was not refused.
+    pub fn revision(&self) -> Option<i64> {
+        self.outcome.as_ref().ok().map(Response::revision)
+    }
+
     pub fn is_done(&self) -> bool {
         self.outcome.is_ok()
     }
@@ -257,7 +262,7 @@ fn answer(response: Response) -> Answer {
         Response::Compact { revision }
         | Response::Transaction { revision, .. }
         | Response::Nothing { revision }
-        | Response::NotKept { revision } => Answer::Range { revision, kvs: Vec::new(), count: 0 },
+        | Response::NotKept { revision, .. } => Answer::Range { revision, kvs: Vec::new(), count: 0 },
     }
 }
 

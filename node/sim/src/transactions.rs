@@ -5,6 +5,8 @@
 //! `quorate_patterns`, in the order in which the node's `transactions` module does it. What clusters say to each other may be late, lost
 //! or doubled. In the end the total is what it was, nothing is open, and each transaction is in all of its clusters or in none.
 
+mod combined;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,7 +16,7 @@ use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
 use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
 use quorate_patterns::{
     Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, ParticipantState, Protocol, Question,
-    Takeover, TakeoverMove, TransactionId, TransactionRecord, Vote, WaitGraph, coordinator,
+    Takeover, TakeoverMove, TransactionId, TransactionRecord, Vote, WaitGraph,
 };
 use quorate_raft::types::{MemberId, Term};
 use quorate_state::{
@@ -175,6 +177,7 @@ pub(crate) struct Federation {
     next_cut: u64,
     is_healed: bool,
     begun: u64,
+    fenced: combined::FencedTransfers,
 }
 
 fn history(cluster: usize) -> ClusterHistory {
@@ -229,6 +232,7 @@ impl Federation {
             next_cut: now + BETWEEN_CUTS_US.1,
             is_healed: false,
             begun: 0,
+            fenced: combined::FencedTransfers::default(),
         }
     }
 
@@ -342,6 +346,7 @@ impl Federation {
         }
         let late: Vec<u64> = self.calls.iter().filter(|(_, call)| call.until <= self.now).map(|(id, _)| *id).collect();
         late.into_iter().try_for_each(|call| self.hear(call, None))?;
+        self.note_lost_fences();
         (0..self.clusters.len()).for_each(|at| self.look(at));
         if !self.is_healed {
             self.cut();
@@ -440,6 +445,7 @@ impl Federation {
             FederationRequest::Write(mut command) => {
                 if let Command::Transaction(
                     TransactionCommand::Prepare { now_ms, .. }
+                    | TransactionCommand::BeginFenced { begin: BeginTransaction { now_ms, .. }, .. }
                     | TransactionCommand::Begin(BeginTransaction { now_ms, .. }),
                 ) = &mut *command
                 {
@@ -455,14 +461,7 @@ impl Federation {
         let (from, to) = (*from, *to);
         let reply = match (answer, request) {
             (FederationAnswer::Latest(view), FederationRequest::Fate(id, asker)) => {
-                let record = view.catalog().transaction(id.number).map(|(record, _)| record);
-                FederationReply::Fate(coordinator::fate_of(
-                    *id,
-                    history(to),
-                    *asker,
-                    view.applied_index(),
-                    record.as_ref(),
-                ))
+                FederationReply::Fate(view.fate(history(to).cluster, *id, *asker))
             }
             (FederationAnswer::Applied(answer), _) => FederationReply::Transaction(answer),
             (FederationAnswer::Latest(_), FederationRequest::Write(_)) => return,
@@ -654,7 +653,7 @@ impl Federation {
             TakeoverMove::AskToAccept { commits, whom } => (whom, Some(commits)),
             TakeoverMove::Tell { commits } => {
                 for to in acceptors {
-                    let command = decision(Addressed { id, to: *to, own: *to }, commits);
+                    let command = TransactionCommand::decide(Addressed { id, to: *to, own: *to }, commits);
                     self.write(from, (place(*to), None), Errand::Decision, command);
                 }
                 return true;
@@ -700,7 +699,7 @@ impl Federation {
         match next {
             DoubtMove::End { commits } => {
                 self.count("transactions settled by asking");
-                self.write((at, by), (at, Some(by.0)), Errand::Decision, decision(message, commits));
+                self.write((at, by), (at, Some(by.0)), Errand::Decision, TransactionCommand::decide(message, commits));
             }
             DoubtMove::TakeOver => {
                 self.write((at, by), (at, Some(by.0)), Errand::TakeOver(id), TransactionCommand::TakeOver(message));
@@ -767,7 +766,16 @@ impl Federation {
         self.begun += 1;
         let coordinator = usize::try_from(self.rng.below(CLUSTERS as u64)).expect("a few");
         let nobody = (MemberId(0), 0, 0);
-        self.write((coordinator, nobody), (coordinator, None), Errand::Nothing, TransactionCommand::Begin(begin));
+        let begin = self.maybe_fenced(begin, &views[coordinator]);
+        self.write((coordinator, nobody), (coordinator, None), Errand::Nothing, begin);
+        if let Some(local) = self.maybe_local_transfer(&views[coordinator]) {
+            self.send(
+                (coordinator, nobody),
+                (coordinator, None),
+                Errand::Nothing,
+                FederationRequest::Write(Box::new(local)),
+            );
+        }
     }
 
     fn is_settled(&self) -> bool {
@@ -798,6 +806,10 @@ impl Federation {
                 for (number, record) in view.catalog().transactions(over, 0) {
                     let id = TransactionId { coordinator: history(coordinator), number };
                     let decision = record.decision();
+                    if decision == Some(true) {
+                        self.fenced.check_commit(id)?;
+                        combined::check_visible(id, view, &views)?;
+                    }
                     *if decision == Some(true) { &mut committed } else { &mut aborted } += 1;
                     let state = |one: &Enlisted| {
                         views[place(one.history)].as_ref()?.catalog().participation(id).map(|one| one.state)
@@ -823,10 +835,6 @@ impl Federation {
         counts.insert("transactions aborted", aborted);
         Ok(())
     }
-}
-
-fn decision(message: Addressed, commits: bool) -> TransactionCommand {
-    if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) }
 }
 
 /// As the coordinator understands an answer.

@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::resolve_request::Decision;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 
 const HELP: &str = "\
@@ -21,12 +22,14 @@ WORDS are one of
   PARTICIPANT: [if KEY=VALUE] [unless KEY] [get KEY] [put KEY=VALUE] [del KEY] … [PARTICIPANT: …]
       executes all of it, or nothing
   list           what this cluster coordinates, and what it is in doubt about
-  show ID        one transaction
+  show ID        one transaction, with the operations of each participant while it is open
   watch [ID]     each state of one transaction until it is over, or of all
   resolve ID     aborts a transaction that is not decided, or ends one in doubt as its coordinator says
   resolve ID commit|abort
       ends one in doubt as you say, where its coordinator cannot know: compare the clusters first
-Exits with 0 if the transaction is committed, 1 if it was aborted, 2 if it was refused or nobody knows.
+  --gone NAME resolve ID [commit|abort]
+      at the coordinator: stops waiting for a participant that was destroyed or restored without the transaction
+Exits with 0 if the transaction is committed, 1 if it was aborted, 2 if it is undecided or the request failed.
 
 quorate-tx --endpoint http://10.0.1.1:2379 stock: if apples=5 put apples=4  billing: unless bill/7 put bill/7=apple";
 
@@ -55,6 +58,9 @@ struct TransactionArgs {
     /// A UUID of version 7 for this transaction, by which it can be called again.
     #[arg(long, default_value = "")]
     client_id: String,
+    /// Commit only while this lock of the coordinating cluster is held: the value of the lock's quorate-fence trailer.
+    #[arg(long, value_name = "FENCE")]
+    fence: Option<AsciiMetadataValue>,
     /// With resolve: the cluster that coordinates will never answer again. Refused if it answers.
     #[arg(long)]
     coordinator_is_gone: bool,
@@ -123,13 +129,26 @@ fn shares(words: &[String]) -> Result<Vec<pb::Share>> {
     Ok(shares)
 }
 
+fn describe(operation: &etcd::RequestOp) -> Option<String> {
+    match operation.request.as_ref()? {
+        Request::RequestRange(range) => Some(format!("get {}", range.key.escape_ascii())),
+        Request::RequestPut(put) => Some(format!("put {}={}", put.key.escape_ascii(), put.value.escape_ascii())),
+        Request::RequestDeleteRange(delete) => Some(format!("del {}", delete.key.escape_ascii())),
+        Request::RequestTxn(_) => None,
+    }
+}
+
 fn show(transaction: &pb::Transaction) {
     let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
     println!("{} {} {} ms{why}", transaction.id, transaction.state().as_str_name(), transaction.age_ms);
     for one in &transaction.participants {
         // It has none before it has done its share.
         let at = if one.revision > 0 { format!(" at revision {}", one.revision) } else { String::new() };
-        println!("  {}{at}", one.participant);
+        let abandoned = if one.abandoned { " (abandoned: it may not have applied the decision)" } else { "" };
+        println!("  {}{at}{abandoned}", one.participant);
+        for operation in one.share.iter().flat_map(|share| &share.operations).filter_map(describe) {
+            println!("    {operation}");
+        }
         for kv in &one.kvs {
             println!("    {}={}", String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
         }
@@ -159,10 +178,17 @@ async fn watch(client: &mut TransactionsClient<Channel>, id: String) -> Result<E
     Ok(last)
 }
 
-/// Whether it is aborted.
 fn code_of(transaction: &pb::Transaction) -> ExitCode {
-    let is_aborted = matches!(transaction.state(), pb::TransactionState::Aborting | pb::TransactionState::Aborted);
-    if is_aborted { ExitCode::from(1) } else { ExitCode::SUCCESS }
+    use pb::TransactionState as State;
+    match transaction.state() {
+        State::PreCommitted | State::Committing | State::Committed => ExitCode::SUCCESS,
+        // This state is the decision of two-phase commit, but not of three-phase commit.
+        State::Prepared if transaction.message == "decided, applying" => ExitCode::SUCCESS,
+        State::Aborting | State::Aborted => ExitCode::from(1),
+        State::Unknown | State::Initiated | State::Preparing | State::Prepared | State::PreCommitting => {
+            ExitCode::from(2)
+        }
+    }
 }
 
 async fn run(args: TransactionArgs) -> Result<ExitCode> {
@@ -189,10 +215,12 @@ async fn run(args: TransactionArgs) -> Result<ExitCode> {
             let protocol = if args.three_phase { pb::Protocol::ThreePhase } else { pb::Protocol::TwoPhase };
             let shares = shares(&args.words)?;
             let (client_id, lock_wait_ms) = (args.client_id, args.lock_wait);
-            client
-                .execute(pb::ExecuteRequest { client_id, shares, protocol: protocol.into(), lock_wait_ms })
-                .await
-                .map_err(refused)?
+            let mut request =
+                tonic::Request::new(pb::ExecuteRequest { client_id, shares, protocol: protocol.into(), lock_wait_ms });
+            if let Some(fence) = args.fence {
+                request.metadata_mut().insert("quorate-fence", fence);
+            }
+            client.execute(request).await.map_err(refused)?
         }
     };
     let transaction = transaction.into_inner();
@@ -214,6 +242,22 @@ mod tests {
 
     fn parsed(text: &str) -> Result<Vec<pb::Share>> {
         shares(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn only_a_decision_to_commit_exits_with_zero() {
+        use pb::TransactionState::{Aborting, Committing, PreCommitting, Prepared, Preparing};
+        for (state, message, code) in [
+            (Preparing, "", 2),
+            (Prepared, "", 2),
+            (PreCommitting, "", 2),
+            (Prepared, "decided, applying", 0),
+            (Committing, "", 0),
+            (Aborting, "", 1),
+        ] {
+            let transaction = pb::Transaction { state: state.into(), message: message.into(), ..Default::default() };
+            assert_eq!(code_of(&transaction), ExitCode::from(code), "{state:?}");
+        }
     }
 
     #[test]

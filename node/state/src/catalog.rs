@@ -63,6 +63,11 @@ impl Catalog {
         entries.take_while(move |(key, _)| key[0] == table as u8).map(|(key, value)| (&key[1..], value))
     }
 
+    /// Does not allocate a key, so it is cheap enough for every read.
+    pub(crate) fn has_entries(&self, table: Table) -> bool {
+        self.0.get_next(&[table as u8][..]).is_some_and(|(key, _)| key[0] == table as u8)
+    }
+
     pub fn len(&self) -> usize {
         self.0.len()
     }

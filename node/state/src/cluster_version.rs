@@ -52,6 +52,9 @@ pub enum Feature {
     LeaseRemainders,
     /// A restored cluster goes on from a higher revision.
     RevisionBumps,
+    /// Transactions take fences, can be resolved without destroyed participants, and block compares of prepared writes.
+    /// A retried request reports its first outcome under every replication policy.
+    CombinedGuarantees,
     /// A backup is installed as one state, which begins a new incarnation.
     Restore,
 }
@@ -70,7 +73,7 @@ impl Feature {
             | Feature::Audit
             | Feature::LeaseRemainders
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
-            Feature::Restore => ClusterVersion::new(0, 2),
+            Feature::CombinedGuarantees | Feature::Restore => ClusterVersion::new(0, 2),
         }
     }
 }

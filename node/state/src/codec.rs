@@ -35,6 +35,8 @@ pub enum DecodeError {
     TooLarge { field: &'static str, got: u64, limit: usize },
     #[error("format version {got} is unknown (this program writes {FORMAT_VERSION}); upgrade this member")]
     Version { got: u8 },
+    #[error("{field}: the value is invalid or contradicts another field")]
+    Invalid { field: &'static str },
     #[error("{left} bytes follow the command")]
     Trailing { left: usize },
 }

@@ -79,6 +79,14 @@ pub enum StateError {
     /// A pending write was dropped. It was never executed, and never will be.
     #[error("etcdserver: the write was rolled back")]
     RolledBack,
+    /// A pending write was dropped, but another one with the same request ID may still be executed.
+    #[error(
+        "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
+    )]
+    AttemptPending,
+    /// The command was proposed before a restore and applied after it.
+    #[error("etcdserver: the cluster was restored while the request was in progress, so nothing was done: try again")]
+    RestoredMeanwhile,
     /// The version that all members understand is below that of the feature.
     #[error("etcdserver: not every member can do that yet: upgrade all of them first")]
     NotAllMembersCan,
@@ -149,6 +157,12 @@ impl StateError {
                 "etcdserver: too many writes wait for their replicas: try again, or ask for fewer"
             }
             StateError::RolledBack => "etcdserver: the write was rolled back",
+            StateError::AttemptPending => {
+                "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
+            }
+            StateError::RestoredMeanwhile => {
+                "etcdserver: the cluster was restored while the request was in progress, so nothing was done: try again"
+            }
             StateError::NotAllMembersCan => "etcdserver: not every member can do that yet: upgrade all of them first",
             StateError::NotALockKey => "fence: the lock key has no \"/\": use the fence that the lock's answer carries",
             StateError::LockLost => "fence: the lock is lost, as its lease has ended or it was unlocked: take it again",

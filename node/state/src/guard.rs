@@ -85,7 +85,7 @@ pub(crate) fn get_guard(input: &mut Bytes) -> Result<Guard, DecodeError> {
 }
 
 impl<S: Store> State<S> {
-    fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
+    pub(crate) fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
         let line = fence.line().ok_or(StateError::NotALockKey)?;
         if self.living(&fence.lock_key).is_none_or(|kv| kv.create_revision != fence.token) {
             return Err(StateError::LockLost);
@@ -117,7 +117,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, guard: &Guard, write: &Com
         Err(error) => return refused(error),
     }
     let (outcome, events) = execute_fenced(state, guard, write);
-    if session.keep(request.number, content, &outcome) {
+    if session.keep(request.number, content, &outcome, state.cluster_version) {
         state.store_session(request.session, &session);
     }
     (outcome, events)

@@ -333,6 +333,10 @@ impl<S: Store> Machine<S> {
         self.state.living(key).map_or(0, |kv| kv.value.len() as u64)
     }
 
+    pub fn catalog(&self) -> &Catalog {
+        &self.state.catalog
+    }
+
     pub fn applied_index(&self) -> u64 {
         self.state.applied_index
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::cluster_version::{ClusterVersion, Feature};
 use crate::codec::{
     DecodeError, TXN_DEPTH_MAX, get_bytes, get_flags, get_i64, get_len, get_u8, get_u64, put_bytes, put_flags, put_i64,
     put_u64,
@@ -34,7 +35,7 @@ const TXN: u8 = 4;
 const NOT_KEPT: u8 = 5;
 
 /// None: it settles nothing.
-pub(crate) fn kept_outcome(outcome: &Result<Response, StateError>) -> Option<Bytes> {
+pub(crate) fn kept_outcome(outcome: &Result<Response, StateError>, version: ClusterVersion) -> Option<Bytes> {
     let mut out = BytesMut::new();
     match outcome {
         Err(refused) => {
@@ -47,6 +48,11 @@ pub(crate) fn kept_outcome(outcome: &Result<Response, StateError>) -> Option<Byt
                 out.clear();
                 out.put_u8(NOT_KEPT);
                 put_i64(&mut out, response.revision());
+                if let Response::Txn(txn) = response
+                    && version >= Feature::CombinedGuarantees.since()
+                {
+                    put_flags(&mut out, [txn.succeeded]);
+                }
             }
         }
     }
@@ -142,7 +148,11 @@ fn get_response(input: &mut Bytes, depth_left: usize) -> Result<Response, Decode
             let responses = (0..count).map(|_| get_response(input, depth_left)).collect::<Result<_, _>>()?;
             Response::Txn(TxnResult { revision, succeeded, responses })
         }
-        NOT_KEPT => Response::NotKept { revision },
+        NOT_KEPT if input.is_empty() => Response::NotKept { revision, succeeded: None },
+        NOT_KEPT => {
+            let [succeeded] = get_flags(input, "txn flags")?;
+            Response::NotKept { revision, succeeded: Some(succeeded) }
+        }
         got => return Err(DecodeError::Tag { field: "outcome", got }),
     })
 }

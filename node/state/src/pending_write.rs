@@ -14,6 +14,7 @@ use crate::cluster_version::Feature;
 use crate::codec::{DecodeError, get_bytes, get_flags, get_u64, put_bytes, put_flags, put_u64};
 use crate::command::Command;
 use crate::error::StateError;
+use crate::guard::RequestId;
 use crate::machine::{self, State};
 use crate::response::{DecidedWrite, Event, Response};
 use crate::store::Store;
@@ -139,6 +140,10 @@ impl Catalog {
     }
 }
 
+fn request_id_of(write: &Command) -> Option<RequestId> {
+    if let Command::Guarded { guard, .. } = write { guard.request } else { None }
+}
+
 fn read(value: &Bytes) -> Option<PendingWrite> {
     PendingWrite::get(&mut value.clone()).ok()
 }
@@ -176,6 +181,19 @@ impl<S: Store> State<S> {
         read(&value)
     }
 
+    /// Dropping one attempt of a request does not roll back its other attempts.
+    fn outcome_of_dropped(&self, write: &Command) -> Result<Response, StateError> {
+        let request = request_id_of(write).filter(|_| self.require(Feature::CombinedGuarantees).is_ok());
+        let Some(request) = request else { return Err(StateError::RolledBack) };
+        if let Command::Guarded { write, .. } = write
+            && let Some(first) = self.session(request.session)?.find(request.number, write.content_hash())?
+        {
+            return first;
+        }
+        let is_pending = self.catalog.pending_writes(0).any(|(_, other)| request_id_of(&other.write) == Some(request));
+        Err(if is_pending { StateError::AttemptPending } else { StateError::RolledBack })
+    }
+
     /// The first decision on a write counts.
     pub(crate) fn decide_write(&mut self, decision: &WriteDecision) -> (Result<Response, StateError>, Vec<Event>) {
         let Some(pending) = self.take_pending(decision.index) else {
@@ -184,7 +202,7 @@ impl<S: Store> State<S> {
         let (outcome, events) = if decision.is_executed {
             machine::execute(self, &pending.write)
         } else {
-            (Err(StateError::RolledBack), Vec::new())
+            (self.outcome_of_dropped(&pending.write), Vec::new())
         };
         let decided = DecidedWrite { revision: self.revision, outcome, report: decision.report.clone() };
         (Ok(Response::Decided(Box::new(decided))), events)

@@ -30,6 +30,8 @@ pub enum Response {
     /// A request that was sent again had been executed at this revision, and its answer was too large to keep.
     NotKept {
         revision: i64,
+        /// For a `Txn`, whether its compares held.
+        succeeded: Option<bool>,
     },
 }
 
@@ -45,7 +47,7 @@ impl Response {
             Response::Compact { revision }
             | Response::Transaction { revision, .. }
             | Response::Nothing { revision }
-            | Response::NotKept { revision } => *revision,
+            | Response::NotKept { revision, .. } => *revision,
         }
     }
 }

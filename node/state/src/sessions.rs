@@ -9,6 +9,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::catalog::Table;
+use crate::cluster_version::ClusterVersion;
 use crate::codec::{DecodeError, get_bytes, get_len, get_u64, put_bytes, put_u64};
 use crate::command::Command;
 use crate::error::StateError;
@@ -60,8 +61,14 @@ impl ClientSession {
     }
 
     /// Notes a new request. False: this refusal says nothing about the next attempt.
-    pub fn keep(&mut self, number: u64, content: u64, outcome: &Result<Response, StateError>) -> bool {
-        let Some(outcome) = kept_outcome(outcome) else { return false };
+    pub fn keep(
+        &mut self,
+        number: u64,
+        content: u64,
+        outcome: &Result<Response, StateError>,
+        version: ClusterVersion,
+    ) -> bool {
+        let Some(outcome) = kept_outcome(outcome, version) else { return false };
         let at = self.requests.partition_point(|request| request.number < number);
         self.requests.insert(at, KeptRequest { number, content, outcome });
         if self.requests.len() > REQUESTS_KEPT {

@@ -141,6 +141,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     }
 
     pub fn txn(&mut self, txn: &Txn) -> Result<TxnResult, StateError> {
+        self.state.check_reads_settled(txn)?;
         let mut branches = Branches::new();
         self.state.decide(txn, &mut branches)?;
         let mut branches = branches.into_iter();

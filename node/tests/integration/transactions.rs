@@ -473,7 +473,9 @@ async fn all(cluster: &Cluster, prefix: &str) -> BTreeMap<String, String> {
 
 /// Whether a client without a transaction is refused. If it is not, it changes nothing that others see.
 async fn is_locked(member: &Member, key: &str) -> bool {
-    let value = member.get(key).await.expect("it is read").unwrap_or_default();
+    let range = etcd::RangeRequest { key: key.to_owned().into(), serializable: true, ..Default::default() };
+    let found = member.kv().range(range).await.expect("it is read").into_inner().kvs;
+    let value = found.first().map(|kv| String::from_utf8_lossy(&kv.value)).unwrap_or_default();
     let txn = etcd::TxnRequest { compare: vec![is(key, &value)], success: vec![put(key, &value)], failure: vec![] };
     match member.kv().txn(txn).await {
         Ok(_) => false,

@@ -23,6 +23,7 @@
 mod asking;
 mod deciding;
 mod judge;
+mod lock_recipe;
 mod policy;
 mod report;
 mod watching;
@@ -31,6 +32,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub(crate) use asking::ReplicaQuestions;
 pub use judge::{FAILURE_DOMAIN, FailureDomains, ReplicaState, is_there};
+pub use lock_recipe::is_lock_recipe;
 pub use policy::{POLICY_BYTES_MAX, PolicyError, ReplicationPolicy};
 pub use report::ReplicationReport;
 pub(crate) use watching::Watching;

@@ -25,7 +25,8 @@ use crate::replica::handle::{Identity, Shared};
 use crate::tls::CallRights;
 
 /// Services whose answers tell what their caller has seen. Whoever gets a lock must see what its last holder wrote.
-const SEEN: [&str; 4] = ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/"];
+const SEEN: [&str; 5] =
+    ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/", headers::EXECUTE];
 const ENCODING: &str = "grpc-encoding";
 const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
 
@@ -80,9 +81,10 @@ pub(crate) struct Gated {
 }
 
 /// All that an answer given now can hold: the state is published before anybody is answered from them.
-fn session_token(shared: &Shared) -> Option<HeaderValue> {
+fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let (Identity { cluster_id, incarnation, .. }, index) = (&shared.identity, shared.state.overview().applied_index());
     let token = SessionToken { cluster_id: *cluster_id, incarnation: *incarnation, index };
+    let token = sent.map_or(token, |sent| token.at_least(sent));
     let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
     // Hardly any comes twice: the compression of headers is not to remember it in place of what does.
     value.set_sensitive(true);
@@ -129,6 +131,7 @@ impl Service<Request<Body>> for Gated {
         }
         let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.shared.clone());
         let call = calls.begin(uri.path());
+        let sent = request.headers().get(headers::SESSION).and_then(|token| token.to_str().ok()?.parse().ok());
         let answering = self.routes.call(request);
         Box::pin(async move {
             let mut answer = answering.await?;
@@ -136,7 +139,7 @@ impl Service<Request<Body>> for Gated {
                 answer = known.into_http();
             }
             if SEEN.iter().any(|service| uri.path().starts_with(service))
-                && let Some(token) = session_token(&shared)
+                && let Some(token) = session_token(&shared, sent)
             {
                 answer.headers_mut().insert(headers::SESSION, token);
             }

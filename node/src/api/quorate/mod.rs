@@ -3,5 +3,4 @@
 pub(crate) mod admin;
 pub(crate) mod fault_admin;
 pub(crate) mod register;
-pub(crate) mod transaction_watch;
 pub(crate) mod transactions;

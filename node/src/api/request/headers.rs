@@ -30,6 +30,9 @@ pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 
+/// Whether the compares of a repeated `Txn` held, if its response was too large to keep.
+pub(crate) const SUCCEEDED: &str = "quorate-succeeded";
+
 /// gRPC's own: how long a client waits.
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
 
@@ -39,13 +42,14 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
+pub(crate) const EXECUTE: &str = "/quorate.v1.Transactions/Execute";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// The calls that honour each header. Whether it fits the request itself is for the call to say.
 const HONOURED_BY: &[(&str, &[&str])] = &[
     (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT]),
-    (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT]),
-    (FENCE, &[PUT, DELETE_RANGE, TXN]),
+    (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT, EXECUTE]),
+    (FENCE, &[PUT, DELETE_RANGE, TXN, EXECUTE]),
     (REQUEST_ID, &[PUT, DELETE_RANGE, TXN]),
     (ACK, &[PUT, DELETE_RANGE, TXN]),
     (ACK_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),

@@ -1,10 +1,14 @@
 //! From which state a read is answered: by its headers, its `serializable` flag and the cluster's settings.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish, SessionToken};
+use quorate_patterns::TransactionId;
 use quorate_raft::types::Index;
-use quorate_state::View;
+use quorate_state::{Catalog, Range, StateError, Txn, View};
+use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -20,6 +24,34 @@ fn level_of(metadata: &MetadataMap) -> Result<Option<Consistency>, Status> {
 
 impl Api {
     pub(crate) async fn view_for(&self, metadata: &MetadataMap, is_serializable: bool) -> Result<Arc<View>, Status> {
+        self.settled_view(metadata, is_serializable, |_| BTreeSet::new()).await
+    }
+
+    pub(crate) async fn view_for_range(
+        &self,
+        metadata: &MetadataMap,
+        is_serializable: bool,
+        range: &Range,
+    ) -> Result<Arc<View>, Status> {
+        self.settled_view(metadata, is_serializable, |catalog| catalog.writers_of_range(range)).await
+    }
+
+    pub(crate) async fn view_for_txn(
+        &self,
+        metadata: &MetadataMap,
+        is_serializable: bool,
+        txn: &Txn,
+    ) -> Result<Arc<View>, Status> {
+        self.settled_view(metadata, is_serializable, |catalog| catalog.writers_of_txn(txn)).await
+    }
+
+    /// `writers` finds the prepared transactions that would change the result of the read.
+    async fn settled_view(
+        &self,
+        metadata: &MetadataMap,
+        is_serializable: bool,
+        writers: impl FnOnce(&Catalog) -> BTreeSet<TransactionId>,
+    ) -> Result<Arc<View>, Status> {
         let wish = ReadWish { consistency: level_of(metadata)?, is_serializable, seen: self.seen_by(metadata)? };
         // Most reads ask for nothing, and settings do not touch those.
         let is_plain = !is_serializable && wish.consistency.is_none();
@@ -28,7 +60,27 @@ impl Api {
         let level = wish.level(defaults);
         let is_local = is_serializable || !matches!(level, ReadLevel::Latest(_));
         self.admit(metadata, if is_local { ForLearner::Allowed } else { ForLearner::Refused })?;
-        self.handle().view_at(level).await.map_err(status::of_call)
+        let view = self.handle().view_at(level).await.map_err(status::of_call)?;
+        let may_be_stale = matches!(level, ReadLevel::From { from: 0 });
+        let writers = if may_be_stale { BTreeSet::new() } else { writers(view.catalog()) };
+        if writers.is_empty() {
+            return Ok(view);
+        }
+        drop(view);
+        self.await_writers(metadata, writers).await?;
+        // A transaction that was prepared meanwhile cannot have been reported as committed before this read began.
+        Ok(self.handle().view())
+    }
+
+    async fn await_writers(&self, metadata: &MetadataMap, writers: BTreeSet<TransactionId>) -> Result<(), Status> {
+        let limit = self.handle().request_timeout();
+        // The client is told which transaction blocks it before its own deadline passes.
+        let deadline = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
+        let limit = deadline.map_or(limit, |deadline| limit.min(deadline * 9 / 10));
+        let waits = writers.into_iter().map(|id| async move {
+            timeout(limit, self.transactions().await_readable(id)).await.map_err(|_| StateError::KeyLocked(id))
+        });
+        try_join_all(waits).await.map(drop).map_err(status::of_state)
     }
 
     /// What writes is linearizable, and so keeps every level. One that is none is refused all the same.

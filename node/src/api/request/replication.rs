@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_member::monitoring::ReplicaLag;
-use quorate_member::replication::{FailureDomains, ReplicaState, is_there};
+use quorate_member::replication::{FailureDomains, ReplicaState, is_lock_recipe, is_there};
 use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 use quorate_proto::admin::v1 as pb;
 use quorate_raft::RoleName;
@@ -98,12 +98,14 @@ impl Api {
         let (command, terms) = {
             // Not held while the write waits: who holds a view last has the work of taking it apart.
             let overview = self.current_overview().await?;
+            let has_headers = own.policy.is_some() || own.timeout.is_some() || own.on_timeout.is_some();
             let terms = Api::write_terms(&overview, own)?;
+            let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, overview.leases()));
             (Api::guarded(&overview, command, guard)?, terms)
         };
         let written = self.write_on(command, terms).await?;
         match written.answer {
-            Answer::NotKept { revision } => Err(status::done_before(revision)),
+            Answer::NotKept { revision, succeeded } => Err(status::done_before(revision, succeeded)),
             _ => Ok(written),
         }
     }
@@ -121,6 +123,10 @@ impl Api {
         };
         let answer = applied.outcome.map_err(status::of_state)?;
         let WriteTerms { demand, timeout, .. } = terms;
+        // This attempt was dropped, and the answer is that of an earlier attempt with the same request ID.
+        if let Some(report) = report.as_ref().filter(|report| !report.is_met()) {
+            return Err(status::not_replicated(report, &self.hint_at_names(report)));
+        }
         if report.is_some() && !demand.needs_applied {
             return Ok(Written { answer, report });
         }

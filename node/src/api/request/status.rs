@@ -104,10 +104,19 @@ pub(crate) fn unimplemented(what: &str) -> Status {
 }
 
 /// A request that is sent again was executed at this revision. It has a code of its own, as nothing is wrong with that.
-pub(crate) fn done_before(revision: i64) -> Status {
-    Status::already_exists(format!(
-        "request id: this request was executed at revision {revision}, and its answer was too large to keep: read what it wrote"
-    ))
+pub(crate) fn done_before(revision: i64, succeeded: Option<bool>) -> Status {
+    let result = match succeeded {
+        Some(true) => "its compares held (succeeded=true); read what it wrote",
+        Some(false) => "its compares failed (succeeded=false)",
+        None => "read what it wrote",
+    };
+    let mut status = Status::already_exists(format!(
+        "request id: this request was executed at revision {revision}, and its answer was too large to keep: {result}"
+    ));
+    if let Some(succeeded) = succeeded {
+        headers::tell(status.metadata_mut(), headers::SUCCEEDED, succeeded.to_string());
+    }
+    status
 }
 
 /// What a client carried here in a header is not to be used.
@@ -178,7 +187,10 @@ pub(crate) fn of_state(error: StateError) -> Status {
         | StateError::ClientIdUsed
         | StateError::AlreadyWritten
         | StateError::ClientIdForgotten => Code::FailedPrecondition,
-        StateError::LeaderChanged | StateError::KeyLocked(_) => Code::Unavailable,
+        StateError::LeaderChanged
+        | StateError::KeyLocked(_)
+        | StateError::AttemptPending
+        | StateError::RestoredMeanwhile => Code::Unavailable,
         StateError::NotReadOnly | StateError::NotGuardable | StateError::NoPendingWrite => Code::Internal,
     };
     Status::new(code, error.to_string())

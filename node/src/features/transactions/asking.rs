@@ -117,7 +117,7 @@ impl Transactions {
         tracing::info!(victim = %id, "{why}");
         let aborted = if id.coordinator == self.own() {
             let step = CoordinatorStep::Abort { why };
-            let command = Command::Transaction(TransactionCommand::Step { number: id.number, step });
+            let command = Command::Transaction(TransactionCommand::step(id.coordinator.incarnation, id.number, step));
             self.handle.propose(&command).await.map(drop).map_err(|error| error.to_string())
         } else {
             self.ask_to_give_way(id, why).await.map_err(|status| status.message().to_owned())

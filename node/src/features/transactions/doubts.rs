@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
+use quorate_patterns::resolution::fate_with_evidence;
 use quorate_patterns::{Addressed, ClusterHistory, Fate, Participation, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::{Command, Overview, TransactionCommand};
@@ -58,8 +59,13 @@ impl Transactions {
     }
 
     async fn settle(self: Arc<Transactions>, id: TransactionId, prepared: Participation) {
-        let asked = timeout(FATE_TIMEOUT, self.fate(id, prepared.history)).await;
-        let fate = asked.unwrap_or_else(|_| Err(Status::deadline_exceeded("its coordinator does not answer")));
+        // A restored participant has lost its promises, so it leaves a takeover to the others.
+        let can_take_over = prepared.acceptor.is_some() && prepared.history == self.own();
+        let fate = if can_take_over {
+            self.fate(id, prepared.history).await
+        } else {
+            self.fate_from_any_cluster(id, prepared.history).await
+        };
         match &fate {
             Ok(Fate::Unknowable) => {
                 tracing::error!(%id, "in doubt, and a cluster was restored: compare the clusters, and end it by Resolve");
@@ -69,24 +75,43 @@ impl Transactions {
         }
         match after_asking(&prepared, fate.ok(), unix_ms()) {
             DoubtMove::End { commits } => self.end_here(id, prepared.history, commits).await,
-            DoubtMove::TakeOver => {
+            DoubtMove::TakeOver if can_take_over => {
                 let acceptors = prepared.acceptor.as_ref().map_or(&[][..], |acceptor| &acceptor.acceptors[..]);
                 self.take_over(id, prepared.history, acceptors).await;
             }
-            DoubtMove::Wait => {}
+            DoubtMove::TakeOver | DoubtMove::Wait => {}
         }
     }
 
-    async fn end_here(&self, id: TransactionId, history: ClusterHistory, commits: bool) {
+    pub(super) async fn end_here(&self, id: TransactionId, history: ClusterHistory, commits: bool) {
         let message = Addressed { id, to: history, own: self.own() };
-        let command = if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) };
+        let command = TransactionCommand::decide(message, commits);
         if let Err(error) = self.handle.propose(&Command::Transaction(command)).await {
             tracing::debug!(%id, "what was decided is not in the log yet: {error}");
         }
     }
 
+    /// Asks the coordinator, and then all other clusters if it is unreachable or does not know.
+    pub(crate) async fn fate_from_any_cluster(
+        &self,
+        id: TransactionId,
+        history: ClusterHistory,
+    ) -> Result<Fate, Status> {
+        let answer = self.fate(id, history).await;
+        if answer.as_ref().is_ok_and(|fate| *fate != Fate::Unknowable) {
+            return answer;
+        }
+        let evidence = self.evidence(id).await;
+        fate_with_evidence(id, answer.as_ref().ok().copied(), &evidence).map_or(answer, Ok)
+    }
+
+    async fn fate(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
+        let asked = timeout(FATE_TIMEOUT, self.ask_coordinator(id, history)).await;
+        asked.unwrap_or_else(|_| Err(Status::unavailable("its coordinator does not answer")))
+    }
+
     /// What the coordinator says about a transaction that a history of this cluster has prepared.
-    pub(crate) async fn fate(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
+    async fn ask_coordinator(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
         let cluster = id.coordinator.cluster;
         let name = self.links.name_of(cluster).await.ok_or_else(|| {
             Status::failed_precondition(format!(

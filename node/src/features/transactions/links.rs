@@ -18,6 +18,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Response, Status};
 use tower::service_fn;
 
+use super::wire::history_of;
 use crate::config::settings::{PARTICIPANT, PARTICIPANT_TLS};
 use crate::replica::handle::Handle;
 use crate::tls::{Stream, Tls};
@@ -34,6 +35,12 @@ const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster that nobody is known to be is looked for behind each name at most so often.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// A cached identity that is older than this is checked before a transaction begins, because the cluster may have been
+/// restored. The check is best effort: a stale identity only aborts the transaction.
+const IDENTITY_FRESH_FOR: Duration = Duration::from_millis(500);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
+/// How a learner refuses a call. The status code does not distinguish this from a refusal by the whole cluster.
+const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 pub(super) type Client = ParticipantClient<Channel>;
 
@@ -51,6 +58,8 @@ struct ClusterLink {
     history: Option<ClusterHistory>,
     /// When somebody was looked for behind this name.
     looked: Instant,
+    /// When `history` was last checked.
+    refreshed: Instant,
 }
 
 #[derive(Debug)]
@@ -63,6 +72,7 @@ pub(crate) struct Links {
 /// Whether another member of the same cluster may do better.
 pub(super) fn is_worth_another_try(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
+        || status.message() == NOT_FOR_LEARNER
 }
 
 impl Links {
@@ -104,6 +114,7 @@ impl Links {
             is_silent: false,
             history: None,
             looked: Instant::now(),
+            refreshed: Instant::now(),
         };
         links.insert(name.to_owned(), link.clone());
         Ok(link)
@@ -135,6 +146,11 @@ impl Links {
         let channel = endpoint.connect_with_connector_lazy(connect);
         // What a participant has read goes into one entry of the log.
         Ok(ParticipantClient::new(channel).max_decoding_message_size(ENTRY_DATA_BYTES_MAX))
+    }
+
+    /// One client for each member of a cluster. Empty if no setting has this name.
+    pub(super) fn members(&self, name: &str) -> Vec<Client> {
+        self.link(name).map(|link| link.clients).unwrap_or_default()
     }
 
     /// Calls one member after the other until one answers.
@@ -195,16 +211,20 @@ impl Links {
 
     /// Asks all members behind each name who they are. `given_up`: names of clusters that were destroyed, as a person says.
     pub(crate) async fn ask_all(&self, given_up: &[String]) -> Vec<NamedCluster> {
-        let links =
-            self.names().into_iter().filter_map(|name| Some((given_up.contains(&name), self.link(&name).ok()?)));
-        let asked = links.map(|(is_given_up, link)| async move {
-            let members = link.clients.into_iter().map(|mut client| async move {
-                timeout(LAST_CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await.ok()?.ok()
-            });
-            let now = join_all(members).await.into_iter().flatten().next();
-            NamedCluster { now: now.map(|answer| history_of(answer.into_inner())), before: link.history, is_given_up }
+        let links = self.names().into_iter().filter_map(|name| Some((self.link(&name).ok()?.history, name)));
+        let asked = links.map(|(before, name)| async move {
+            NamedCluster { now: self.identify_all(&name).await, before, is_given_up: given_up.contains(&name) }
         });
         join_all(asked).await
+    }
+
+    /// The latest history that any member behind this name reports. `None` if all are unreachable.
+    pub(super) async fn identify_all(&self, name: &str) -> Option<ClusterHistory> {
+        let members = self.members(name).into_iter().map(|mut client| async move {
+            let answer = timeout(LAST_CALL_TIMEOUT, client.identify(pb::IdentifyRequest {})).await.ok()?.ok()?;
+            Some(history_of(answer.into_inner()))
+        });
+        join_all(members).await.into_iter().flatten().max_by_key(|history| history.incarnation)
     }
 
     /// What the settings call a cluster, without asking anybody. All names, where it has not told who it is since this member began.
@@ -221,7 +241,11 @@ impl Links {
     pub(crate) async fn history(&self, name: &str) -> Result<ClusterHistory, Status> {
         let link = self.link(name)?;
         if let Some(known) = link.history.filter(|_| !link.is_silent) {
-            return Ok(known);
+            if link.refreshed.elapsed() < IDENTITY_FRESH_FOR {
+                return Ok(known);
+            }
+            self.note(name, |link| link.refreshed = Instant::now());
+            return Ok(timeout(REFRESH_TIMEOUT, self.identify(name)).await.ok().and_then(Result::ok).unwrap_or(known));
         }
         self.identify(name).await.map_err(|status| {
             // Its code is about our call to that cluster, and not about the one of the client.
@@ -245,11 +269,6 @@ impl Links {
     pub(crate) fn forget_history(&self, name: &str) {
         self.note(name, |link| link.history = None);
     }
-}
-
-fn history_of(told: pb::ClusterHistory) -> ClusterHistory {
-    let pb::ClusterHistory { cluster_id, incarnation } = told;
-    ClusterHistory { cluster: cluster_id, incarnation }
 }
 
 async fn dial(tls: &Tls, name: &str, uri: &Uri) -> io::Result<Stream> {

@@ -6,7 +6,9 @@
 
 mod asking;
 mod doubts;
+mod evidence;
 mod links;
+mod readers;
 mod takeover;
 pub(crate) mod wire;
 
@@ -14,8 +16,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_patterns::doubt::ASK_EVERY_MS;
 use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
-use quorate_patterns::{ClusterHistory, CoordinatorStep, TransactionId, WaitGraph};
+use quorate_patterns::resolution::adopt;
+use quorate_patterns::{ClusterHistory, TransactionId, TransactionRecord, WaitGraph};
 use quorate_proto::admin::v1::TransactionCounts;
 use quorate_raft::types::Term;
 use quorate_state::{Command, TransactionCommand};
@@ -53,6 +57,13 @@ pub(crate) struct Transactions {
     started: Instant,
 }
 
+/// A record is driven only while this member leads in the same term and the cluster is not restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct CoordinatorTenure {
+    term: Term,
+    incarnation: u64,
+}
+
 /// Questions that are under way, with their answers. They end with this.
 type Asking = JoinSet<(DueQuestion, ParticipantWord)>;
 
@@ -70,8 +81,11 @@ impl Transactions {
 
     /// The history that this cluster lives in.
     pub(crate) fn own(&self) -> ClusterHistory {
-        let identity = self.handle.identity();
-        ClusterHistory { cluster: identity.cluster_id, incarnation: identity.incarnation }
+        self.handle.overview().catalog().own_history(self.cluster())
+    }
+
+    pub(crate) fn cluster(&self) -> u64 {
+        self.handle.identity().cluster_id
     }
 
     fn waits(&self) -> MutexGuard<'_, WaitGraph> {
@@ -116,17 +130,18 @@ impl Transactions {
     /// Drives every transaction that this cluster coordinates, whenever this member leads.
     pub(crate) async fn coordinate(self: Arc<Transactions>) {
         let mut news = self.handle.transaction_news();
-        let (mut term_led, mut seen) = (None, 0);
+        let (mut led, mut seen) = (None, 0);
         loop {
             self.links.trust();
-            let term = self.handle.term_led();
-            if term != term_led {
-                (term_led, seen) = (term, 0);
+            let (term, overview) = (self.handle.term_led(), self.handle.overview());
+            let tenure = term.map(|term| CoordinatorTenure { term, incarnation: overview.catalog().incarnation() });
+            if tenure != led {
+                (led, seen) = (tenure, 0);
             }
-            if let Some(term) = term {
-                for number in self.handle.overview().catalog().open_transactions(seen + 1) {
+            if let Some(tenure) = tenure {
+                for number in overview.catalog().open_transactions(seen + 1) {
                     seen = number;
-                    tokio::spawn(self.clone().drive(number, term));
+                    tokio::spawn(self.clone().drive(overview.catalog().transaction_id(self.cluster(), number), tenure));
                 }
             }
             // A receiver that lags has missed nothing that the next look does not find.
@@ -134,21 +149,44 @@ impl Transactions {
         }
     }
 
-    async fn drive(self: Arc<Transactions>, number: u64, term: Term) {
-        let Some((record, _)) = self.handle.overview().catalog().transaction(number) else { return };
-        let id = TransactionId { coordinator: self.own(), number };
-        let mut drive = Drive::new(id, &record, term, self.now_ms());
-        self.drive_to_end(id, &mut drive, term).await;
+    /// `None` once the transaction or the tenure is over.
+    fn driven_record(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
+        let overview = self.handle.overview();
+        let is_current =
+            self.handle.term_led() == Some(tenure.term) && overview.catalog().incarnation() == tenure.incarnation;
+        let (record, _) = overview.catalog().transaction(id.number)?;
+        (is_current && !record.state.is_over()).then_some(record)
+    }
+
+    async fn drive(self: Arc<Transactions>, id: TransactionId, tenure: CoordinatorTenure) {
+        let Some(record) = self.await_drivable(id, tenure).await else { return };
+        let mut drive = Drive::new(id, &record, tenure.term, self.now_ms());
+        self.drive_to_end(id, &mut drive, tenure).await;
         drive.end(&mut self.waits());
     }
 
-    async fn drive_to_end(self: &Arc<Transactions>, id: TransactionId, drive: &mut Drive, term: Term) {
-        let (mut asking, mut victims) = (Asking::new(), JoinSet::new());
-        while self.handle.term_led() == Some(term) {
-            let Some((record, _)) = self.handle.overview().catalog().transaction(id.number) else { return };
-            if record.state.is_over() {
-                return;
+    /// An orphaned record waits until another cluster or an administrator supplies its outcome.
+    async fn await_drivable(&self, id: TransactionId, tenure: CoordinatorTenure) -> Option<TransactionRecord> {
+        loop {
+            let record = self.driven_record(id, tenure)?;
+            if !self.handle.overview().catalog().is_orphaned(id.number, &record) {
+                return Some(record);
             }
+            if let Some(commits) = self.recorded_decision(id).await
+                && self
+                    .transact(TransactionCommand::step(tenure.incarnation, id.number, adopt(commits)))
+                    .await
+                    .is_some()
+            {
+                continue;
+            }
+            sleep(Duration::from_millis(ASK_EVERY_MS)).await;
+        }
+    }
+
+    async fn drive_to_end(self: &Arc<Transactions>, id: TransactionId, drive: &mut Drive, tenure: CoordinatorTenure) {
+        let (mut asking, mut victims) = (Asking::new(), JoinSet::new());
+        while let Some(record) = self.driven_record(id, tenure) {
             let record = Arc::new(record);
             let moves = drive.look(&record, self.now_ms());
             for ask in moves.asks {
@@ -156,7 +194,7 @@ impl Transactions {
                 asking.spawn(async move { (ask, this.ask(id, &record, ask).await) });
             }
             if let Some(step) = moves.step {
-                self.take_step(id.number, step, drive).await;
+                self.take_step(TransactionCommand::step(tenure.incarnation, id.number, step), drive).await;
                 while let Some(Ok(heard)) = asking.try_join_next() {
                     self.hear(drive, heard, &mut victims);
                 }
@@ -171,15 +209,14 @@ impl Transactions {
         }
     }
 
-    async fn take_step(&self, number: u64, step: CoordinatorStep, drive: &mut Drive) {
-        let command = Command::Transaction(TransactionCommand::Step { number, step });
-        match self.handle.propose(&command).await {
+    async fn take_step(&self, step: TransactionCommand, drive: &mut Drive) {
+        match self.handle.propose(&Command::Transaction(step)).await {
             Ok(_) => {}
             Err(CallError::TooLarge { .. }) => {
                 drive.refuse("what its participants have read is too much for one entry of the log".to_owned());
             }
             Err(error) => {
-                tracing::debug!(number, "a step of a transaction is not in the log yet: {error}");
+                tracing::debug!("a step of a transaction is not in the log yet: {error}");
                 sleep(LOOK_EVERY).await;
             }
         }

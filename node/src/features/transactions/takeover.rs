@@ -103,8 +103,7 @@ impl Transactions {
         let told = acceptors.iter().map(|to| async move {
             if to.cluster == self.own().cluster {
                 let message = Addressed { id, to: *to, own: self.own() };
-                let command =
-                    if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) };
+                let command = TransactionCommand::decide(message, commits);
                 return drop(self.transact(command).await);
             }
             let Some(name) = self.links.name_of(to.cluster).await else { return };

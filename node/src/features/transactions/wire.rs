@@ -1,12 +1,50 @@
 //! Between the protocol's types and the wire's.
 
+use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
 use quorate_patterns::{AcceptorAnswer, Ballot, ClusterHistory, Fate};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::agree_response::Answer;
 use quorate_proto::quorate::v1::fate_response::Fate as WireFate;
+use quorate_proto::quorate::v1::inspect_response::ShareState;
 
 pub(crate) fn to_wire(history: ClusterHistory) -> pb::ClusterHistory {
     pb::ClusterHistory { cluster_id: history.cluster, incarnation: history.incarnation }
+}
+
+pub(crate) fn history_of(history: pb::ClusterHistory) -> ClusterHistory {
+    ClusterHistory { cluster: history.cluster_id, incarnation: history.incarnation }
+}
+
+pub(crate) fn evidence_to_wire(evidence: TransactionEvidence) -> pb::InspectResponse {
+    let share = match evidence.share {
+        ShareStatus::Unreported => ShareState::Unreported,
+        ShareStatus::Absent => ShareState::Absent,
+        ShareStatus::Prepared => ShareState::Prepared,
+        ShareStatus::Ended => ShareState::Ended,
+    };
+    pb::InspectResponse {
+        history: Some(to_wire(evidence.history)),
+        predecessors: evidence.predecessors.into_iter().map(to_wire).collect(),
+        commit: evidence.decision,
+        share: share.into(),
+        accepted: evidence.accepted.map(|(ballot, _)| ballot_to_wire(ballot)),
+        accepted_commit: evidence.accepted.is_some_and(|(_, commits)| commits),
+    }
+}
+
+pub(super) fn evidence_of(response: pb::InspectResponse) -> TransactionEvidence {
+    TransactionEvidence {
+        share: match response.share() {
+            ShareState::Unreported => ShareStatus::Unreported,
+            ShareState::Absent => ShareStatus::Absent,
+            ShareState::Prepared => ShareStatus::Prepared,
+            ShareState::Ended => ShareStatus::Ended,
+        },
+        history: history_of(response.history.unwrap_or_default()),
+        predecessors: response.predecessors.into_iter().map(history_of).collect(),
+        decision: response.commit,
+        accepted: response.accepted.map(|ballot| (ballot_of(ballot), response.accepted_commit)),
+    }
 }
 
 pub(crate) fn ballot_of(ballot: pb::Ballot) -> Ballot {

@@ -11,6 +11,7 @@ use crate::codec::{
     DecodeError, TXN_DEPTH_MAX, get_bytes, get_flags, get_i64, get_len, get_txn, get_u8, get_u64, put_bytes, put_flags,
     put_i64, put_txn, put_u64,
 };
+use crate::guard::Fence;
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
@@ -18,12 +19,19 @@ pub(crate) fn put_command(out: &mut BytesMut, command: &TransactionCommand) {
     match command {
         TransactionCommand::Begin(begin) => {
             out.put_u8(1);
-            put_client_id(out, begin.client_id);
-            put_u64(out, begin.request_hash);
-            put_u64(out, begin.now_ms);
-            put_u64(out, begin.lock_wait_ms);
-            put_protocol(out, begin.protocol);
-            put_list(out, &begin.participants, put_enlisted);
+            put_begin(out, begin);
+        }
+        TransactionCommand::BeginFenced { begin, fence, incarnation } => {
+            out.put_u8(9);
+            put_begin(out, begin);
+            put_fence(out, fence);
+            put_u64(out, *incarnation);
+        }
+        TransactionCommand::StepAfterRestore { incarnation, number, step } => {
+            out.put_u8(10);
+            put_u64(out, *incarnation);
+            put_u64(out, *number);
+            put_step(out, step);
         }
         TransactionCommand::Step { number, step } => {
             out.put_u8(2);
@@ -67,14 +75,7 @@ pub(crate) fn put_command(out: &mut BytesMut, command: &TransactionCommand) {
 
 pub(crate) fn get_command(input: &mut Bytes) -> Result<TransactionCommand> {
     Ok(match get_u8(input, "kind of a transaction's command")? {
-        1 => TransactionCommand::Begin(BeginTransaction {
-            client_id: get_client_id(input)?,
-            request_hash: get_u64(input, "request hash")?,
-            now_ms: get_u64(input, "time")?,
-            lock_wait_ms: get_u64(input, "time to wait for locks")?,
-            protocol: get_protocol(input)?,
-            participants: get_list(input, "participants", get_enlisted)?,
-        }),
+        1 => TransactionCommand::Begin(get_begin(input)?),
         2 => TransactionCommand::Step { number: get_u64(input, "transaction")?, step: get_step(input)? },
         3 => {
             let message = get_addressed(input)?;
@@ -93,18 +94,61 @@ pub(crate) fn get_command(input: &mut Bytes) -> Result<TransactionCommand> {
             let [commits] = get_flags(input, "decision")?;
             TransactionCommand::Accept { message, ballot, commits }
         }
+        9 => TransactionCommand::BeginFenced {
+            begin: get_begin(input)?,
+            fence: get_fence(input)?,
+            incarnation: get_u64(input, "incarnation")?,
+        },
+        10 => TransactionCommand::StepAfterRestore {
+            incarnation: get_u64(input, "incarnation")?,
+            number: get_u64(input, "transaction")?,
+            step: get_step(input)?,
+        },
         got => return Err(DecodeError::Tag { field: "kind of a transaction's command", got }),
     })
 }
 
 // ---- parts -----------------------------------------------------------------------------------------------------
 
-fn put_list<T>(out: &mut BytesMut, list: &[T], put: impl Fn(&mut BytesMut, &T)) {
+fn put_begin(out: &mut BytesMut, begin: &BeginTransaction) {
+    put_client_id(out, begin.client_id);
+    put_u64(out, begin.request_hash);
+    put_u64(out, begin.now_ms);
+    put_u64(out, begin.lock_wait_ms);
+    put_protocol(out, begin.protocol);
+    put_list(out, &begin.participants, put_enlisted);
+}
+
+fn get_begin(input: &mut Bytes) -> Result<BeginTransaction> {
+    Ok(BeginTransaction {
+        client_id: get_client_id(input)?,
+        request_hash: get_u64(input, "request hash")?,
+        now_ms: get_u64(input, "time")?,
+        lock_wait_ms: get_u64(input, "time to wait for locks")?,
+        protocol: get_protocol(input)?,
+        participants: get_list(input, "participants", get_enlisted)?,
+    })
+}
+
+pub(super) fn put_fence(out: &mut BytesMut, fence: &Fence) {
+    put_bytes(out, &fence.lock_key);
+    put_i64(out, fence.token);
+}
+
+pub(super) fn get_fence(input: &mut Bytes) -> Result<Fence> {
+    Ok(Fence { lock_key: get_bytes(input, "lock key")?, token: get_i64(input, "fencing token")? })
+}
+
+pub(super) fn put_list<T>(out: &mut BytesMut, list: &[T], put: impl Fn(&mut BytesMut, &T)) {
     put_u64(out, list.len() as u64);
     list.iter().for_each(|one| put(out, one));
 }
 
-fn get_list<T>(input: &mut Bytes, field: &'static str, get: impl Fn(&mut Bytes) -> Result<T>) -> Result<Vec<T>> {
+pub(super) fn get_list<T>(
+    input: &mut Bytes,
+    field: &'static str,
+    get: impl Fn(&mut Bytes) -> Result<T>,
+) -> Result<Vec<T>> {
     (0..get_len(input, field)?).map(|_| get(input)).collect()
 }
 
@@ -131,12 +175,12 @@ fn get_text(input: &mut Bytes, field: &'static str) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn put_history(out: &mut BytesMut, history: &ClusterHistory) {
+pub(super) fn put_history(out: &mut BytesMut, history: &ClusterHistory) {
     put_u64(out, history.cluster);
     put_u64(out, history.incarnation);
 }
 
-fn get_history(input: &mut Bytes) -> Result<ClusterHistory> {
+pub(super) fn get_history(input: &mut Bytes) -> Result<ClusterHistory> {
     Ok(ClusterHistory { cluster: get_u64(input, "cluster")?, incarnation: get_u64(input, "incarnation")? })
 }
 
@@ -211,6 +255,15 @@ fn put_step(out: &mut BytesMut, step: &CoordinatorStep) {
             out.put_u8(5);
             put_text(out, why);
         }
+        CoordinatorStep::Impose { commits, why } => {
+            out.put_u8(8);
+            put_flags(out, [*commits]);
+            put_text(out, why);
+        }
+        CoordinatorStep::Abandon { names } => {
+            out.put_u8(9);
+            put_list(out, names, |out, name| put_text(out, name));
+        }
         CoordinatorStep::PreCommit => out.put_u8(6),
         CoordinatorStep::Learn { commits } => {
             out.put_u8(7);
@@ -231,12 +284,19 @@ fn get_step(input: &mut Bytes) -> Result<CoordinatorStep> {
             let [commits] = get_flags(input, "decision")?;
             CoordinatorStep::Learn { commits }
         }
+        8 => {
+            let [commits] = get_flags(input, "decision")?;
+            CoordinatorStep::Impose { commits, why: get_text(input, "reason")? }
+        }
+        9 => {
+            CoordinatorStep::Abandon { names: get_list(input, "participants", |input| get_text(input, "participant"))? }
+        }
         got => return Err(DecodeError::Tag { field: "step", got }),
     })
 }
 
 fn put_enlisted(out: &mut BytesMut, one: &Enlisted) {
-    let Enlisted { name, history, operations, results, revision } = one;
+    let Enlisted { name, history, operations, results, revision, is_abandoned: _ } = one;
     put_text(out, name);
     put_history(out, history);
     put_bytes(out, operations);
@@ -251,6 +311,7 @@ fn get_enlisted(input: &mut Bytes) -> Result<Enlisted> {
         operations: get_bytes(input, "operations")?,
         results: get_bytes(input, "results")?,
         revision: get_i64(input, "revision")?,
+        is_abandoned: false,
     })
 }
 
@@ -278,6 +339,10 @@ pub(super) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request
     put_u64(out, request_hash);
     put_list(out, participants, put_enlisted);
     put_text(out, why);
+    // Appended only when needed, so that all other records keep the bytes of release 0.1.
+    if participants.iter().any(|one| one.is_abandoned) {
+        participants.iter().for_each(|one| put_flags(out, [one.is_abandoned]));
+    }
 }
 
 /// With the hash of the client's request.
@@ -289,8 +354,13 @@ pub(super) fn get_record(input: &mut Bytes) -> Result<(TransactionRecord, u64)> 
     let (term, began_ms) = (get_u64(input, "term")?, get_u64(input, "time")?);
     let lock_wait_ms = get_u64(input, "time to wait for locks")?;
     let (client_id, request_hash) = (get_client_id(input)?, get_u64(input, "request hash")?);
-    let participants = get_list(input, "participants", get_enlisted)?;
+    let mut participants = get_list(input, "participants", get_enlisted)?;
     let why = get_text(input, "reason")?;
+    if !input.is_empty() {
+        for one in &mut participants {
+            [one.is_abandoned] = get_flags(input, "abandoned participants")?;
+        }
+    }
     Ok((
         TransactionRecord { state, protocol, term, began_ms, lock_wait_ms, client_id, participants, why },
         request_hash,

@@ -7,12 +7,13 @@
 use bytes::Bytes;
 use quorate_patterns::{CoordinatorStep, TransactionRecord, TransactionState};
 
-use super::codec::{get_record, get_usage, put_record, put_usage, read, write};
+use super::codec::{get_fence, get_record, get_usage, put_fence, put_record, put_usage, read, write};
 use super::{BeginTransaction, Usage, table_key};
 use crate::catalog::{Catalog, Table};
 use crate::cluster_version::Feature;
 use crate::codec::{get_u64, put_u64};
 use crate::error::StateError;
+use crate::guard::Fence;
 use crate::machine::State;
 use crate::store::Store;
 
@@ -34,6 +35,12 @@ const OVER: u8 = 2;
 const CLIENT_ID: u8 = 3;
 /// When the youngest client's id was made that is forgotten.
 const FORGOTTEN: u8 = 4;
+/// The histories that this cluster was restored from; see [`super::lineage`].
+pub(super) const LINEAGE: u8 = 5;
+/// The fence of a transaction, until its votes are counted.
+const FENCE: u8 = 6;
+/// The highest number of a transaction that was committed without one of its participants.
+const ABANDONED: u8 = 7;
 
 fn client_key(id: u128) -> Vec<u8> {
     [&[CLIENT_ID][..], &id.to_be_bytes()].concat()
@@ -96,6 +103,27 @@ impl Catalog {
         }
     }
 
+    /// Up to this number, a missing record does not prove an abort: an abandoned participant may return.
+    pub(super) fn highest_abandoned(&self) -> u64 {
+        let value = self.get(Table::Transactions, &[ABANDONED]);
+        value.map_or(0, |value| read(value, |input| get_u64(input, "transaction")))
+    }
+
+    /// When the newest client ID was made whose record is forgotten.
+    pub(super) fn newest_forgotten_ms(&self) -> u64 {
+        let kept = self.client_ids().filter(|(_, number)| !self.has_transaction(*number));
+        kept.map(|(id, _)| made_ms(id)).fold(self.forgotten_ms(), u64::max)
+    }
+
+    /// Client IDs with their transaction numbers, oldest first.
+    fn client_ids(&self) -> impl Iterator<Item = (u128, u64)> {
+        let entries = self.scan(Table::Transactions, &[CLIENT_ID]).take_while(|(key, _)| key[0] == CLIENT_ID);
+        entries.map(|(key, value)| {
+            let id = key[1..].iter().fold(0, |id, byte| id << 8 | u128::from(*byte));
+            (id, read(value, |input| get_u64(input, "transaction")))
+        })
+    }
+
     fn forgotten_ms(&self) -> u64 {
         let value = self.get(Table::Transactions, &[FORGOTTEN]);
         value.map_or(0, |value| read(value, |input| get_u64(input, "time")))
@@ -108,13 +136,14 @@ impl Catalog {
 }
 
 impl<S: Store> State<S> {
-    pub(super) fn begin(&mut self, begin: &BeginTransaction) -> Result<u64, StateError> {
+    pub(super) fn begin(&mut self, begin: &BeginTransaction, fence: Option<&Fence>) -> Result<u64, StateError> {
         self.require(Feature::Transactions)?;
         if let Some(id) = begin.client_id
             && let Some(number) = self.catalog.begun(id, begin.request_hash)?
         {
             return Ok(number);
         }
+        fence.map_or(Ok(()), |fence| self.check_fence(fence))?;
         let record = TransactionRecord {
             state: TransactionState::Initiated,
             protocol: begin.protocol,
@@ -130,17 +159,53 @@ impl<S: Store> State<S> {
             return Err(StateError::TooManyTransactions);
         }
         self.forget_old(begin.now_ms);
-        let number = self.applied_index;
-        self.keep(OPEN, number, Some(value));
-        if let Some(id) = begin.client_id {
-            self.set_entry(Table::Transactions, &client_key(id), Some(write(|out| put_u64(out, number))));
+        let number = self.catalog.transaction_number_at(self.applied_index);
+        self.insert_record(number, &record, value);
+        if let Some(fence) = fence {
+            self.set_entry(Table::Transactions, &table_key(FENCE, [number]), Some(write(|out| put_fence(out, fence))));
         }
         Ok(number)
     }
 
+    /// `value` is the encoding of `record`.
+    pub(super) fn insert_record(&mut self, number: u64, record: &TransactionRecord, value: Bytes) {
+        self.keep(if record.state.is_over() { OVER } else { OPEN }, number, Some(value));
+        if let Some(id) = record.client_id {
+            self.set_entry(Table::Transactions, &client_key(id), Some(write(|out| put_u64(out, number))));
+        }
+    }
+
+    /// Turns the last vote into an abort if the fence no longer holds. Every key is locked at this point, so the next
+    /// holder of the lock cannot read or write ahead of a transaction that passes.
+    fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
+        if matches!(step, CoordinatorStep::Decide { .. })
+            && let Some(fence) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
+            && let Err(lost) = self.check_fence(&read(fence, get_fence))
+        {
+            return CoordinatorStep::Abort { why: lost.to_string() };
+        }
+        step.clone()
+    }
+
+    /// Updates what depends on a record after its votes were counted.
+    fn after_voting(&mut self, number: u64, record: &mut TransactionRecord) {
+        self.set_entry(Table::Transactions, &table_key(FENCE, [number]), None);
+        if record.decision() == Some(false) {
+            // An unreachable participant must not tie up capacity with shares that will never be applied.
+            record.participants.iter_mut().for_each(|one| one.operations = Bytes::new());
+        } else if record.participants.iter().any(|one| one.is_abandoned) {
+            let highest = self.catalog.highest_abandoned().max(number);
+            self.set_entry(Table::Transactions, &[ABANDONED], Some(write(|out| put_u64(out, highest))));
+        }
+    }
+
     pub(super) fn step(&mut self, number: u64, step: &CoordinatorStep) -> Option<TransactionState> {
         let (mut record, request_hash) = self.catalog.transaction(number)?;
-        if record.take(step.clone()).is_ok() {
+        let is_allowed = matches!(step, CoordinatorStep::Impose { .. }) || !self.catalog.is_orphaned(number, &record);
+        if is_allowed && record.take(self.fenced(number, step)).is_ok() {
+            if !record.is_voting() && self.require(Feature::CombinedGuarantees).is_ok() {
+                self.after_voting(number, &mut record);
+            }
             let value = write(|out| put_record(out, &record, request_hash));
             if record.state.is_over() {
                 self.keep(OPEN, number, None);
@@ -204,18 +269,20 @@ impl<S: Store> State<S> {
     fn forget_client_id(&mut self, id: u128, now_ms: u64) {
         if made_ms(id) <= now_ms {
             self.set_entry(Table::Transactions, &client_key(id), None);
-            let forgotten = self.catalog.forgotten_ms().max(made_ms(id));
-            self.set_entry(Table::Transactions, &[FORGOTTEN], Some(write(|out| put_u64(out, forgotten))));
+            self.expire_client_ids(made_ms(id));
         }
+    }
+
+    /// Refuses every unknown client ID made up to `until_ms`. A restore calls this with its own time, because transactions that
+    /// ran after the backup have no record here and must not run twice in other clusters.
+    pub(crate) fn expire_client_ids(&mut self, until_ms: u64) {
+        let forgotten = self.catalog.forgotten_ms().max(until_ms);
+        self.set_entry(Table::Transactions, &[FORGOTTEN], Some(write(|out| put_u64(out, forgotten))));
     }
 
     /// Those that were kept beyond their transactions. They are in the order of their times.
     fn forget_client_ids(&mut self, now_ms: u64) {
-        let entries = self.catalog.scan(Table::Transactions, &[CLIENT_ID]).take_while(|(key, _)| key[0] == CLIENT_ID);
-        let oldest = entries.take(FORGOTTEN_AT_ONCE).map(|(key, value)| {
-            let id = key[1..].iter().fold(0, |id, byte| id << 8 | u128::from(*byte));
-            (id, read(value, |input| get_u64(input, "transaction")))
-        });
+        let oldest = self.catalog.client_ids().take(FORGOTTEN_AT_ONCE);
         let left: Vec<u128> =
             oldest.filter(|(_, number)| !self.catalog.has_transaction(*number)).map(|(id, _)| id).collect();
         left.into_iter().for_each(|id| self.forget_client_id(id, now_ms));

@@ -5,7 +5,12 @@
 
 mod codec;
 mod coordinate;
+mod lineage;
 mod participate;
+mod restore;
+#[cfg(test)]
+mod tests;
+mod visibility;
 
 use std::sync::Arc;
 
@@ -15,9 +20,12 @@ use quorate_patterns::{
     Unresolvable, WriteIntent, consensus,
 };
 
-use crate::command::Txn;
+use crate::cluster_version::Feature;
+use crate::command::{Command, Txn};
 use crate::error::StateError;
-use crate::machine::State;
+use crate::guard::Fence;
+use crate::history::FIRST_INCARNATION;
+use crate::machine::{Applied, Machine, State};
 use crate::response::{Event, Response};
 use crate::store::Store;
 use crate::validate::Limits;
@@ -26,6 +34,7 @@ use crate::version::KeyValue;
 pub(crate) use codec::{get_command, put_command};
 pub use coordinate::made_ms;
 pub use participate::share_keys;
+pub use restore::describe_transactions;
 
 /// Transactions under way that this cluster coordinates, and those that it has prepared, each.
 pub const TRANSACTIONS_MAX: u64 = 4_096;
@@ -37,8 +46,20 @@ pub const PARTICIPANTS_MAX: usize = 64;
 /// A step of a transaction across clusters.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionCommand {
-    /// The transaction gets its number, the index of this entry.
+    /// The transaction gets its number, which follows from the index of this entry.
     Begin(BeginTransaction),
+    /// Begins a transaction that commits only if `fence` still holds when all participants have voted.
+    BeginFenced {
+        begin: BeginTransaction,
+        fence: Fence,
+        incarnation: u64,
+    },
+    /// A step in a restored cluster. [`TransactionCommand::Step`] is valid in the first incarnation only.
+    StepAfterRestore {
+        incarnation: u64,
+        number: u64,
+        step: CoordinatorStep,
+    },
     /// One step of a record that this cluster coordinates.
     Step {
         number: u64,
@@ -105,14 +126,56 @@ pub enum TransactionAnswer {
 }
 
 impl TransactionCommand {
+    /// A step of the record that has this number in this incarnation.
+    pub fn step(incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
+        if incarnation == FIRST_INCARNATION {
+            TransactionCommand::Step { number, step }
+        } else {
+            TransactionCommand::StepAfterRestore { incarnation, number, step }
+        }
+    }
+
+    pub fn decide(message: Addressed, commits: bool) -> TransactionCommand {
+        if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) }
+    }
+
+    /// What every member must support before the command is proposed.
+    pub fn feature(&self) -> Feature {
+        match self {
+            TransactionCommand::BeginFenced { .. }
+            | TransactionCommand::StepAfterRestore { .. }
+            | TransactionCommand::Step {
+                step: CoordinatorStep::Impose { .. } | CoordinatorStep::Abandon { .. }, ..
+            } => Feature::CombinedGuarantees,
+            _ => Feature::Transactions,
+        }
+    }
+
+    /// The incarnation in which the command was proposed. `None` if it is valid in any.
+    fn proposed_in(&self) -> Option<u64> {
+        match self {
+            TransactionCommand::Begin(_) => None,
+            TransactionCommand::Step { .. } => Some(FIRST_INCARNATION),
+            TransactionCommand::BeginFenced { incarnation, .. }
+            | TransactionCommand::StepAfterRestore { incarnation, .. } => Some(*incarnation),
+            TransactionCommand::Prepare { message, .. }
+            | TransactionCommand::Commit(message)
+            | TransactionCommand::Abort(message)
+            | TransactionCommand::TakeOver(message)
+            | TransactionCommand::Promise { message, .. }
+            | TransactionCommand::Accept { message, .. } => Some(message.own.incarnation),
+        }
+    }
+
     pub(crate) fn validate(&self, limits: Limits) -> Result<(), StateError> {
         match self {
-            TransactionCommand::Begin(begin) => {
+            TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {
                 let count = begin.participants.len();
                 if count == 0 || count > PARTICIPANTS_MAX { Err(StateError::TooManyOps) } else { Ok(()) }
             }
             TransactionCommand::Prepare { share, .. } => share.validate(limits),
             TransactionCommand::Step { .. }
+            | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Commit(_)
             | TransactionCommand::Abort(_)
             | TransactionCommand::TakeOver(_)
@@ -124,8 +187,11 @@ impl TransactionCommand {
     /// Only what has not been promised may be refused for want of room.
     pub(crate) fn grows(&self) -> bool {
         match self {
-            TransactionCommand::Begin(_) | TransactionCommand::Prepare { .. } => true,
+            TransactionCommand::Begin(_)
+            | TransactionCommand::BeginFenced { .. }
+            | TransactionCommand::Prepare { .. } => true,
             TransactionCommand::Step { .. }
+            | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Commit(_)
             | TransactionCommand::Abort(_)
             | TransactionCommand::TakeOver(_)
@@ -137,9 +203,12 @@ impl TransactionCommand {
     /// A share counts twice: as an intent now, and as versions of keys once it is committed.
     pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         match self {
-            TransactionCommand::Begin(begin) => begin.participants.iter().map(|one| one.operations.len() as u64).sum(),
+            TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {
+                begin.participants.iter().map(|one| one.operations.len() as u64).sum()
+            }
             TransactionCommand::Prepare { share, .. } => 2 * share.growth(value_bytes),
             TransactionCommand::Step { .. }
+            | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Commit(_)
             | TransactionCommand::Abort(_)
             | TransactionCommand::TakeOver(_)
@@ -153,8 +222,18 @@ impl<S: Store> State<S> {
     pub(crate) fn transaction(&mut self, command: &TransactionCommand) -> (Result<Response, StateError>, Vec<Event>) {
         let mut events = Vec::new();
         let answered = match command {
-            TransactionCommand::Begin(begin) => self.begin(begin).map(|number| TransactionAnswer::Begun { number }),
-            TransactionCommand::Step { number, step } => Ok(TransactionAnswer::Stepped(self.step(*number, step))),
+            _ if command.proposed_in().is_some_and(|incarnation| incarnation < self.catalog.incarnation()) => {
+                Err(StateError::RestoredMeanwhile)
+            }
+            TransactionCommand::Begin(begin) => {
+                self.begin(begin, None).map(|number| TransactionAnswer::Begun { number })
+            }
+            TransactionCommand::BeginFenced { begin, fence, .. } => {
+                self.begin(begin, Some(fence)).map(|number| TransactionAnswer::Begun { number })
+            }
+            TransactionCommand::Step { number, step } | TransactionCommand::StepAfterRestore { number, step, .. } => {
+                Ok(TransactionAnswer::Stepped(self.step(*number, step)))
+            }
             TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors } => {
                 let (now_ms, began_ms, waits) = (*now_ms, *began_ms, *waits);
                 let intent = WriteIntent {
@@ -180,6 +259,28 @@ impl<S: Store> State<S> {
             )),
         };
         (answered.map(|answer| Response::Transaction { revision: self.revision, answer }), events)
+    }
+}
+
+impl<S: Store> Machine<S> {
+    /// The record that the entry just applied has begun or stepped: its number and its state.
+    pub fn changed_transaction(&self, command: &Command, applied: &Applied) -> Option<(u64, TransactionState)> {
+        let (Command::Transaction(command), Ok(Response::Transaction { answer, .. })) = (command, &applied.outcome)
+        else {
+            return None;
+        };
+        match (command, answer) {
+            (_, TransactionAnswer::Begun { number })
+                if *number == self.catalog().transaction_number_at(applied.index) =>
+            {
+                Some((*number, TransactionState::Initiated))
+            }
+            (
+                TransactionCommand::Step { number, .. } | TransactionCommand::StepAfterRestore { number, .. },
+                TransactionAnswer::Stepped(Some(state)),
+            ) => Some((*number, *state)),
+            _ => None,
+        }
     }
 }
 

@@ -138,7 +138,21 @@ impl Catalog {
         (range.range_end == FROM_KEY || key < &range.range_end[..]).then(|| holder(value))
     }
 
-    fn coordinator_note(&self, coordinator: ClusterHistory) -> Option<CoordinatorNote> {
+    /// The share of a transaction that is in doubt here.
+    pub fn prepared(&self, id: TransactionId) -> Option<Participation> {
+        self.get(Table::Prepared, &id_key(IN_DOUBT, id)).map(|value| read(value, get_participation))
+    }
+
+    pub(super) fn tombstones(&self) -> impl Iterator<Item = (TransactionId, Participation)> {
+        self.participations(TOMBSTONE, TransactionId::default())
+    }
+
+    pub(super) fn coordinator_notes(&self) -> impl Iterator<Item = (ClusterHistory, CoordinatorNote)> {
+        let of_kind = |kind: u8| self.scan(Table::Prepared, &[kind]).take_while(move |(key, _)| key[0] == kind);
+        of_kind(COORDINATOR).chain(of_kind(SILENT)).map(|(key, value)| (coordinator_of(key), read(value, get_note).0))
+    }
+
+    pub(super) fn coordinator_note(&self, coordinator: ClusterHistory) -> Option<CoordinatorNote> {
         let get = |kind| self.get(Table::Prepared, &coordinator_key(kind, coordinator));
         get(COORDINATOR).or_else(|| get(SILENT)).map(|value| read(value, get_note).0)
     }
@@ -164,6 +178,14 @@ impl<S: Store> State<S> {
         self.require(Feature::Transactions).map_err(|refused| NoVote::Refused(refused.to_string()))?;
         let keys = share_keys(share).map_err(NoVote::Refused)?;
         let operations = write(|out| put_txn(out, share));
+        if self.require(Feature::CombinedGuarantees).is_ok()
+            && self.catalog.prepared(message.id).is_some_and(|prepared| prepared.operations != operations)
+        {
+            return Err(NoVote::Refused(format!(
+                "transaction {} is already prepared with a different share",
+                message.id
+            )));
+        }
         let bytes = operations.len();
         let waits = intent.waits && keys.iter().map(Bytes::len).sum::<usize>() <= WAITING_KEYS_BYTES_MAX;
         let intent = WriteIntent { keys: &keys, operations, waits, ..intent };
@@ -251,6 +273,11 @@ impl<S: Store> State<S> {
             *events = writer.finish();
             state.revision
         })
+    }
+
+    pub(super) fn import_coordinator(&mut self, coordinator: ClusterHistory, note: CoordinatorNote) {
+        let kind = if note.tombstones > 0 { COORDINATOR } else { SILENT };
+        self.note(kind, &coordinator_key(kind, coordinator), Some(write(|out| put_note(out, note, 0))));
     }
 
     fn note(&mut self, kind: u8, key: &[u8], value: Option<Bytes>) {

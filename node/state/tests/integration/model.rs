@@ -163,7 +163,7 @@ fn run(seed: u64) {
         assert_eq!(applied, twin_applied, "a restored twin answers the same");
         let (mut outcome, made) = model.apply(&command);
         let has_id = matches!(&command, Command::Guarded { guard, .. } if guard.request.is_some());
-        if let Ok(quorate_state::Response::NotKept { revision }) = &applied.outcome {
+        if let Ok(quorate_state::Response::NotKept { revision, .. }) = &applied.outcome {
             let first = outcome.as_ref().expect("a request that was executed");
             assert!(has_id && first.revision() == *revision && format!("{first:?}").len() > 256, "{first:?}");
             outcome = applied.outcome.clone();

@@ -208,7 +208,7 @@ fn show_response(response: &Response, depth: usize) -> String {
         Response::Compact { revision } => format!("compacted at {revision}"),
         Response::Transaction { revision, answer } => format!("{} at {revision}", show_answer(answer)),
         Response::Nothing { revision } => format!("nothing at {revision}"),
-        Response::NotKept { revision } => format!("done at {revision}, answer not kept"),
+        Response::NotKept { revision, .. } => format!("done at {revision}, answer not kept"),
     };
     text.lines().map(|line| format!("{}{line}\n", "  ".repeat(depth))).collect::<String>().trim_end().to_owned()
 }

@@ -62,7 +62,7 @@ fn what_is_too_large_to_keep_is_known_to_be_done() {
     assert_eq!(store.put(1, 1, &value), Ok(Response::Put(first)), "without a previous value it is small");
     let Ok(Response::Put(second)) = store.put(1, 2, &value) else { panic!("it is a put") };
     assert!(second.prev_kv.is_some());
-    assert_eq!(store.put(1, 2, &value), Ok(Response::NotKept { revision: second.revision }));
+    assert_eq!(store.put(1, 2, &value), Ok(Response::NotKept { revision: second.revision, succeeded: None }));
     assert_eq!(store.0.revision(), second.revision);
 }
 

@@ -248,8 +248,14 @@ fn no_money_is_made_or_lost_between_clusters() {
 fn samples() -> Vec<TransactionCommand> {
     let id = TransactionId { coordinator: history(1), number: 300 };
     let message = Addressed { id, to: history(2), own: history(3) };
-    let one =
-        Enlisted { name: "b".into(), history: history(2), operations: "x".into(), results: "y".into(), revision: -1 };
+    let one = Enlisted {
+        name: "b".into(),
+        history: history(2),
+        operations: "x".into(),
+        results: "y".into(),
+        revision: -1,
+        is_abandoned: false,
+    };
     let begin = BeginTransaction {
         client_id: Some(u128::MAX),
         request_hash: 7,
@@ -262,7 +268,15 @@ fn samples() -> Vec<TransactionCommand> {
     let ballot = Ballot { round: 1, proposer: 9 };
     vec![
         TransactionCommand::Begin(BeginTransaction { client_id: None, ..begin.clone() }),
+        TransactionCommand::BeginFenced {
+            begin: begin.clone(),
+            fence: quorate_state::Fence { lock_key: "l/1".into(), token: 4 },
+            incarnation: 2,
+        },
         TransactionCommand::Begin(begin),
+        TransactionCommand::step(2, 300, CoordinatorStep::Commit),
+        step(CoordinatorStep::Impose { commits: true, why: "w".into() }),
+        step(CoordinatorStep::Abandon { names: vec!["b".into()] }),
         step(CoordinatorStep::Prepare),
         step(CoordinatorStep::Decide { results: vec!["r".into(), Bytes::new()] }),
         step(CoordinatorStep::Commit),

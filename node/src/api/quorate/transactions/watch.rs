@@ -6,16 +6,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
-use quorate_patterns::{TransactionRecord, TransactionState};
+use quorate_patterns::{TransactionId, TransactionRecord, TransactionState};
 use quorate_proto::quorate::v1 as pb;
 use quorate_state::Overview;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tonic::Status;
 
+use super::messages::summary;
 use crate::api::Api;
-use crate::api::quorate::transactions::{not_known, told};
 use crate::api::request::status;
-use crate::features::transactions::unix_ms;
 use crate::replica::handle::TransactionNews;
 
 pub(crate) type TransactionStates = Pin<Box<dyn Stream<Item = Result<pb::Transaction, Status>> + Send>>;
@@ -35,15 +34,11 @@ pub(crate) struct TransactionWatch {
 impl TransactionWatch {
     /// # Errors
     /// The transaction wanted is not known.
-    pub(crate) async fn begin(api: &Api, wanted: Option<u64>) -> Result<TransactionStates, Status> {
+    pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
         // First: what changes while the view is awaited must not be missed.
         let news = api.handle().transaction_news();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
-        if let Some(number) = wanted
-            && overview.catalog().transaction(number).is_none()
-        {
-            return Err(not_known(api.coordinated(number)));
-        }
+        let wanted = wanted.map(|id| api.record(&overview, id).map(|_| id.number)).transpose()?;
         let watch = TransactionWatch { api: api.clone(), wanted, news, overview, next: Some(0), is_over: false };
         Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
             let next = watch.next().await?;
@@ -59,13 +54,18 @@ impl TransactionWatch {
             return Some(Ok(self.tell(number, record)));
         }
         loop {
-            let why = match self.news.recv().await {
+            let news = self.news.recv().await;
+            let latest = self.api.handle().overview();
+            let why = match news {
+                _ if latest.catalog().incarnation() != self.overview.catalog().incarnation() => {
+                    "the cluster was restored".to_owned()
+                }
                 Ok(TransactionNews::Changed { at, .. }) if at <= self.overview.applied_index() => continue,
                 Ok(TransactionNews::Changed { number, .. }) if self.wanted.is_some_and(|wanted| wanted != number) => {
                     continue;
                 }
                 Ok(TransactionNews::Changed { number, state, .. }) => {
-                    let record = self.api.handle().overview().catalog().transaction(number).map(|(record, _)| record);
+                    let record = latest.catalog().transaction(number).map(|(record, _)| record);
                     // Forgotten already: its end was told long ago to whoever reads in time.
                     let Some(record) = record else { continue };
                     return Some(Ok(self.tell(number, as_of(record, state))));
@@ -94,7 +94,8 @@ impl TransactionWatch {
 
     fn tell(&mut self, number: u64, record: TransactionRecord) -> pb::Transaction {
         self.is_over = self.wanted.is_some() && record.state.is_over();
-        told(self.api.coordinated(number), record, unix_ms())
+        let catalog = self.overview.catalog();
+        summary(catalog, catalog.transaction_id(self.api.transactions().cluster(), number), &record)
     }
 }
 

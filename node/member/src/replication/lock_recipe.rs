@@ -1,0 +1,39 @@
+//! Recognizes the writes of etcd's client-side lock and election recipes.
+//!
+//! Locks and elections need only a majority under every synchronous policy, so that they still fail over when a replica is
+//! down. `etcdctl lock` and the Go client implement them with KV calls on keys named `<prefix>/<lease ID in hex>`.
+
+use quorate_state::{Command, CompareResult, CompareTarget, DeleteRange, Leases, Txn, TxnOp};
+
+/// Whether a write only enters, updates or leaves the wait queue of a lock or an election.
+pub fn is_lock_recipe(write: &Command, leases: &Leases) -> bool {
+    match write {
+        Command::DeleteRange(delete) => leaves_queue(delete, leases),
+        Command::Txn(txn) => changes_own_entry(txn, leases),
+        _ => false,
+    }
+}
+
+fn lease_in_name(key: &[u8]) -> Option<i64> {
+    let digits = &key[key.iter().rposition(|byte| *byte == b'/')? + 1..];
+    i64::from_str_radix(str::from_utf8(digits).ok()?, 16).ok().filter(|lease| *lease != 0)
+}
+
+fn leaves_queue(delete: &DeleteRange, leases: &Leases) -> bool {
+    let key = &delete.range.key;
+    delete.range.is_one() && lease_in_name(key).is_some_and(|lease| leases.keys(lease).any(|attached| attached == key))
+}
+
+fn changes_own_entry(txn: &Txn, leases: &Leases) -> bool {
+    let ([compare], [change, rest @ ..]) = (&txn.compares[..], &txn.success[..]) else { return false };
+    let key = &compare.range.key;
+    let is_entry = match change {
+        TxnOp::Put(put) => put.key == key && lease_in_name(key) == Some(put.lease),
+        TxnOp::DeleteRange(delete) => delete.range.key == key && leaves_queue(delete, leases),
+        TxnOp::Range(_) | TxnOp::Txn(_) => false,
+    };
+    is_entry
+        && compare.result == CompareResult::Equal
+        && matches!(compare.target, CompareTarget::CreateRevision(_))
+        && rest.iter().chain(&txn.failure).all(|op| matches!(op, TxnOp::Range(_)))
+}

@@ -1,0 +1,258 @@
+//! Ending transactions that the protocol cannot finish because a cluster was restored or destroyed.
+//!
+//! A decision that any cluster has recorded is final and may be completed automatically. Without one, an administrator
+//! decides, and the functions here refuse any decision that a reachable cluster contradicts or could still contradict.
+
+use crate::consensus::{Ballot, is_majority};
+use crate::coordinator::{CoordinatorStep, Enlisted, Fate, Protocol, TransactionRecord};
+use crate::doubt::{NamedCluster, PersonRefused, PersonsWord, may_person_decide};
+use crate::id::{ClusterHistory, TransactionId};
+use crate::participant::Participation;
+
+/// What a cluster holds of its own share of a transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum ShareStatus {
+    /// The cluster is reachable but cannot say: it runs release 0.1 or has no quorum.
+    #[default]
+    Unreported,
+    /// The cluster has not voted yes in its present history.
+    Absent,
+    Prepared,
+    /// Committed, aborted, or too old to be remembered.
+    Ended,
+}
+
+/// What one cluster knows about a transaction, as its coordinator or as a participant.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct TransactionEvidence {
+    pub history: ClusterHistory,
+    /// The histories that this cluster was restored from.
+    pub predecessors: Vec<ClusterHistory>,
+    /// Whether to commit. Recorded, never presumed.
+    pub decision: Option<bool>,
+    pub share: ShareStatus,
+    /// With three-phase commit, the last value accepted.
+    pub accepted: Option<(Ballot, bool)>,
+}
+
+/// What an administrator asks for.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ResolutionRequest {
+    /// `None`: as already decided.
+    pub commits: Option<bool>,
+    pub coordinator_is_gone: bool,
+    /// Names of destroyed participants.
+    pub gone: Vec<String>,
+}
+
+/// Why a transaction is not resolved as requested. The text follows the transaction's ID.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ResolutionRefused {
+    #[error("was decided otherwise: leave decision out")]
+    DecidedOtherwise,
+    #[error("is not decided yet: wait for its coordinator")]
+    Undecided,
+    #[error(
+        "is in doubt: a cluster was restored or is gone, and no reachable cluster knows the outcome: compare the clusters and give decision"
+    )]
+    DecisionRequired,
+    #[error(
+        "takes no decision COMMIT: this cluster coordinates it, and commits it by itself once all participants have voted yes"
+    )]
+    CommitsByItself,
+    #[error(
+        "is {0}: all have voted to commit it, and it goes on by itself; if a participant was destroyed, name it in `gone`"
+    )]
+    InProgress(&'static str),
+    #[error("cannot be committed: participant {0:?} never prepared it: give decision ABORT")]
+    NeverPrepared(String),
+    #[error("can still be finished by participant {0:?}, which is reachable: remove it from `gone`")]
+    NotGone(String),
+    #[error("cannot be resolved: {0}")]
+    Unsafe(#[from] PersonRefused),
+}
+
+/// The decision that the clusters have recorded. `None` if there is none, or if manual decisions conflict.
+pub fn recorded_decision<'a>(evidence: impl IntoIterator<Item = &'a TransactionEvidence>) -> Option<bool> {
+    let mut decisions = evidence.into_iter().filter_map(|one| one.decision);
+    let first = decisions.next()?;
+    decisions.all(|other| other == first).then_some(first)
+}
+
+/// Combines the coordinator's answer (`None` if it is unreachable) with what other clusters know.
+pub fn fate_with_evidence(id: TransactionId, answer: Option<Fate>, evidence: &[TransactionEvidence]) -> Option<Fate> {
+    let is_superseded = evidence.iter().any(|one| one.predecessors.contains(&id.coordinator));
+    match recorded_decision(evidence) {
+        Some(true) => Some(Fate::Commit),
+        Some(false) => Some(Fate::Abort),
+        None => answer.or(is_superseded.then_some(Fate::Unknowable)),
+    }
+}
+
+/// The step that completes a restored record whose decision another cluster has recorded.
+pub fn adopt(commits: bool) -> CoordinatorStep {
+    CoordinatorStep::Impose { commits, why: "the outcome was learned from a participant".to_owned() }
+}
+
+impl ResolutionRequest {
+    fn agree_with(&self, decided: bool) -> Result<bool, ResolutionRefused> {
+        if self.commits == Some(!decided) { Err(ResolutionRefused::DecidedOtherwise) } else { Ok(decided) }
+    }
+}
+
+/// A share that is in doubt, and what its cluster could find out.
+#[derive(Debug)]
+pub struct ParticipantCase<'a> {
+    pub id: TransactionId,
+    pub prepared: &'a Participation,
+    pub own: ClusterHistory,
+    pub fate: Fate,
+    pub named: &'a [NamedCluster],
+    pub evidence: &'a [TransactionEvidence],
+}
+
+impl ParticipantCase<'_> {
+    /// Whether to commit the share.
+    ///
+    /// # Errors
+    /// The request could contradict another cluster.
+    pub fn resolve(&self, request: &ResolutionRequest) -> Result<bool, ResolutionRefused> {
+        let commits = match (self.fate, request.commits) {
+            (Fate::Commit, _) => return request.agree_with(true),
+            (Fate::Abort, _) => return request.agree_with(false),
+            // Three-phase commit stays undecided if a majority of the participants is gone.
+            (Fate::Undecided, Some(commits)) if self.prepared.acceptor.is_some() => commits,
+            (Fate::Undecided, _) => return Err(ResolutionRefused::Undecided),
+            (Fate::Unknowable, commits) => commits.ok_or(ResolutionRefused::DecisionRequired)?,
+        };
+        let word = PersonsWord { commits, coordinator_is_gone: request.coordinator_is_gone };
+        let named: Vec<_> = self.named.iter().copied().chain(self.successors()).collect();
+        may_person_decide(self.id, self.prepared, self.own, word, &named)?;
+        check_accepted(self.evidence, commits)?;
+        Ok(commits)
+    }
+
+    /// A cluster that was restored under a new ID answers for its predecessor, like one that kept the ID.
+    fn successors(&self) -> impl Iterator<Item = NamedCluster> {
+        let acceptors = self.prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
+        acceptors.chain([&self.id.coordinator]).filter_map(|old| {
+            let successor = self.evidence.iter().find(|one| one.predecessors.contains(old))?;
+            let now = ClusterHistory { cluster: old.cluster, ..successor.history };
+            Some(NamedCluster { now: Some(now), ..NamedCluster::default() })
+        })
+    }
+}
+
+/// The value accepted under the highest ballot may have been chosen by a majority that is now lost.
+fn check_accepted<'a>(
+    evidence: impl IntoIterator<Item = &'a TransactionEvidence>,
+    commits: bool,
+) -> Result<(), PersonRefused> {
+    match evidence.into_iter().filter_map(|one| one.accepted).max() {
+        Some((_, accepted)) if accepted != commits => {
+            Err(PersonRefused::Accepted(if accepted { "commit" } else { "abort" }))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// A coordinator's record, and what its participants report.
+#[derive(Debug)]
+pub struct CoordinatorCase<'a> {
+    pub id: TransactionId,
+    pub record: &'a TransactionRecord,
+    pub own: ClusterHistory,
+    /// In the order of the record's participants. `None`: unreachable.
+    pub evidence: &'a [Option<TransactionEvidence>],
+}
+
+impl CoordinatorCase<'_> {
+    /// Whether [`CoordinatorCase::resolve`] looks at the evidence. A plain abort must not wait for slow participants.
+    pub fn needs_evidence(&self, request: &ResolutionRequest) -> bool {
+        self.id.coordinator != self.own || !request.gone.is_empty() || self.awaits_acceptors()
+    }
+
+    /// Whether the transaction commits, and the steps to propose. The caller stops if a step leaves another decision.
+    ///
+    /// # Errors
+    /// The request could contradict another cluster.
+    pub fn resolve(&self, request: &ResolutionRequest) -> Result<(bool, Vec<CoordinatorStep>), ResolutionRefused> {
+        let is_restored = self.id.coordinator != self.own;
+        if request.coordinator_is_gone && !is_restored {
+            return Err(PersonRefused::CoordinatorAnswers(self.own.cluster).into());
+        }
+        let mut names = Vec::new();
+        for (one, evidence) in self.participants().filter(|(one, _)| request.gone.contains(&one.name)) {
+            if evidence.is_some_and(|evidence| self.can_finish(one, evidence)) {
+                return Err(ResolutionRefused::NotGone(one.name.clone()));
+            }
+            names.push(one.name.clone());
+        }
+        let (commits, step) = match (self.record.decision(), request.commits) {
+            (Some(true), Some(true)) if names.is_empty() && !is_restored => Err(ResolutionRefused::CommitsByItself),
+            (Some(true), _) if names.is_empty() && !is_restored => {
+                Err(ResolutionRefused::InProgress(self.record.state.name()))
+            }
+            (Some(decided), _) => Ok((request.agree_with(decided)?, None)),
+            (None, _) if is_restored || self.awaits_acceptors() => {
+                self.impose(request).map(|(commits, step)| (commits, Some(step)))
+            }
+            (None, Some(true)) => Err(ResolutionRefused::CommitsByItself),
+            (None, _) => Ok((false, Some(CoordinatorStep::Abort { why: "a person aborted it".to_owned() }))),
+        }?;
+        let abandon = (!names.is_empty()).then_some(CoordinatorStep::Abandon { names });
+        Ok((commits, step.into_iter().chain(abandon).collect()))
+    }
+
+    fn awaits_acceptors(&self) -> bool {
+        self.record.decision().is_none() && !self.record.is_voting()
+    }
+
+    fn participants(&self) -> impl Iterator<Item = (&Enlisted, Option<&TransactionEvidence>)> {
+        self.record.participants.iter().zip(self.evidence.iter().map(Option::as_ref))
+    }
+
+    /// Whether a reachable participant would acknowledge the decision.
+    fn can_finish(&self, one: &Enlisted, evidence: &TransactionEvidence) -> bool {
+        let (decision, is_same) = (self.record.decision(), evidence.history == one.history);
+        match evidence.share {
+            ShareStatus::Prepared => true,
+            ShareStatus::Unreported => is_same,
+            ShareStatus::Absent => is_same && decision != Some(true),
+            ShareStatus::Ended => is_same && decision.is_none_or(|decided| evidence.decision != Some(!decided)),
+        }
+    }
+
+    fn impose(&self, request: &ResolutionRequest) -> Result<(bool, CoordinatorStep), ResolutionRefused> {
+        if let Some(decided) = recorded_decision(self.evidence.iter().flatten()) {
+            return Ok((request.agree_with(decided)?, adopt(decided)));
+        }
+        let unprepared = self.participants().find(|(one, evidence)| {
+            evidence.is_some_and(|evidence| evidence.share == ShareStatus::Absent && evidence.history == one.history)
+        });
+        let unprepared = unprepared.filter(|_| self.record.is_voting());
+        if self.record.protocol == Protocol::ThreePhase && unprepared.is_none() {
+            self.check_majority_lost(request)?;
+        }
+        let commits = request.commits.ok_or(ResolutionRefused::DecisionRequired)?;
+        if let Some((one, _)) = unprepared.filter(|_| commits) {
+            return Err(ResolutionRefused::NeverPrepared(one.name.clone()));
+        }
+        check_accepted(self.evidence.iter().flatten(), commits)?;
+        Ok((commits, CoordinatorStep::Impose { commits, why: "resolved manually".to_owned() }))
+    }
+
+    fn check_majority_lost(&self, request: &ResolutionRequest) -> Result<(), PersonRefused> {
+        let lost = self.participants().filter(|(one, evidence)| {
+            let cannot_vote = |evidence: &TransactionEvidence| {
+                let (now, before) = (evidence.history, one.history);
+                evidence.predecessors.contains(&before)
+                    || (now.cluster == before.cluster && now.incarnation > before.incarnation)
+                    || (now == before && evidence.share == ShareStatus::Ended)
+            };
+            request.gone.contains(&one.name) || evidence.is_some_and(cannot_vote)
+        });
+        let (gone, all) = (lost.count(), self.record.participants.len());
+        if is_majority(all - gone, all) { Err(PersonRefused::ParticipantsDecide { gone, all }) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,101 @@
+//! Transactions across clusters combined at random with fences and with ordinary writes to the same keys.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_patterns::TransactionId;
+use quorate_patterns::doubt::may_read_past;
+use quorate_state::{
+    BeginTransaction, Command, Compare, CompareResult, CompareTarget, Feature, Fence, Guard, KeyRange, Put, Range,
+    TransactionCommand, Txn, TxnOp, View,
+};
+
+use super::{ACCOUNTS, Federation, account, balance, history};
+use crate::locks::LINE;
+use crate::machine::guarded;
+use crate::oracle::{BrokenPromise, hold};
+
+#[derive(Debug, Default)]
+pub(super) struct FencedTransfers {
+    /// A fenced transfer's request hash is its position here, counted from 1.
+    fences: Vec<Fence>,
+    /// Transfers whose lock was lost before their votes were counted.
+    doomed: BTreeSet<TransactionId>,
+}
+
+impl FencedTransfers {
+    /// I9: a transaction does not commit for a former holder of its lock.
+    pub(super) fn check_commit(&self, id: TransactionId) -> Result<(), BrokenPromise> {
+        hold!(!self.doomed.contains(&id), "I9 transaction {id} commits after its lock was lost");
+        Ok(())
+    }
+
+    fn of(&self, request_hash: u64) -> Option<&Fence> {
+        self.fences.get(usize::try_from(request_hash).ok()?.checked_sub(1)?)
+    }
+}
+
+/// The fence of the locker that holds the lock in this view.
+fn holder(view: &View) -> Option<Fence> {
+    let queue = view.range(&Range { range: KeyRange::prefix(LINE), ..Range::default() }).ok()?.kvs;
+    let first = queue.iter().min_by_key(|kv| kv.create_revision)?;
+    Some(Fence { lock_key: first.key.clone(), token: first.create_revision })
+}
+
+/// I2: no participant would serve the balances from before a transaction that its coordinator reports as committed.
+pub(super) fn check_visible(
+    id: TransactionId,
+    coordinator: &View,
+    views: &[Option<Arc<View>>],
+) -> Result<(), BrokenPromise> {
+    for view in views.iter().flatten() {
+        let Some(prepared) = view.catalog().prepared(id) else { continue };
+        let accounts = Range { range: KeyRange::prefix("account/"), ..Range::default() };
+        let fate = coordinator.fate(id.coordinator.cluster, id, prepared.history);
+        let waits = view.catalog().writers_of_range(&accounts).contains(&id) && !may_read_past(&prepared, fate);
+        hold!(waits, "I2 a read in cluster {} would miss the committed transaction {id}", prepared.history);
+    }
+    Ok(())
+}
+
+impl Federation {
+    pub(super) fn maybe_fenced(&mut self, begin: BeginTransaction, view: &View) -> TransactionCommand {
+        let is_fenced = self.rng.chance(400) && view.require(Feature::CombinedGuarantees).is_ok();
+        let Some(fence) = holder(view).filter(|_| is_fenced) else { return TransactionCommand::Begin(begin) };
+        self.count("fenced transactions");
+        self.fenced.fences.push(fence.clone());
+        let begin = BeginTransaction { request_hash: self.fenced.fences.len() as u64, ..begin };
+        TransactionCommand::BeginFenced { begin, fence, incarnation: view.catalog().incarnation() }
+    }
+
+    /// An ordinary `Txn` that moves money between two accounts of one cluster.
+    pub(super) fn maybe_local_transfer(&mut self, view: &View) -> Option<Command> {
+        if !self.rng.chance(300) {
+            return None;
+        }
+        let from = self.rng.below(ACCOUNTS);
+        let mut txn = Txn::default();
+        for (number, amount) in [(from, -1), ((from + 1) % ACCOUNTS, 1)] {
+            let (key, before) = (account(number), balance(view, number)?);
+            let target = CompareTarget::Value(before.to_string().into());
+            txn.compares.push(Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target });
+            txn.success.push(TxnOp::Put(Put { key, value: (before + amount).to_string().into(), ..Put::default() }));
+        }
+        let fence = holder(view).filter(|_| self.rng.chance(500));
+        Some(guarded(txn.into(), Guard { fence, request: None }))
+    }
+
+    pub(super) fn note_lost_fences(&mut self) {
+        for (at, view) in self.views().iter().enumerate().filter_map(|(at, view)| Some((at, view.as_ref()?))) {
+            for number in view.catalog().open_transactions(0) {
+                if let Some((record, request_hash)) = view.catalog().transaction(number)
+                    && record.is_voting()
+                    && self.fenced.of(request_hash).is_some_and(|fence| holder(view).as_ref() != Some(fence))
+                    && self.fenced.doomed.insert(TransactionId { coordinator: history(at), number })
+                {
+                    self.count("transactions that lost their lock");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Transactions across clusters: `quorate.v1.Transactions` for clients, and `quorate.v1.Participant` for other clusters.
+
+mod execute;
+mod messages;
+mod participant;
+mod resolve;
+mod service;
+mod watch;
+
+use std::sync::Arc;
+
+use quorate_patterns::{TransactionId, TransactionRecord};
+use quorate_state::{Command, Overview, TransactionAnswer, TransactionCommand};
+use tonic::Status;
+
+use crate::api::Api;
+use crate::api::etcd::kv;
+use crate::api::request::status;
+use crate::config::settings::{REFUSED, TRANSACTIONS};
+
+/// Why no new transactions are taken.
+fn why_refused(overview: &Overview) -> Option<&'static str> {
+    (overview.catalog().setting(TRANSACTIONS) == Some(REFUSED))
+        .then_some("this cluster is being stopped, and takes part in no new transactions: try again once it runs again")
+}
+
+impl Api {
+    async fn transact(&self, command: TransactionCommand) -> Result<TransactionAnswer, Status> {
+        // Members of an earlier release could not read the entry.
+        self.current_overview().await?.require(command.feature()).map_err(status::of_state)?;
+        match self.propose(&Command::Transaction(command)).await? {
+            quorate_state::Response::Transaction { answer, .. } => Ok(answer),
+            _ => Err(kv::mismatch()),
+        }
+    }
+
+    async fn latest_overview(&self) -> Result<Arc<Overview>, Status> {
+        self.handle().linearizable_overview().await.map_err(status::of_call)
+    }
+
+    /// The record of a transaction that this cluster coordinates or has restored.
+    fn record(&self, overview: &Overview, id: TransactionId) -> Result<TransactionRecord, Status> {
+        let own = overview.catalog().own_history(self.transactions().cluster());
+        overview.catalog().transaction_by_id(own.cluster, id).ok_or_else(|| {
+            Status::not_found(if id.coordinator == own {
+                format!("transaction {id} is not known here any more: every participant has ended it")
+            } else if id.coordinator.cluster == own.cluster {
+                format!("transaction {id} began before this cluster was restored, and there is no record of it")
+            } else {
+                format!("transaction {id} has another coordinator: ask cluster {}", id.coordinator)
+            })
+        })
+    }
+}

@@ -1,0 +1,220 @@
+//! `quorate.v1.Participant`, the service for other clusters.
+
+use std::time::Duration;
+
+use quorate_member::SessionToken;
+use quorate_patterns::drive::PREPARE_TIMEOUT_MS;
+use quorate_patterns::participant::still_waits;
+use quorate_patterns::{Addressed, Ballot, ClusterHistory, CoordinatorStep, NoVote};
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::participant_server::Participant;
+use quorate_state::transaction::PARTICIPANTS_MAX;
+use quorate_state::{Feature, Overview, TransactionAnswer, TransactionCommand};
+use tonic::{Request, Response, Status};
+
+use super::messages::{history, id, share};
+use super::why_refused;
+use crate::api::etcd::kv;
+use crate::api::request::convert;
+use crate::api::{Api, ForLearner};
+use crate::config::synchronous;
+use crate::features::transactions::wire::{
+    answer_to_wire, ballot_of, evidence_to_wire, fate_to_wire, history_of, to_wire,
+};
+use crate::features::transactions::{REASON_CHARS_MAX, unix_ms};
+
+/// Leaves time to tell the coordinator which replicas are missing before it stops waiting for the vote.
+const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
+
+impl Api {
+    async fn addressed(&self, text: &str, to: Option<pb::ClusterHistory>) -> Result<Addressed, Status> {
+        let (id, to, cluster) = (id(text)?, history(to, "to")?, self.transactions().cluster());
+        let mut own = self.transactions().own();
+        if own != to {
+            // This member may not have applied a restore yet.
+            own = self.latest_overview().await?.catalog().own_history(cluster);
+        }
+        Ok(Addressed { id, to, own })
+    }
+
+    /// Waits until everything applied here meets the cluster's synchronous policy. Returns the reason if it does not.
+    async fn unmet_policy(&self) -> Result<Option<String>, Status> {
+        let overview = self.handle().overview();
+        let demand = synchronous::demand(overview.catalog());
+        if demand.is_plain() {
+            return Ok(None);
+        }
+        let timeout = synchronous::set_timeout(overview.catalog()).min(REPLICAS_TIMEOUT_MAX);
+        match self.handle().replicas(overview.applied_index(), demand, timeout).await {
+            Ok(Some(report)) => Ok((!report.is_met()).then(|| format!("replication: {report}"))),
+            Ok(None) | Err(_) => Err(Status::unavailable("replication: no leader reported the replicas in time")),
+        }
+    }
+
+    /// A read with this token finds either the commit or the prepared share, which it then waits for. Members of release 0.1
+    /// do not wait, so there is no token until all are upgraded.
+    fn token_after_prepare(&self, own: ClusterHistory) -> String {
+        let overview = self.handle().overview();
+        let token =
+            SessionToken { cluster_id: own.cluster, incarnation: own.incarnation, index: overview.applied_index() };
+        overview.require(Feature::CombinedGuarantees).map(|()| token.to_string()).unwrap_or_default()
+    }
+
+    /// Why this cluster takes no part in a transaction that it does not know yet.
+    async fn why_no_part(&self, overview: &Overview, acceptors: &[ClusterHistory]) -> Option<String> {
+        if let Some(why) = why_refused(overview) {
+            return Some(why.to_owned());
+        }
+        // Without the coordinator the participants decide together. Who cannot reach the others would hold its locks for ever.
+        let own = self.transactions().own().cluster;
+        for ClusterHistory { cluster, .. } in acceptors {
+            if *cluster != own && self.transactions().links.name_of(*cluster).await.is_none() {
+                return Some(format!(
+                    "this cluster does not reach cluster {cluster:x}, with which it would have to decide: let all participants of \
+                     THREE_PHASE name each other, in spec.transactions.participants or by settings participant/<name>"
+                ));
+            }
+        }
+        None
+    }
+}
+
+fn waiting_for<T>(vote: &Result<T, NoVote>) -> Option<pb::Waiting> {
+    match vote {
+        Err(NoVote::Waiting { holder, .. }) => {
+            Some(pb::Waiting { id: holder.id.to_string(), began_ms: holder.began_ms })
+        }
+        Err(NoVote::Locked { .. } | NoVote::OtherHistory { .. } | NoVote::Ended | NoVote::Refused(_)) | Ok(_) => None,
+    }
+}
+
+#[tonic::async_trait]
+impl Participant for Api {
+    async fn identify(&self, request: Request<pb::IdentifyRequest>) -> Result<Response<pb::ClusterHistory>, Status> {
+        self.admit(request.metadata(), ForLearner::Allowed)?;
+        Ok(Response::new(to_wire(self.transactions().own())))
+    }
+
+    async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Result<Response<pb::PrepareResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::PrepareRequest { id: text, to, share: asked, acceptors, began_ms, waits } = request.into_inner();
+        let message = self.addressed(&text, to).await?;
+        let share = share(asked.unwrap_or_default())?;
+        if acceptors.len() > PARTICIPANTS_MAX {
+            return Err(Status::invalid_argument(format!(
+                "acceptors: {} are given, at most {PARTICIPANTS_MAX} can be",
+                acceptors.len()
+            )));
+        }
+        let acceptors: Vec<_> = acceptors.into_iter().map(history_of).collect();
+        // A member that cannot tell gives no vote, and another one is asked.
+        let overview = self.current_overview().await?;
+        if overview.catalog().participation(message.id).is_none()
+            && let Some(reason) = self.why_no_part(&overview, &acceptors).await
+        {
+            return Ok(Response::new(pb::PrepareResponse { reason, ..Default::default() }));
+        }
+        let writes = !share.is_read_only();
+        let may_wait = waits && message.to == message.own;
+        let no_vote_yet = if may_wait { still_waits(overview.catalog(), message.id) } else { None };
+        let vote = match no_vote_yet {
+            Some(no_vote_yet) => Err(no_vote_yet),
+            None => {
+                let now_ms = unix_ms();
+                let command = TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors };
+                let TransactionAnswer::Voted(vote) = self.transact(command).await? else { return Err(kv::mismatch()) };
+                vote
+            }
+        };
+        // The share stays prepared after this vote against it, until the coordinator aborts the transaction.
+        if writes
+            && vote.is_ok()
+            && let Some(reason) = self.unmet_policy().await?
+        {
+            return Ok(Response::new(pb::PrepareResponse { reason, ..Default::default() }));
+        }
+        let session = self.token_after_prepare(message.own);
+        let reads =
+            vote.as_ref().map(|kvs| pb::Reads { kvs: kvs.iter().map(|one| convert::kv(one)).collect(), session });
+        Ok(Response::new(pb::PrepareResponse {
+            yes: vote.is_ok(),
+            reads: reads.ok(),
+            waiting_for: waiting_for(&vote),
+            reason: vote.err().map_or_else(String::new, |why| why.to_string()),
+        }))
+    }
+
+    async fn give_way(&self, request: Request<pb::GiveWayRequest>) -> Result<Response<pb::GiveWayResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::GiveWayRequest { id: text, reason } = request.into_inner();
+        let id = id(&text)?;
+        if id.coordinator == self.transactions().own() {
+            let why = reason.chars().take(REASON_CHARS_MAX).collect();
+            let step = CoordinatorStep::Abort { why };
+            self.transact(TransactionCommand::step(id.coordinator.incarnation, id.number, step)).await?;
+        }
+        Ok(Response::new(pb::GiveWayResponse {}))
+    }
+
+    async fn agree(&self, request: Request<pb::AgreeRequest>) -> Result<Response<pb::AgreeResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::AgreeRequest { id: text, to, ballot, commit } = request.into_inner();
+        let message = self.addressed(&text, to).await?;
+        let ballot = ballot.map_or(Ballot::default(), ballot_of);
+        let command = match commit {
+            None => TransactionCommand::Promise { message, ballot },
+            Some(commits) => TransactionCommand::Accept { message, ballot, commits },
+        };
+        let TransactionAnswer::Acceptor(answer) = self.transact(command).await? else { return Err(kv::mismatch()) };
+        let answer = answer.map_err(|why| Status::failed_precondition(why.to_string()))?;
+        Ok(Response::new(answer_to_wire(answer)))
+    }
+
+    async fn decide(&self, request: Request<pb::DecideRequest>) -> Result<Response<pb::DecideResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::DecideRequest { id: text, to, commit } = request.into_inner();
+        let message = self.addressed(&text, to).await?;
+        let before = self.handle().overview();
+        let only_reads =
+            before.catalog().prepared(message.id).is_some() && before.catalog().prepared_writes(message.id).is_empty();
+        let command = TransactionCommand::decide(message, commit);
+        let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(kv::mismatch()) };
+        let revision = ended.map_err(|why| {
+            tracing::error!("a transaction requires manual intervention: {why}");
+            Status::failed_precondition(why.to_string())
+        })?;
+        // The coordinator keeps its record and repeats the call until the commit itself meets the policy.
+        if commit
+            && !only_reads
+            && let Some(reason) = self.unmet_policy().await?
+        {
+            return Err(Status::unavailable(reason));
+        }
+        Ok(Response::new(pb::DecideResponse { revision }))
+    }
+
+    async fn inspect(&self, request: Request<pb::InspectRequest>) -> Result<Response<pb::InspectResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let id = id(&request.get_ref().id)?;
+        let overview = self.latest_overview().await?;
+        Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions().cluster(), id))))
+    }
+
+    /// Read linearizably: a member that is behind would take a transaction that it has not seen for one that was aborted.
+    async fn fate(&self, request: Request<pb::FateRequest>) -> Result<Response<pb::FateResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::FateRequest { id: text, participant } = request.into_inner();
+        let (id, asker) = (id(&text)?, history(participant, "participant")?);
+        self.transactions().heard_from_another_cluster();
+        let own = self.transactions().own();
+        if id.coordinator.cluster != own.cluster {
+            // Not that it is unknowable: whoever asks has a wrong address, and the right cluster may know.
+            return Err(Status::not_found(format!(
+                "this is cluster {:x}, and cluster {:x} coordinates transaction {id}",
+                own.cluster, id.coordinator.cluster
+            )));
+        }
+        let fate = fate_to_wire(self.latest_overview().await?.fate(own.cluster, id, asker));
+        Ok(Response::new(pb::FateResponse { fate: fate.into() }))
+    }
+}

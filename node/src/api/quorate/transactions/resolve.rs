@@ -1,0 +1,127 @@
+//! `Transactions.Resolve`: gathers the facts for [`quorate_patterns::resolution`] and proposes what it allows.
+
+use quorate_patterns::resolution::{CoordinatorCase, ParticipantCase, ResolutionRefused, ResolutionRequest};
+use quorate_patterns::{Addressed, ClusterHistory, Fate, Participation, TransactionId, TransactionRecord};
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::resolve_request::Decision;
+use quorate_state::{TransactionAnswer, TransactionCommand};
+use tonic::Status;
+
+use super::messages::{details, id};
+use crate::api::Api;
+use crate::api::etcd::kv;
+use crate::api::request::status;
+
+fn refused(id: TransactionId, why: &ResolutionRefused) -> Status {
+    Status::failed_precondition(format!("transaction {id} {why}"))
+}
+
+fn resolution_request(request: pb::ResolveRequest) -> Result<ResolutionRequest, Status> {
+    let pb::ResolveRequest { id: _, decision, coordinator_is_gone, gone } = request;
+    let commits = match Decision::try_from(decision) {
+        Ok(Decision::AsDecided) => None,
+        Ok(Decision::Commit) => Some(true),
+        Ok(Decision::Abort) => Some(false),
+        Err(_) => {
+            return Err(Status::invalid_argument(format!(
+                "decision: {decision} is unknown: use AS_DECIDED, COMMIT or ABORT"
+            )));
+        }
+    };
+    Ok(ResolutionRequest { commits, coordinator_is_gone, gone })
+}
+
+impl Api {
+    pub(super) async fn resolve_transaction(&self, request: pb::ResolveRequest) -> Result<pb::Transaction, Status> {
+        let (id, request) = (id(&request.id)?, resolution_request(request)?);
+        let overview = self.latest_overview().await?;
+        let own = overview.catalog().own_history(self.transactions().cluster());
+        let record = self.record(&overview, id);
+        self.check_gone_names(&request, record.as_ref().ok())?;
+        match (record, overview.catalog().prepared(id)) {
+            (Ok(record), _) => {
+                self.resolve_record(CoordinatorCase { id, record: &record, own, evidence: &[] }, &request).await
+            }
+            (Err(_), _) if id.coordinator == own && request.commits == Some(true) => {
+                Err(refused(id, &ResolutionRefused::CommitsByItself))
+            }
+            (Err(_), Some(prepared)) => self.resolve_share(id, &prepared, own, &request).await,
+            (Err(unknown), None) if id.coordinator == own => Err(unknown),
+            (Err(_), None) => Err(Status::not_found(format!(
+                "transaction {id} is not in doubt here, and cluster {} coordinates it",
+                id.coordinator
+            ))),
+        }
+    }
+
+    /// A record still names a participant whose setting was removed.
+    fn check_gone_names(&self, request: &ResolutionRequest, record: Option<&TransactionRecord>) -> Result<(), Status> {
+        let known = self.transactions().links.names();
+        let is_enlisted =
+            |name: &str| record.is_some_and(|record| record.participants.iter().any(|one| one.name == name));
+        match request.gone.iter().find(|name| !known.contains(name) && !is_enlisted(name)) {
+            Some(unknown) => Err(Status::invalid_argument(format!(
+                "gone: no setting participant/{unknown} is there: give names of {}",
+                known.join(", ")
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    async fn resolve_record(
+        &self,
+        case: CoordinatorCase<'_>,
+        request: &ResolutionRequest,
+    ) -> Result<pb::Transaction, Status> {
+        let CoordinatorCase { id, record, own, .. } = case;
+        let mut evidence = Vec::new();
+        if case.needs_evidence(request) {
+            evidence = self.transactions().evidence_of_participants(id, record).await;
+        }
+        let case = CoordinatorCase { evidence: &evidence, ..case };
+        let (commits, steps) = case.resolve(request).map_err(|why| refused(id, &why))?;
+        let steps: Vec<_> =
+            steps.into_iter().map(|step| TransactionCommand::step(own.incarnation, id.number, step)).collect();
+        let overview = self.handle().overview();
+        if let Some(feature) = steps.iter().map(TransactionCommand::feature).find(|one| overview.require(*one).is_err())
+        {
+            return Err(status::not_all_members_can("this resolution", feature, overview.cluster_version()));
+        }
+        tracing::warn!(%id, commits, gone = ?request.gone, "resolving a transaction manually");
+        let mut record = record.clone();
+        for step in steps {
+            self.transact(step).await?;
+            record = self.record(&self.handle().overview(), id)?;
+            match record.decision() {
+                Some(decided) if decided == commits => {}
+                Some(false) => return Err(refused(id, &ResolutionRefused::DecidedOtherwise)),
+                Some(true) | None => return Err(refused(id, &ResolutionRefused::InProgress(record.state.name()))),
+            }
+        }
+        Ok(details(overview.catalog(), id, &record))
+    }
+
+    async fn resolve_share(
+        &self,
+        id: TransactionId,
+        prepared: &Participation,
+        own: ClusterHistory,
+        request: &ResolutionRequest,
+    ) -> Result<pb::Transaction, Status> {
+        let transactions = self.transactions();
+        let (fate, named, evidence) = tokio::join!(
+            transactions.fate_from_any_cluster(id, prepared.history),
+            transactions.links.ask_all(&request.gone),
+            transactions.evidence(id),
+        );
+        let fate = if request.coordinator_is_gone { fate.unwrap_or(Fate::Unknowable) } else { fate? };
+        let case = ParticipantCase { id, prepared, own, fate, named: &named, evidence: &evidence };
+        let commits = case.resolve(request).map_err(|why| refused(id, &why))?;
+        tracing::warn!(%id, commits, "resolving a transaction in doubt manually");
+        let command = TransactionCommand::decide(Addressed { id, to: prepared.history, own }, commits);
+        let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(kv::mismatch()) };
+        ended.map_err(|why| Status::failed_precondition(why.to_string()))?;
+        let state = if commits { pb::TransactionState::Committed } else { pb::TransactionState::Aborted };
+        Ok(pb::Transaction { id: id.to_string(), state: state.into(), ..Default::default() })
+    }
+}

@@ -1,0 +1,77 @@
+//! `quorate.v1.Transactions`, the service for clients.
+
+use quorate_patterns::TransactionId;
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::transactions_server::Transactions;
+use tonic::{Request, Response, Status};
+
+use super::messages::{details, id, summary};
+use super::watch::{TransactionStates, TransactionWatch};
+use crate::api::{Api, ForLearner};
+use crate::features::transactions::unix_ms;
+
+const LISTED_UNLESS_TOLD: u32 = 100;
+const LISTED_MAX: u32 = 10_000;
+
+#[tonic::async_trait]
+impl Transactions for Api {
+    async fn execute(&self, request: Request<pb::ExecuteRequest>) -> Result<Response<pb::Transaction>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.check_size(request.get_ref())?;
+        let (metadata, _, request) = request.into_parts();
+        self.execute_transaction(&metadata, request).await.map(Response::new)
+    }
+
+    async fn get(&self, request: Request<pb::GetTransactionRequest>) -> Result<Response<pb::Transaction>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let id = id(&request.get_ref().id)?;
+        let overview = self.latest_overview().await?;
+        Ok(Response::new(details(overview.catalog(), id, &self.record(&overview, id)?)))
+    }
+
+    async fn list(
+        &self,
+        request: Request<pb::ListTransactionsRequest>,
+    ) -> Result<Response<pb::ListTransactionsResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let pb::ListTransactionsRequest { over, limit } = request.into_inner();
+        let limit = if limit == 0 { LISTED_UNLESS_TOLD } else { limit.min(LISTED_MAX) } as usize;
+        let overview = self.latest_overview().await?;
+        let (catalog, cluster) = (overview.catalog(), self.transactions().cluster());
+        let now_ms = unix_ms();
+        let mut listed: Vec<_> = catalog.transactions(false, 0).take(limit).collect();
+        if over {
+            let all = catalog.transactions(true, 0).count();
+            listed.extend(catalog.transactions(true, 0).skip(all.saturating_sub(limit)));
+        }
+        let in_doubt = catalog.in_doubt(TransactionId::default()).take(limit).map(|(id, prepared)| pb::InDoubt {
+            id: id.to_string(),
+            age_ms: now_ms.saturating_sub(prepared.since_ms),
+            keys: prepared.keys,
+        });
+        Ok(Response::new(pb::ListTransactionsResponse {
+            in_doubt: in_doubt.collect(),
+            coordinated: listed
+                .into_iter()
+                .map(|(number, record)| summary(catalog, catalog.transaction_id(cluster, number), &record))
+                .collect(),
+        }))
+    }
+
+    type WatchStream = TransactionStates;
+
+    async fn watch(
+        &self,
+        request: Request<pb::WatchTransactionsRequest>,
+    ) -> Result<Response<TransactionStates>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        let text = &request.get_ref().id;
+        let wanted = if text.is_empty() { None } else { Some(id(text)?) };
+        Ok(Response::new(TransactionWatch::begin(self, wanted).await?))
+    }
+
+    async fn resolve(&self, request: Request<pb::ResolveRequest>) -> Result<Response<pb::Transaction>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.resolve_transaction(request.into_inner()).await.map(Response::new)
+    }
+}

@@ -1,0 +1,60 @@
+//! Collects what other clusters have recorded about a transaction whose coordinator cannot give its outcome.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use quorate_patterns::resolution::{TransactionEvidence, recorded_decision};
+use quorate_patterns::{TransactionId, TransactionRecord};
+use quorate_proto::quorate::v1 as pb;
+use tokio::time::timeout;
+
+use super::Transactions;
+use super::wire::evidence_of;
+
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Transactions {
+    /// The first answer from any member. Every answer is linearizable.
+    async fn inspect(&self, name: &str, id: TransactionId) -> Option<TransactionEvidence> {
+        let calls = self.links.members(name).into_iter().map(|mut client| async move {
+            timeout(INSPECT_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await
+        });
+        let mut calls: FuturesUnordered<_> = calls.collect();
+        while let Some(answer) = calls.next().await {
+            if let Ok(Ok(response)) = answer {
+                return Some(evidence_of(response.into_inner()));
+            }
+        }
+        None
+    }
+
+    /// From this cluster and every reachable one in its settings.
+    pub(crate) async fn evidence(&self, id: TransactionId) -> Vec<TransactionEvidence> {
+        let names = self.links.names();
+        let others = join_all(names.iter().map(|name| self.inspect(name, id))).await;
+        let own = self.handle.overview().catalog().evidence(self.cluster(), id);
+        others.into_iter().flatten().chain([own]).collect()
+    }
+
+    pub(super) async fn recorded_decision(&self, id: TransactionId) -> Option<bool> {
+        recorded_decision(&self.evidence(id).await)
+    }
+
+    /// From each participant of a record, in order. `None` only if none of its members responds at all.
+    pub(crate) async fn evidence_of_participants(
+        &self,
+        id: TransactionId,
+        record: &TransactionRecord,
+    ) -> Vec<Option<TransactionEvidence>> {
+        let asked = record.participants.iter().map(|one| async move {
+            if let Some(evidence) = self.inspect(&one.name, id).await {
+                return Some(evidence);
+            }
+            let history = self.links.identify_all(&one.name).await?;
+            Some(TransactionEvidence { history, ..TransactionEvidence::default() })
+        });
+        join_all(asked).await
+    }
+}
