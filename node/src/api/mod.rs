@@ -113,7 +113,7 @@ impl Options {
     pub fn from_args(args: &Args) -> Options {
         Options {
             max_request_bytes: args.max_request_bytes,
-            limits: Limits { txn_ops_max: args.max_txn_ops },
+            limits: Limits { txn_ops_max: args.max_txn_ops, may_replace_keys: true },
             election_timeout: Duration::from_millis(args.election_timeout),
             progress_notify_every: args.watch_progress_notify_interval,
             notify_socket: args.notify_socket.clone(),

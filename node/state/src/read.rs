@@ -1,5 +1,8 @@
 //! Evaluating a range on a store.
 
+pub(crate) mod cost;
+
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,24 +32,33 @@ impl<S: Store> State<S> {
     /// Filters and any order but the natural one work on every key of the range, then the limit cuts. (etcd cuts
     /// before it sorts when a sort target comes without an order; that loses the keys sorted for.)
     pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
+        self.read_counted(range, current, None)
+    }
+
+    /// [`State::read`] for a caller that may already know how many keys the range holds.
+    pub(crate) fn read_counted(&self, range: &Range, current: i64, count: Option<usize>) -> RangeResult {
         let revision = if range.revision > 0 { range.revision } else { current };
-        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        let limit = limit_of(range);
+        let count = || count.unwrap_or_else(|| self.store.count(&range.range, revision));
         if range.range.is_one() {
             let found = self.store.at(&range.range.key, revision).filter(|version| !version.is_tombstone());
-            return answer(range, current, found.into_iter().cloned().collect(), limit);
+            return answer(range, current, found.into_iter(), limit);
         }
         if range.count_only {
-            let count = self.store.count(&range.range, revision);
-            return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(count) };
+            return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(count()) };
         }
         let scan = self.store.scan(&range.range, revision);
         if is_shaped(range) {
-            return answer(range, current, scan.cloned().collect(), limit);
+            return answer(range, current, scan, limit);
         }
         let kvs: Vec<_> = scan.take(limit).map(|kv| project(range, kv)).collect();
-        let count = if kvs.len() < limit { kvs.len() } else { self.store.count(&range.range, revision) };
+        let count = if kvs.len() < limit { kvs.len() } else { count() };
         RangeResult { revision: current, more: count > kvs.len(), kvs, count: as_i64(count) }
     }
+}
+
+fn limit_of(range: &Range) -> usize {
+    usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
 /// Whether the answer is more than the first keys in natural order.
@@ -58,18 +70,25 @@ fn is_shaped(range: &Range) -> bool {
     filtered || range.sort_order == SortOrder::Descend || range.sort_target != SortTarget::Key
 }
 
-/// Filters, sorts and cuts `all`, every living version of the range.
-fn answer(range: &Range, current: i64, all: Vec<Arc<KeyValue>>, limit: usize) -> RangeResult {
-    let count = as_i64(all.len());
+/// Filters, sorts and cuts `all`, every living version of the range. With a limit, takes linear time and O(limit) memory.
+fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a Arc<KeyValue>>, limit: usize) -> RangeResult {
     if range.count_only {
-        return RangeResult { revision: current, kvs: Vec::new(), more: false, count };
+        return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(all.count()) };
     }
-    let mut kvs: Vec<_> = all.into_iter().filter(|kv| passes(range, kv)).collect();
-    sort(range, &mut kvs);
-    let more = kvs.len() > limit;
-    kvs.truncate(limit);
-    let kvs = if range.keys_only { kvs.iter().map(|kv| project(range, kv)).collect() } else { kvs };
-    RangeResult { revision: current, kvs, more, count }
+    let order = |a: &SortCandidate<'_>, b: &SortCandidate<'_>| compare(range, a, b);
+    let candidates_max = limit.saturating_mul(2).max(CANDIDATES_MIN);
+    let (mut candidates, mut count, mut passed) = (Vec::new(), 0, 0);
+    for kv in all.inspect(|_| count += 1).filter(|kv| passes(range, kv)) {
+        candidates.push((passed, kv));
+        passed += 1;
+        if candidates.len() == candidates_max {
+            candidates.select_nth_unstable_by(limit - 1, order);
+            candidates.truncate(limit);
+        }
+    }
+    candidates.sort_unstable_by(order);
+    let kvs = candidates.iter().take(limit).map(|(_, kv)| project(range, kv)).collect();
+    RangeResult { revision: current, kvs, more: passed > limit, count }
 }
 
 fn passes(range: &Range, kv: &KeyValue) -> bool {
@@ -78,19 +97,23 @@ fn passes(range: &Range, kv: &KeyValue) -> bool {
         && within(kv.create_revision, range.min_create_revision, range.max_create_revision)
 }
 
-/// Stable, so that ties stay in key order; no order stands for ascending.
-fn sort(range: &Range, kvs: &mut [Arc<KeyValue>]) {
-    let descend = range.sort_order == SortOrder::Descend;
-    kvs.sort_by(|a, b| {
-        let ordering = match range.sort_target {
-            SortTarget::Key => a.key.cmp(&b.key),
-            SortTarget::Version => a.version.cmp(&b.version),
-            SortTarget::CreateRevision => a.create_revision.cmp(&b.create_revision),
-            SortTarget::ModRevision => a.mod_revision.cmp(&b.mod_revision),
-            SortTarget::Value => a.value.cmp(&b.value),
-        };
-        if descend { ordering.reverse() } else { ordering }
-    });
+/// A version and its position in key order.
+type SortCandidate<'a> = (usize, &'a Arc<KeyValue>);
+
+/// Candidates collected between two selections when the limit is small.
+const CANDIDATES_MIN: usize = 64;
+
+/// Ties stay in key order. The default order is ascending.
+fn compare(range: &Range, (a_at, a): &SortCandidate<'_>, (b_at, b): &SortCandidate<'_>) -> Ordering {
+    let ordering = match range.sort_target {
+        SortTarget::Key => a_at.cmp(b_at),
+        SortTarget::Version => a.version.cmp(&b.version),
+        SortTarget::CreateRevision => a.create_revision.cmp(&b.create_revision),
+        SortTarget::ModRevision => a.mod_revision.cmp(&b.mod_revision),
+        SortTarget::Value => a.value.cmp(&b.value),
+    };
+    let ordering = if range.sort_order == SortOrder::Descend { ordering.reverse() } else { ordering };
+    ordering.then(a_at.cmp(b_at))
 }
 
 fn project(range: &Range, kv: &Arc<KeyValue>) -> Arc<KeyValue> {

@@ -107,6 +107,11 @@ impl TreeStore {
         low
     }
 
+    /// The newest version of each key in `range`, tombstones included: the entries that a scan visits at any revision.
+    pub(crate) fn newest<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = &'a Arc<KeyValue>> {
+        self.keys.range(Bound::Included(&range.key), end_of(range)).map(|entry| &entry.newest)
+    }
+
     /// The first unpruned change.
     pub(crate) fn first_unpruned(&self) -> Option<ChangePosition> {
         self.log.get(self.pruned).map(|change| change.at())

@@ -272,6 +272,10 @@ impl Leaf {
             Some(other) => self.heads.insert(at, &entry.newest.key, &other.newest.key),
             None => false,
         };
+        if self.entries.len() >= LEAF_BUILT {
+            // Doubling the capacity just before a split would leave half of it unused.
+            self.entries.reserve_exact(LEAF_MAX + 1 - self.entries.len());
+        }
         self.entries.insert(at, entry);
         if !fits {
             self.heads = Heads::of(self.entries.len(), |at| &self.entries[at].newest.key);
@@ -621,7 +625,7 @@ impl KeyTree {
                         Bound::Included(key) => leaf.search(key).unwrap_or_else(|at| at),
                         Bound::Excluded(key) => leaf.search(key).map_or_else(|at| at, |at| at + 1),
                     };
-                    entries.leaf = leaf.entries[start..].iter();
+                    entries.enter(&leaf.entries[start..]);
                     return entries;
                 }
                 TreeNode::Branch(branch) => {
@@ -645,18 +649,29 @@ pub(crate) struct Entries<'a> {
     end: Bound<Bytes>,
 }
 
+impl<'a> Entries<'a> {
+    /// Checks the upper bound once per leaf, because each key comparison is a cache miss.
+    fn enter(&mut self, mut entries: &'a [KeyVersions]) {
+        let is_inside = |entry: &KeyVersions| match &self.end {
+            Bound::Unbounded => true,
+            Bound::Included(end) => entry.newest.key <= *end,
+            Bound::Excluded(end) => entry.newest.key < *end,
+        };
+        if !entries.last().is_none_or(is_inside) {
+            entries = &entries[..entries.partition_point(is_inside)];
+            self.branches.clear();
+        }
+        self.leaf = entries.iter();
+    }
+}
+
 impl<'a> Iterator for Entries<'a> {
     type Item = &'a KeyVersions;
 
     fn next(&mut self) -> Option<&'a KeyVersions> {
         loop {
             if let Some(entry) = self.leaf.next() {
-                let inside = match &self.end {
-                    Bound::Unbounded => true,
-                    Bound::Included(end) => entry.newest.key <= *end,
-                    Bound::Excluded(end) => entry.newest.key < *end,
-                };
-                return inside.then_some(entry);
+                return Some(entry);
             }
             let mut node = loop {
                 match self.branches.last_mut()?.next() {
@@ -670,7 +685,7 @@ impl<'a> Iterator for Entries<'a> {
                 self.branches.push(children);
             }
             if let TreeNode::Leaf(leaf) = &**node {
-                self.leaf = leaf.entries.iter();
+                self.enter(&leaf.entries);
             }
         }
     }

@@ -9,13 +9,16 @@ use crate::error::StateError;
 use crate::hash;
 use crate::lease::Leases;
 use crate::machine::{Machine, State};
+pub use crate::read::cost::ReadCost;
 use crate::response::{Event, RangeResult, TxnResult};
 use crate::snapshot::{RunEnd, SnapshotChunks};
 use crate::store::{Store, TreeStore};
 use crate::version::KeyValue;
 
 /// Most changes that one [`View::events`] looks at, matching or not. Bounds the time of a call to some milliseconds.
-pub const EVENTS_EXAMINED_MAX: usize = 100_000;
+pub const EVENTS_EXAMINED_MAX: usize = 20_000;
+/// After this many changes, [`View::events`] tries the key index if fewer than one in eight matched.
+const EVENTS_SAMPLED: usize = 256;
 
 /// Everything at one applied index, immutable. Clones are O(1); may be held for as long as memory allows.
 #[derive(Clone, Debug)]
@@ -126,9 +129,23 @@ impl<S: Store> View<S> {
     /// # Errors
     /// [`StateError::Compacted`], [`StateError::FutureRevision`], and what [`Range::validate`] refuses.
     pub fn range(&self, range: &Range) -> Result<RangeResult, StateError> {
+        self.range_counted(range, None)
+    }
+
+    /// [`View::range`] for a caller that may already know [`View::count`] of the range.
+    pub fn range_counted(&self, range: &Range, count: Option<usize>) -> Result<RangeResult, StateError> {
         range.validate()?;
         self.state.check_revision(range.revision)?;
-        Ok(self.state.read(range, self.state.revision))
+        Ok(self.state.read_counted(range, self.state.revision, count))
+    }
+
+    /// The number of keys in `range` at `revision` (0: now). Logarithmic for the current revision, linear for older ones.
+    ///
+    /// # Errors
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    pub fn count(&self, range: &KeyRange, revision: i64) -> Result<usize, StateError> {
+        self.state.check_revision(revision)?;
+        Ok(self.state.store.count(range, if revision > 0 { revision } else { self.state.revision }))
     }
 
     /// The living version of a key now.
@@ -180,12 +197,37 @@ impl<S: Store> View<S> {
             if full && change.mod_revision != previous {
                 return Ok(Events { events, next_revision: change.mod_revision });
             }
+            if examined == EVENTS_SAMPLED
+                && events.len() < EVENTS_SAMPLED / 8
+                && let Some(events) = self.events_by_key(range, from_revision, limit)
+            {
+                return Ok(events);
+            }
             previous = change.mod_revision;
             if range.contains(&change.key) {
                 events.push(Event::of(change));
             }
         }
         Ok(Events { events, next_revision: from_revision.max(self.state.revision + 1) })
+    }
+
+    /// [`View::events`] from the key index. `None` if the range has so many versions that the log of changes is cheaper.
+    fn events_by_key(&self, range: &KeyRange, from_revision: i64, limit: usize) -> Option<Events> {
+        let revisions = usize::try_from(self.state.revision.saturating_sub(from_revision)).ok()?;
+        let first = self.state.store.first_change()?.max((from_revision, 0));
+        let versions = self.state.store.versions(Some((&range.key, i64::MIN)));
+        let mut versions = versions.take_while(|version| range.contains(&version.key));
+        let examined = versions.by_ref().take(revisions.clamp(EVENTS_SAMPLED, EVENTS_EXAMINED_MAX / 4));
+        let mut changes: Vec<_> = examined.collect();
+        if versions.next().is_some() {
+            return None;
+        }
+        changes.retain(|change| change.at() >= first);
+        changes.sort_unstable_by_key(|change| change.at());
+        let last =
+            limit.checked_sub(1).and_then(|at| changes.get(at)).map_or(self.state.revision, |kv| kv.mod_revision);
+        let events = changes.into_iter().take_while(|change| change.mod_revision <= last).map(Event::of).collect();
+        Some(Events { events, next_revision: last + 1 })
     }
 
     /// Hash of everything that is visible from the compact revision up to `revision` (0: now). O(versions kept).

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_state::command::KeyRange;
 use quorate_state::store::{ChangePosition, RemovedVersions, Store, TreeStore};
 use quorate_state::version::KeyValue;
+use quorate_state::{Command, DeleteRange, Event, Machine, Put, Range, SortOrder, SortTarget, Txn, TxnOp};
 
 use crate::common::rng::Rng;
 
@@ -331,4 +332,61 @@ fn assert_same_range(rng: &mut Rng, store: &TreeStore, living: &BTreeMap<Bytes, 
     assert_eq!(store.at(&key, main).filter(|v| !v.is_tombstone()), living.get(&key));
     let after: Vec<_> = store.versions(Some((&key, i64::MAX))).take(20).collect();
     assert!(after.iter().all(|v| v.key > key) && after.is_sorted_by_key(|v| (&v.key, v.mod_revision)));
+}
+
+/// A machine after 3,000 random transactions on 600 keys, and all of their events.
+fn machine_with_history() -> (Machine, Vec<Event>) {
+    let (mut rng, mut machine, mut events) = (Rng::new(13), Machine::new(), Vec::new());
+    for index in 1..=3_000 {
+        let first = rng.below(600);
+        let ops = (first..first + 3).rev().map(|n| {
+            let key = Bytes::from(format!("{n:03}"));
+            if rng.one_in(5) {
+                TxnOp::DeleteRange(DeleteRange { range: KeyRange::one(key), prev_kv: false })
+            } else {
+                TxnOp::Put(Put { key, value: rng.below(9).to_string().into(), ..Put::default() })
+            }
+        });
+        let txn = Txn { success: ops.collect(), ..Txn::default() };
+        events.extend(machine.apply(index, 1, Some(&txn.into())).events);
+    }
+    (machine, events)
+}
+
+#[test]
+fn a_sorted_range_with_a_limit_is_a_prefix_of_the_full_sort() {
+    use SortTarget::{CreateRevision, Key, ModRevision, Value, Version};
+    let view = machine_with_history().0.view();
+    for sort_target in [Key, Version, CreateRevision, ModRevision, Value] {
+        for sort_order in [SortOrder::Ascend, SortOrder::Descend] {
+            let range =
+                Range { range: KeyRange::all(), sort_target, sort_order, max_mod_revision: 2_950, ..Range::default() };
+            let all = view.range(&range).unwrap();
+            for limit in [1, 2, 32, 100, all.kvs.len()] {
+                let page = view.range(&Range { limit: limit as i64, ..range.clone() }).unwrap();
+                assert_eq!(page.kvs, all.kvs[..limit], "{range:?}, limit {limit}");
+                assert_eq!((page.count, page.more), (all.count, limit < all.kvs.len()));
+            }
+        }
+    }
+}
+
+#[test]
+fn narrow_and_wide_ranges_replay_the_events_that_were_applied() {
+    let (mut machine, events) = machine_with_history();
+    machine.apply(3_001, 1, Some(&Command::Compact { revision: 500 })).outcome.unwrap();
+    let view = machine.view();
+    for range in [KeyRange::one("123"), KeyRange::prefix("12"), KeyRange::new("550", "\0"), KeyRange::all()] {
+        for (from, limit) in [(500, 0), (500, 10), (1_700, 1), (2_800, 1_000)] {
+            let (mut next, mut read) = (from, Vec::new());
+            while next <= view.revision() {
+                let stretch = view.events(&range, next, limit).unwrap();
+                next = stretch.next_revision;
+                read.extend(stretch.events.into_iter().map(|event| event.kv));
+            }
+            let wanted = events.iter().map(|event| &event.kv);
+            let wanted = wanted.filter(|kv| kv.mod_revision >= from && range.contains(&kv.key));
+            assert_eq!(read, owned(wanted), "{range:?} from {from}, limit {limit}");
+        }
+    }
 }
