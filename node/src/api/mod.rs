@@ -8,6 +8,7 @@ pub(crate) mod middleware;
 mod monitoring;
 mod quorate;
 mod request;
+mod response;
 
 use std::io;
 use std::sync::Arc;
@@ -46,10 +47,13 @@ use crate::features::transactions::Transactions;
 use crate::features::watch::Hub;
 use crate::replica::handle::{Handle, NodeStatus};
 use crate::system::connections::Connections;
+use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::tls::{self, AcceptGate, AcceptedConnections, Mode, Tls};
 
 use etcd::cluster;
+use etcd::kv::scans::Scans;
 use middleware::authority::Tolerant;
+use middleware::budgeted::{Budgeted, expose_rights};
 use middleware::calls::CallCounts;
 use middleware::gate::Gated;
 use monitoring::health::{self, Readiness};
@@ -66,8 +70,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Room for what surrounds a request on the wire, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
-/// Largest response, as in etcd.
-const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+/// The buffers and protocol state of an idle client connection.
+const CONNECTION_BYTES: usize = 40 << 10;
 /// Requests under way on one connection. Far above what clients open; without a cap memory stays after a burst.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 /// All metadata of one request. Tokens and what proxies add go far beyond the 16 KiB that are usual.
@@ -136,6 +140,7 @@ struct Inner {
     transactions: Arc<Transactions>,
     registers: Registers,
     readiness: Readiness,
+    scans: Scans,
     /// Of clients.
     calls: Arc<CallCounts>,
     connections: Connections,
@@ -169,6 +174,7 @@ impl Api {
             registers,
             transactions,
             readiness,
+            scans: Scans::default(),
             calls,
             connections,
         }))
@@ -301,9 +307,14 @@ pub async fn serve(
             };
             let incoming = tls::incoming(socket, (plane.clone(), mode), tune, door, seats.clone());
             if is_for_clients {
-                clients.push(tokio::spawn(serve_on(incoming, routes, async move { shared.left().await })));
+                clients.push(tokio::spawn(serve_on(
+                    incoming,
+                    routes,
+                    CONNECTION_BYTES,
+                    async move { shared.left().await },
+                )));
             } else {
-                others.push(tokio::spawn(serve_on(incoming, routes, std::future::pending())));
+                others.push(tokio::spawn(serve_on(incoming, routes, 0, std::future::pending())));
             }
         }
     }
@@ -339,15 +350,16 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
 fn client_routes(api: &Api) -> Routes {
     let decode_max = api.options().max_request_bytes + REQUEST_OVERHEAD_BYTES;
     macro_rules! server {
-        ($server:ident, $service:expr) => {
-            $server::new($service)
+        ($server:ident, $service:expr) => {{
+            let service = $server::new($service)
                 .max_decoding_message_size(decode_max)
-                .max_encoding_message_size(RESPONSE_BYTES_MAX)
+                .max_encoding_message_size(response::wire::MESSAGE_BYTES_MAX)
                 .accept_compressed(CompressionEncoding::Gzip)
                 .accept_compressed(CompressionEncoding::Deflate)
                 .send_compressed(CompressionEncoding::Gzip)
-                .send_compressed(CompressionEncoding::Deflate)
-        };
+                .send_compressed(CompressionEncoding::Deflate);
+            Budgeted { service, message_bytes_max: decode_max }
+        }};
     }
     let routes = Routes::new(server!(KvServer, api.clone()))
         .add_service(server!(WatchServer, api.clone()))
@@ -361,7 +373,7 @@ fn client_routes(api: &Api) -> Routes {
         .add_service(server!(ParticipantServer, api.clone()))
         .add_service(server!(RegisterServer, api.clone()))
         .add_service(server!(RestoreServer, api.clone()))
-        .add_service(HealthServer::new(api.clone()));
+        .add_service(server!(HealthServer, api.clone()));
     with_http(routes, api)
 }
 
@@ -375,10 +387,19 @@ fn tune(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_EVERY))
 }
 
-/// Serves until told to leave and the last connection is closed.
-async fn serve_on(incoming: AcceptedConnections, routes: Gated, leave: impl Future<Output = ()>) -> Result<()> {
-    let calls = routes.calls.clone();
-    let incoming = incoming.map(move |stream| stream.map(|stream| Tolerant::new(stream, calls.clone())));
+/// Serves until told to leave and the last connection is closed. A connection is refused unless `connection_bytes` fit its budget.
+async fn serve_on(
+    incoming: AcceptedConnections,
+    routes: Gated,
+    connection_bytes: usize,
+    leave: impl Future<Output = ()>,
+) -> Result<()> {
+    let (calls, budgets) = (routes.calls.clone(), routes.shared.memory.budgets().clone());
+    let incoming = incoming.filter_map(move |stream| {
+        let memory = ClientAccount::new(budgets.clone()).reserve(BudgetKind::Connections, connection_bytes).ok();
+        std::future::ready(memory.map(|memory| stream.map(|stream| Tolerant::new(stream, calls.clone(), memory))))
+    });
+    let routes = tower::ServiceExt::map_request(routes, expose_rights);
     Server::builder()
         .accept_http1(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

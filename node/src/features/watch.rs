@@ -6,17 +6,20 @@
 //!
 //! Must not know about gRPC; what a watcher is sent is decided in `api::watch`.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+mod index;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_state::{Event, EventKind, KeyRange};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 
 use crate::replica::handle::{EventBatch, Handle};
+use index::WatcherIndex;
 
 /// Batches that wait in one stream; a stream that has more to take reads history instead.
 const QUEUED_MAX: usize = 1024;
@@ -47,8 +50,8 @@ impl Filters {
 /// What a stream of watchers finds in its queue.
 #[derive(Debug)]
 pub enum QueuedItem {
-    /// `picks` are positions in the batch.
-    Events { watcher: WatcherKey, batch: Arc<EventBatch>, picks: Vec<u32> },
+    /// `span` runs from the watcher's first event in the batch to its last. It may include other events.
+    Events { watcher: WatcherKey, batch: Arc<EventBatch>, span: Range<usize> },
     /// The watcher gets nothing more until it has read history from here and was resumed.
     Behind { watcher: WatcherKey, from: i64 },
     /// Everything up to `revision` stands before this in the queue: of one watcher, or of all in the stream.
@@ -68,6 +71,8 @@ pub struct Sink {
 struct EventQueue {
     items: VecDeque<QueuedItem>,
     bytes: usize,
+    /// How many items at the front are already grouped by watcher.
+    grouped: usize,
 }
 
 impl QueuedItem {
@@ -80,6 +85,18 @@ impl QueuedItem {
 }
 
 impl EventQueue {
+    /// Groups the events before the next marker by watcher, so that a stream can join them into fewer responses.
+    fn group(&mut self) {
+        let watcher = |item: &QueuedItem| match item {
+            QueuedItem::Events { watcher, .. } => Some(*watcher),
+            QueuedItem::Behind { .. } | QueuedItem::Progress { .. } => None,
+        };
+        self.grouped = self.items.iter().map_while(watcher).count();
+        if self.grouped > 2 {
+            self.items.make_contiguous()[..self.grouped].sort_by_key(watcher);
+        }
+    }
+
     fn push(&mut self, item: QueuedItem) {
         self.bytes += item.weight();
         self.items.push_back(item);
@@ -93,6 +110,10 @@ impl Sink {
 
     pub fn pop(&self) -> Option<QueuedItem> {
         let mut queue = self.lock();
+        if queue.grouped == 0 {
+            queue.group();
+        }
+        queue.grouped = queue.grouped.saturating_sub(1);
         let item = queue.items.pop_front()?;
         queue.bytes -= item.weight();
         Some(item)
@@ -109,11 +130,11 @@ impl Sink {
     }
 
     /// Whether there was room.
-    fn offer(&self, watcher: WatcherKey, batch: &Arc<EventBatch>, picks: Vec<u32>) -> bool {
+    fn offer(&self, watcher: WatcherKey, batch: &Arc<EventBatch>, span: Range<usize>) -> bool {
         let mut queue = self.lock();
         let has_room = queue.items.len() < QUEUED_MAX && queue.bytes < QUEUED_BYTES_MAX;
         queue.push(if has_room {
-            QueuedItem::Events { watcher, batch: batch.clone(), picks }
+            QueuedItem::Events { watcher, batch: batch.clone(), span }
         } else {
             QueuedItem::Behind { watcher, from: batch.revision }
         });
@@ -163,22 +184,13 @@ struct WatchState {
     /// Every event up to here was offered to the live watchers.
     dispatched: i64,
     keys: WatcherKey,
-    /// Watchers of one key, by that key, and all others.
-    singles: HashMap<Bytes, BTreeMap<WatcherKey, Watcher>>,
-    ranges: BTreeMap<WatcherKey, Watcher>,
+    watchers: BTreeMap<WatcherKey, Watcher>,
+    index: WatcherIndex,
 }
 
 impl WatchState {
     fn new(dispatched: i64) -> WatchState {
-        WatchState { dispatched, keys: 0, singles: HashMap::new(), ranges: BTreeMap::new() }
-    }
-
-    fn all(&mut self) -> impl Iterator<Item = (&WatcherKey, &mut Watcher)> {
-        self.singles.values_mut().flatten().chain(&mut self.ranges)
-    }
-
-    fn get(&mut self, key: WatcherKey, range: &KeyRange) -> Option<&mut Watcher> {
-        if range.is_one() { self.singles.get_mut(&range.key)?.get_mut(&key) } else { self.ranges.get_mut(&key) }
+        WatchState { dispatched, keys: 0, watchers: BTreeMap::new(), index: WatcherIndex::default() }
     }
 
     fn begin(&mut self, range: KeyRange, filters: Filters, asked: i64, sink: Arc<Sink>, revision: i64) -> Begun {
@@ -187,30 +199,20 @@ impl WatchState {
         let revision = revision.max(self.dispatched);
         let next = if asked == 0 { revision + 1 } else { asked };
         let is_live = next > self.dispatched;
-        let watcher = Watcher { range: range.clone(), filters, next, asked, is_live, sink };
-        if range.is_one() {
-            self.singles.entry(range.key).or_default().insert(key, watcher);
-        } else {
-            self.ranges.insert(key, watcher);
-        }
+        self.index.insert(&range, key);
+        self.watchers.insert(key, Watcher { range, filters, next, asked, is_live, sink });
         Begun { key, revision, behind_from: (!is_live).then_some(next) }
     }
 
     fn end(&mut self, key: WatcherKey, range: &KeyRange) {
-        if !range.is_one() {
-            self.ranges.remove(&key);
-        } else if let Some(watchers) = self.singles.get_mut(&range.key) {
-            watchers.remove(&key);
-            if watchers.is_empty() {
-                self.singles.remove(&range.key);
-            }
-        }
+        self.watchers.remove(&key);
+        self.index.remove(range, key);
     }
 
     /// Whether a watcher that has read history below `next` is live again.
-    fn resume(&mut self, key: WatcherKey, range: &KeyRange, next: i64) -> bool {
+    fn resume(&mut self, key: WatcherKey, next: i64) -> bool {
         let dispatched = self.dispatched;
-        let Some(watcher) = self.get(key, range) else { return true };
+        let Some(watcher) = self.watchers.get_mut(&key) else { return true };
         if next <= dispatched {
             return false;
         }
@@ -225,31 +227,28 @@ impl WatchState {
         }
         self.skip_to(batch.revision - 1);
         self.dispatched = batch.revision;
+        let mut hits = Vec::new();
         for (at, event) in batch.events.iter().enumerate() {
-            // A key changes once in a revision: a watcher of one key has one event.
-            for (key, watcher) in self.singles.get_mut(&event.kv.key).into_iter().flatten() {
-                if watcher.wants(batch.revision) && watcher.filters.pass(event) {
-                    watcher.offer(*key, batch, vec![u32::try_from(at).expect("a batch has few events")]);
-                }
-            }
+            hits.extend(self.index.candidates(&event.kv.key).map(|group| (group.first(), group, at)));
         }
-        for (key, watcher) in &mut self.ranges {
-            if !watcher.wants(batch.revision) {
-                continue;
-            }
-            let picks: Vec<u32> = (0..)
-                .zip(&batch.events)
-                .filter(|(_, event)| watcher.range.contains(&event.kv.key) && watcher.filters.pass(event))
-                .map(|(at, _)| at)
-                .collect();
-            if !picks.is_empty() {
-                watcher.offer(*key, batch, picks);
+        hits.sort_by_key(|(id, ..)| *id);
+        for hits in hits.chunk_by(|a, b| a.0 == b.0) {
+            for key in hits[0].1 {
+                let Some(watcher) = self.watchers.get_mut(key).filter(|watcher| watcher.wants(batch.revision)) else {
+                    continue;
+                };
+                let is_wanted = |event: &Event| watcher.filters.pass(event) && watcher.range.contains(&event.kv.key);
+                let mut wanted = hits.iter().map(|(.., at)| *at).filter(|at| is_wanted(&batch.events[*at]));
+                if let Some(first) = wanted.next() {
+                    let last = wanted.next_back().unwrap_or(first);
+                    watcher.offer(*key, batch, first..last + 1);
+                }
             }
         }
     }
 
     fn is_watched(&self) -> bool {
-        !self.singles.is_empty() || !self.ranges.is_empty()
+        !self.watchers.is_empty()
     }
 
     /// Batches up to `revision` will not come: who wanted them reads history.
@@ -258,7 +257,7 @@ impl WatchState {
         if revision < first {
             return;
         }
-        for (key, watcher) in self.all() {
+        for (key, watcher) in &mut self.watchers {
             if watcher.wants(revision) {
                 watcher.is_live = false;
                 watcher.sink.push(QueuedItem::Behind { watcher: *key, from: watcher.next.max(first) });
@@ -268,9 +267,9 @@ impl WatchState {
     }
 
     /// Queues progress for a stream's watchers, if all of them are live and past their starts.
-    fn progress<'a>(
+    fn progress(
         &mut self,
-        watchers: impl Iterator<Item = (WatcherKey, &'a KeyRange)>,
+        watchers: impl Iterator<Item = WatcherKey>,
         of: Option<WatcherKey>,
         sink: &Sink,
         wanted: i64,
@@ -279,8 +278,8 @@ impl WatchState {
             return ProgressAnswer::NotYet;
         }
         let revision = self.dispatched;
-        for (key, range) in watchers {
-            let watcher = self.get(key, range).filter(|watcher| watcher.is_live && watcher.asked <= revision);
+        for key in watchers {
+            let watcher = self.watchers.get_mut(&key).filter(|watcher| watcher.is_live && watcher.asked <= revision);
             let Some(watcher) = watcher else { return ProgressAnswer::Silent };
             // It has read history beyond what passed here, or was told a later revision when it began: progress never goes back.
             if watcher.next > revision + 1 {
@@ -297,8 +296,8 @@ impl Watcher {
         self.is_live && self.next <= revision
     }
 
-    fn offer(&mut self, key: WatcherKey, batch: &Arc<EventBatch>, picks: Vec<u32>) {
-        self.is_live = self.sink.offer(key, batch, picks);
+    fn offer(&mut self, key: WatcherKey, batch: &Arc<EventBatch>, span: Range<usize>) {
+        self.is_live = self.sink.offer(key, batch, span);
     }
 }
 
@@ -379,13 +378,13 @@ impl Hub {
         self.lock().end(key, range);
     }
 
-    pub(crate) fn resume(&self, key: WatcherKey, range: &KeyRange, next: i64) -> bool {
-        self.lock().resume(key, range, next)
+    pub(crate) fn resume(&self, key: WatcherKey, next: i64) -> bool {
+        self.lock().resume(key, next)
     }
 
-    pub(crate) fn progress<'a>(
+    pub(crate) fn progress(
         &self,
-        watchers: impl Iterator<Item = (WatcherKey, &'a KeyRange)>,
+        watchers: impl Iterator<Item = WatcherKey>,
         of: Option<WatcherKey>,
         sink: &Sink,
         wanted: i64,
@@ -400,9 +399,9 @@ impl Hub {
 
     /// How many watchers there are, and how many of them read history.
     pub fn counts(&self) -> (usize, usize) {
-        let mut state = self.lock();
+        let state = self.lock();
         let mut counts = (0, 0);
-        for (_, watcher) in state.all() {
+        for watcher in state.watchers.values() {
             counts.0 += 1;
             counts.1 += usize::from(!watcher.is_live);
         }
@@ -412,6 +411,7 @@ impl Hub {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use quorate_state::KeyValue;
 
     use super::*;
@@ -434,8 +434,8 @@ mod tests {
     fn drain(sink: &Sink) -> Vec<String> {
         std::iter::from_fn(|| sink.pop())
             .map(|item| match item {
-                QueuedItem::Events { watcher, batch, picks } => {
-                    format!("{watcher}: events {} {picks:?}", batch.revision)
+                QueuedItem::Events { watcher, batch, span } => {
+                    format!("{watcher}: events {} {:?}", batch.revision, Vec::from_iter(span))
                 }
                 QueuedItem::Behind { watcher, from } => format!("{watcher}: behind {from}"),
                 QueuedItem::Progress { watcher, revision } => format!("progress {watcher:?} {revision}"),
@@ -468,8 +468,8 @@ mod tests {
         assert_eq!(begun.behind_from, Some(3));
         state.dispatch(&batch(6, &["a"]));
         assert_eq!(drain(&sink), Vec::<String>::new());
-        assert!(!state.resume(begun.key, &range, 6), "6 went by meanwhile");
-        assert!(state.resume(begun.key, &range, 8), "history may be ahead of the hub");
+        assert!(!state.resume(begun.key, 6), "6 went by meanwhile");
+        assert!(state.resume(begun.key, 8), "history may be ahead of the hub");
         state.dispatch(&batch(7, &["a"]));
         state.dispatch(&batch(8, &["a"]));
         assert_eq!(drain(&sink), ["1: events 8 [0]"]);
@@ -512,30 +512,30 @@ mod tests {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let now = begin(&mut state, &range, 0, &sink);
         state.dispatch(&batch(6, &["a"]));
-        let asked = [(now.key, &range)];
+        let asked = [now.key];
         assert_eq!(state.progress(asked.into_iter(), None, &sink, 7), ProgressAnswer::NotYet);
         assert_eq!(state.progress(asked.into_iter(), None, &sink, 6), ProgressAnswer::Queued);
         assert_eq!(drain(&sink), ["1: events 6 [0]", "progress None 6"]);
         let future = begin(&mut state, &range, 8, &sink);
-        let both = [(now.key, &range), (future.key, &range)];
+        let both = [now.key, future.key];
         assert_eq!(state.progress(both.into_iter(), None, &sink, 6), ProgressAnswer::Silent);
         let past = begin(&mut state, &range, 2, &sink);
-        assert_eq!(state.progress([(past.key, &range)].into_iter(), None, &sink, 6), ProgressAnswer::Silent);
+        assert_eq!(state.progress([past.key].into_iter(), None, &sink, 6), ProgressAnswer::Silent);
     }
 
     #[test]
     fn progress_never_goes_back_behind_what_was_told() {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let past = begin(&mut state, &range, 3, &sink);
-        assert!(state.resume(past.key, &range, 11), "it has read up to 10");
-        let asked = [(past.key, &range)];
+        assert!(state.resume(past.key, 11), "it has read up to 10");
+        let asked = [past.key];
         state.dispatch(&batch(7, &["a"]));
         assert_eq!(state.progress(asked.into_iter(), None, &sink, 7), ProgressAnswer::NotYet);
         state.dispatch(&batch(10, &["a"]));
         assert_eq!(state.progress(asked.into_iter(), None, &sink, 7), ProgressAnswer::Queued);
         let now = state.begin(range.clone(), Filters::default(), 0, sink.clone(), 12);
         assert_eq!(now.revision, 12);
-        assert_eq!(state.progress([(now.key, &range)].into_iter(), Some(now.key), &sink, 0), ProgressAnswer::NotYet);
+        assert_eq!(state.progress([now.key].into_iter(), Some(now.key), &sink, 0), ProgressAnswer::NotYet);
         assert_eq!(drain(&sink), ["progress None 10"]);
     }
 
@@ -568,6 +568,6 @@ mod tests {
         state.dispatch(&batch(2, &["a"]));
         assert_eq!(drain(&sink), Vec::<String>::new());
         state.end(deletes.key, &range);
-        assert!(state.singles.is_empty());
+        assert!(!state.is_watched());
     }
 }

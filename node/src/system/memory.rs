@@ -4,6 +4,8 @@
 //! the same group take counts, and what the kernel would give back by itself (the cache of files) does not. While little is
 //! left, nothing may grow: see [`crate::quota`].
 
+pub mod budget;
+
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,8 +14,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use quorate_raft::Settings;
+use rustix::process::{Resource, getrlimit};
 use tikv_jemalloc_ctl::{Access, AsName};
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+use budget::ClientBudgets;
 
 /// The state may take this part of the memory: a snapshot from another member is loaded beside it, and deletions need room
 /// before they make any.
@@ -177,6 +182,7 @@ pub struct Memory {
     /// KiB of large commands that may still come, of as many as there were room for at the start.
     large: Semaphore,
     large_kib: u32,
+    budgets: Arc<ClientBudgets>,
 }
 
 /// Smaller commands are bounded by their number.
@@ -210,6 +216,7 @@ impl Memory {
             looked_us: AtomicU64::new(0),
             large: Semaphore::new(0),
             large_kib: 0,
+            budgets: Arc::default(),
         };
         memory.survey();
         memory.large_kib = u32::try_from(memory.bounds().large_bytes() >> 10).unwrap_or(u32::MAX);
@@ -234,6 +241,10 @@ impl Memory {
         let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
         // It is never closed.
         self.large.acquire_many(kib.min(self.large_kib)).await.ok()
+    }
+
+    pub fn budgets(&self) -> &Arc<ClientBudgets> {
+        &self.budgets
     }
 
     pub fn used_bytes(&self) -> u64 {
@@ -282,6 +293,8 @@ impl Memory {
             memory_bytes: readings.iter().map(|reading| reading.limit).min().unwrap_or(u64::MAX),
             volume_bytes: volume.unwrap_or(u64::MAX),
         }));
+        let rlimits = [Resource::Data, Resource::As].into_iter().filter_map(|resource| getrlimit(resource).current);
+        self.budgets.resize(rlimits.fold(self.bounds().memory_bytes, u64::min));
         let free = readings.iter().map(|reading| reading.limit.saturating_sub(reading.used)).min();
         self.allowed.store(free.map_or(u64::MAX, |free| self.used_bytes().saturating_add(free)), Ordering::Relaxed);
         self.weigh();

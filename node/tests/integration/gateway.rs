@@ -1,1 +1,104 @@
-//! The JSON gateway.
+//! The JSON gateway: input forms, error messages and streams.
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use http_body_util::BodyExt;
+use serde_json::{Value, json};
+use tonic::body::Body;
+use tonic::transport::Endpoint;
+use tower::ServiceExt;
+
+use crate::common::{Cluster, Member, until};
+
+pub async fn post(member: &Member, route: &str, headers: &[(&str, &str)], json: &str) -> http::Response<Value> {
+    let channel = Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap().connect_lazy();
+    let request = http::Request::post(format!("/v3/{route}"));
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let (parts, body) = channel.oneshot(request.body(Body::new(json.to_owned())).unwrap()).await.unwrap().into_parts();
+    http::Response::from_parts(parts, serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap())
+}
+
+/// One member that holds `a=x`.
+async fn ready() -> Cluster {
+    let cluster = Cluster::start(1, &[]);
+    cluster.members[0].put_surely("a", "x").await;
+    cluster
+}
+
+#[tokio::test]
+async fn errors_name_the_field_the_value_and_the_expected_form() {
+    let cluster = ready().await;
+    for (route, json, words) in [
+        ("kv/range", r#"{"limit":"n/a"}"#, r#"RangeRequest.limit: invalid value "n/a": expected a signed"#),
+        ("kv/range", r#"{"keysOnly":"yes"}"#, r#".keysOnly: invalid value "yes": expected true or false"#),
+        ("kv/range", r#"{"sort_order":"down"}"#, r#""down": expected one of NONE, ASCEND, DESCEND"#),
+        ("kv/put", r#"{"key":"Zm9v","value":"smFsy"}"#, r#".value: invalid value "smFsy": expected a base64"#),
+        ("kv/put", "[]", "PutRequest: invalid value []: expected an object"),
+        ("kv/txn", r#"{"failure":[{},{"request_put":{"lease":1.5}}]}"#, ".failure[1].request_put.lease: invalid"),
+        ("kv/txn", r#"{"success":{}}"#, ".success: invalid value {}: expected an array"),
+        ("kv/txn", r#"{"compare":[{"lease":1,"version":1}]}"#, ".compare[0]: lease and version exclude"),
+        ("watch", r#"{"create_request":{"filters":["PUT"]}}"#, ".create_request.filters[0]: invalid"),
+    ] {
+        let response = post(&cluster.members[0], route, &[], json).await;
+        assert!(
+            response.status() == 400 && response.body()["message"].as_str().unwrap().contains(words),
+            "{response:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn enum_names_are_accepted_in_any_case() {
+    let cluster = ready().await;
+    for (result, holds) in [("not_equal", false), ("NotEqual", false), ("3", false), ("equal", true)] {
+        let txn = json!({"compare": [{"key": "YQ==", "target": "value", "result": result, "value": "eA=="}]});
+        let response = post(&cluster.members[0], "kv/txn", &[], &format!("\u{feff}{txn}")).await;
+        assert!(response.status() == 200 && (response.body()["succeeded"] == true) == holds, "{result}: {response:?}");
+    }
+}
+
+#[tokio::test]
+async fn json_transactions_nest_up_to_the_documented_depth() {
+    let cluster = ready().await;
+    let nested = |levels: usize| r#"{"success":[{"request_txn":"#.repeat(levels - 1) + "{}" + &"}]}".repeat(levels - 1);
+    assert_eq!(post(&cluster.members[0], "kv/txn", &[], &nested(42)).await.status(), 200);
+    let response = post(&cluster.members[0], "kv/txn", &[], &nested(60)).await;
+    assert!(response.status() == 400 && response.body().to_string().contains("at most 42"), "{response:?}");
+}
+
+#[tokio::test]
+async fn a_large_response_is_complete_and_keeps_its_headers() {
+    let cluster = ready().await;
+    cluster.members[0].put("a", &"xxx".repeat(100_000)).await.unwrap();
+    let response = post(&cluster.members[0], "kv/put", &[], r#"{"key":"YQ==","prev_kv":true}"#).await;
+    assert!(response.body()["prev_kv"]["value"] == "eHh4".repeat(100_000));
+    assert!(response.headers().contains_key("quorate-session"));
+}
+
+#[tokio::test]
+async fn a_watch_ends_with_an_error_line_when_the_member_stops() {
+    let cluster = ready().await;
+    let mut socket = TcpStream::connect(cluster.members[0].client_address()).unwrap();
+    let json = r#"{"create_request":{"key":"YQ=="}}"#;
+    write!(socket, "POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{json}", json.len()).unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains(r#""created":true"#)));
+    cluster.members[0].tell_to_stop();
+    assert!(lines.any(|line| line.contains(r#""code":14"#)));
+    assert!(lines.any(|line| line == "0"), "the chunked body is terminated");
+}
+
+#[tokio::test]
+async fn a_replication_error_arrives_before_the_deadline_and_names_the_replicas() {
+    let cluster = ready().await;
+    let headers = [("quorate-ack", "ANY 1 (elsewhere)"), ("grpc-timeout", "4S")];
+    let response = until("the cluster version allows replication policies", || async {
+        Some(post(&cluster.members[0], "kv/put", &headers, r#"{"key":"YQ=="}"#).await)
+            .filter(|response| response.status() != 400)
+    });
+    let response = response.await;
+    assert!(response.body().to_string().contains("the write is committed"), "{response:?}");
+    assert!(response.headers().contains_key("quorate-acked"), "{response:?}");
+}

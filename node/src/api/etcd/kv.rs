@@ -1,19 +1,24 @@
 //! `etcdserverpb.KV`.
 
-use std::pin::Pin;
+mod pages;
+pub(crate) mod scans;
+
 use std::time::Duration;
 
-use futures::Stream;
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
-use quorate_state::{Applied, Command, KeyValue, RangeResult, SortOrder, SortTarget};
+use quorate_state::{Applied, Command, RangeResult, Response as StoreResult, SortOrder, SortTarget};
 use tonic::{Request, Response, Status};
 
+use crate::api::request::replication::Written;
 use crate::api::request::{convert, replication, status};
+use crate::api::response::StreamedResponse;
+use crate::api::response::kv::{KvMessage, KvResponder, version_count};
+use crate::api::response::wire::LazyMessage;
 use crate::api::{Api, ForLearner};
 use crate::replica::handle::CallError;
 
@@ -21,8 +26,11 @@ use crate::replica::handle::CallError;
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);
 /// Keys in the first chunk of a streamed range.
 const FIRST_CHUNK_KEYS: usize = 10;
+/// The size of a result with more versions is computed on a scan thread.
+const BRIEF_VERSIONS_MAX: usize = 1_024;
 
-type Chunks = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
+/// The placeholder for a [`StreamedResponse`].
+type Chunks = futures::stream::Empty<Result<RangeStreamResponse, Status>>;
 
 impl Api {
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
@@ -37,6 +45,21 @@ impl Api {
         };
         let waited = tokio::time::timeout(self.handle().request_timeout(), forgotten).await;
         waited.map_err(|_| status::of_call(CallError::Timeout))
+    }
+
+    async fn respond_to_write<T: KvMessage>(
+        &self,
+        mut written: Written,
+        responder: KvResponder,
+    ) -> Result<Response<T>, Status> {
+        let revision = written.answer.revision();
+        let result = std::mem::replace(&mut written.answer, StoreResult::Nothing { revision });
+        let is_brief = version_count(&result) <= BRIEF_VERSIONS_MAX;
+        let encoded = self.scan(is_brief, move |api| responder.write(api.header(revision), result)).await?;
+        let (_, message, extensions) = encoded.into_parts();
+        let mut response = written.respond(message);
+        response.extensions_mut().extend(extensions);
+        Ok(response)
     }
 
     pub(crate) async fn propose(&self, command: &Command) -> Result<quorate_state::Response, Status> {
@@ -58,18 +81,23 @@ pub(crate) fn mismatch() -> Status {
 impl Kv for Api {
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let is_serializable = request.get_ref().serializable;
+        let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
-        let view = self.view_for(&metadata, is_serializable).await?;
-        let result = view.range(&range).map_err(status::of_state)?;
-        Ok(Response::new(convert::range_response(self.header(result.revision), &result)))
+        let view = self.view_for_range(&metadata, is_serializable, &range).await?;
+        let reading = self.scan(view.is_brief(&range), move |api| {
+            let result = api.read_range(&view, &range, &responder)?;
+            responder.read(api.header(result.revision), StoreResult::Range(result))
+        });
+        reading.await
     }
 
     type RangeStreamStream = Chunks;
 
     async fn range_stream(&self, request: Request<RangeRequest>) -> Result<Response<Chunks>, Status> {
         let is_serializable = request.get_ref().serializable;
+        let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
@@ -81,18 +109,12 @@ impl Kv for Api {
         if bounds.iter().any(|bound| *bound != 0) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        let view = self.view_for(&metadata, is_serializable).await?;
-        let result = view.range(&range).map_err(status::of_state)?;
-        let header = self.header(result.revision);
-        let chunks = Chunker { result, sent: 0, keys: FIRST_CHUNK_KEYS, bytes_max: self.options().max_request_bytes };
-        let stream = futures::stream::unfold(Some(chunks), move |chunks| async move {
-            let (mut response, rest) = chunks?.next();
-            if rest.is_none() {
-                response.header = Some(header);
-            }
-            Some((Ok(RangeStreamResponse { range_response: Some(response) }), rest))
+        let view = self.view_for_range(&metadata, is_serializable, &range).await?;
+        let reading = self.scan(view.is_brief(&range), move |api| {
+            let result = api.read_range(&view, &range, &responder)?;
+            Ok(responder.stream(stream_messages(api.header(result.revision), result, api.options().max_request_bytes)))
         });
-        Ok(Response::new(Box::pin(stream)))
+        Ok(StreamedResponse::replacing(futures::stream::empty(), reading.await?))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -100,10 +122,9 @@ impl Kv for Api {
         let guard = self.guard(request.metadata())?;
         let own = replication::own_terms(request.metadata())?;
         self.check_size(request.get_ref())?;
+        let responder = KvResponder::new(request.extensions())?;
         let written = self.write(convert::put(request.into_inner()).into(), guard, own).await?;
-        let quorate_state::Response::Put(result) = &written.answer else { return Err(mismatch()) };
-        let response = convert::put_response(self.header(result.revision), result);
-        Ok(written.respond(response))
+        self.respond_to_write(written, responder).await
     }
 
     async fn delete_range(
@@ -114,14 +135,14 @@ impl Kv for Api {
         let guard = self.guard(request.metadata())?;
         let own = replication::own_terms(request.metadata())?;
         self.check_size(request.get_ref())?;
+        let responder = KvResponder::new(request.extensions())?;
         let written = self.write(convert::delete_range(request.into_inner()).into(), guard, own).await?;
-        let quorate_state::Response::DeleteRange(result) = &written.answer else { return Err(mismatch()) };
-        let response = convert::delete_range_response(self.header(result.revision), result);
-        Ok(written.respond(response))
+        self.respond_to_write(written, responder).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         self.check_size(request.get_ref())?;
+        let responder = KvResponder::new(request.extensions())?;
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
         let guard = self.guard(&metadata)?;
@@ -131,17 +152,20 @@ impl Kv for Api {
             txn.validate(self.options().limits).map_err(status::of_state)?;
             // Without a range there is nothing that asked for local state.
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
-            let view = self.view_for(&metadata, is_serializable && has_ranges).await?;
-            let result = view.txn(&txn).map_err(status::of_state)?;
-            return Ok(Response::new(convert::txn_response(self.header(result.revision), &result)));
+            let view = self.view_for_txn(&metadata, is_serializable && has_ranges, &txn).await?;
+            let reading = self.scan(scans::is_brief(&view, &txn), move |api| {
+                scans::reserve_txn(&view, &txn, &responder)?;
+                let result = view.txn(&txn).map_err(status::of_state)?;
+                responder.read(api.header(result.revision), StoreResult::Txn(result))
+            });
+            return reading.await;
         }
         self.admit(&metadata, ForLearner::Refused)?;
         self.check_level(&metadata)?;
         let own = replication::own_terms(&metadata)?;
+        let (txn, responder) = self.admit_write(txn, responder).await?;
         let written = self.write(txn.into(), guard, own).await?;
-        let quorate_state::Response::Txn(result) = &written.answer else { return Err(mismatch()) };
-        let response = convert::txn_response(self.header(result.revision), result);
-        Ok(written.respond(response))
+        self.respond_to_write(written, responder).await
     }
 
     /// Compacted revisions are out of everybody's reach at once and on every member alike. `physical` waits until this member has
@@ -162,37 +186,35 @@ impl Kv for Api {
     }
 }
 
-/// Cuts one result into messages of twice as many keys each, none above `bytes_max` unless one key alone is.
-struct Chunker {
-    result: RangeResult,
-    sent: usize,
-    keys: usize,
-    bytes_max: usize,
+/// The messages of a `RangeStream` response. Only the last one has a header.
+fn stream_messages(header: ResponseHeader, result: RangeResult, bytes_max: usize) -> Vec<LazyMessage> {
+    let parts = split(result, bytes_max);
+    let last = parts.len() - 1;
+    let message =
+        |(at, part)| LazyMessage::of_result((at == last).then_some(header), StoreResult::Range(part)).into_field(1);
+    parts.into_iter().enumerate().map(message).collect()
 }
 
-impl Chunker {
-    /// The next chunk, and the rest; the last one alone tells `more` and `count`.
-    fn next(mut self) -> (RangeResponse, Option<Chunker>) {
-        let rest = &self.result.kvs[self.sent..];
+/// Splits a result into parts that double in length, none above `bytes_max` unless a single key is. Only the last part has
+/// `more` and `count`.
+fn split(result: RangeResult, bytes_max: usize) -> Vec<RangeResult> {
+    let RangeResult { revision, kvs, more, count } = result;
+    let (mut rest, mut keys_max, mut parts) = (kvs.into_iter(), FIRST_CHUNK_KEYS, Vec::new());
+    loop {
         let mut bytes = 0;
-        let fitting = rest.iter().take(self.keys).take_while(|kv| {
-            bytes += weight(kv);
-            bytes <= self.bytes_max
+        let fitting = rest.as_slice().iter().take(keys_max).take_while(|kv| {
+            bytes += kv.key.len() + kv.value.len();
+            bytes <= bytes_max
         });
-        let chunk = &rest[..fitting.count().max(1).min(rest.len())];
-        let kvs = chunk.iter().map(|one| convert::kv(one)).collect();
-        self.sent += chunk.len();
-        self.keys = self.keys.saturating_mul(2);
-        if self.sent == self.result.kvs.len() {
-            let response = RangeResponse { header: None, kvs, more: self.result.more, count: self.result.count };
-            return (response, None);
+        let length = fitting.count().max(1);
+        let kvs = rest.by_ref().take(length).collect();
+        if rest.as_slice().is_empty() {
+            parts.push(RangeResult { revision, kvs, more, count });
+            return parts;
         }
-        (RangeResponse { kvs, ..Default::default() }, Some(self))
+        parts.push(RangeResult { revision, kvs, more: false, count: 0 });
+        keys_max = keys_max.saturating_mul(2);
     }
-}
-
-fn weight(kv: &KeyValue) -> usize {
-    kv.key.len() + kv.value.len()
 }
 
 #[cfg(test)]
@@ -200,6 +222,7 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
+    use quorate_state::KeyValue;
 
     use super::*;
 
@@ -214,16 +237,8 @@ mod tests {
         RangeResult { revision: 9, kvs: (0..keys).map(kv).collect(), more: true, count: 77 }
     }
 
-    fn chunks(keys: usize, value_bytes: usize, bytes_max: usize) -> Vec<RangeResponse> {
-        let result = result(keys, value_bytes);
-        let mut rest = Some(Chunker { result, sent: 0, keys: FIRST_CHUNK_KEYS, bytes_max });
-        let mut all = Vec::new();
-        while let Some(chunker) = rest {
-            let (response, next) = chunker.next();
-            all.push(response);
-            rest = next;
-        }
-        all
+    fn chunks(keys: usize, value_bytes: usize, bytes_max: usize) -> Vec<RangeResult> {
+        split(result(keys, value_bytes), bytes_max)
     }
 
     #[test]

@@ -11,12 +11,16 @@ use quorate_state::{Command, Feature, StateError};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::api::middleware::budgeted::ClientContext;
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::features::leases::LeaseQuestion;
+use crate::system::memory::budget::BudgetKind;
 
 /// Keep-alives of one stream that are answered together: one proof of leadership serves all of them.
 const KEPT_ALIVE_AT_ONCE: usize = 512;
+/// The memory of one keep-alive while it waits for the leader.
+const KEEP_ALIVE_BYTES: usize = 2 << 10;
 /// What is told of a lease that is not there.
 const TTL_OF_NONE: i64 = -1;
 const AGREED_POLL: Duration = Duration::from_millis(20);
@@ -113,10 +117,13 @@ impl Lease for Api {
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<KeptAlive>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let api = self.clone();
+        let (api, account) = (self.clone(), ClientContext::of(request.extensions())?.account);
         let answers = request.into_inner().map(move |request| {
-            let api = api.clone();
-            async move { api.keep_alive(request?.id).await }
+            let (api, memory) = (api.clone(), account.reserve(BudgetKind::Requests, KEEP_ALIVE_BYTES));
+            async move {
+                let _memory = memory?;
+                api.keep_alive(request?.id).await
+            }
         });
         Ok(Response::new(Box::pin(answers.buffered(KEPT_ALIVE_AT_ONCE))))
     }

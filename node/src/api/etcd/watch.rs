@@ -3,27 +3,35 @@
 //! The stream is driven by the connection that reads it: nothing is made before it can be sent, so a client that does
 //! not read costs its queue and no more.
 
+mod batching;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::pin::Pin;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, Stream};
-use prost::Message;
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::mvccpb;
 use quorate_state::command::FROM_KEY;
-use quorate_state::{Event, Events, KeyRange, StateError, View};
+use quorate_state::{Event, KeyRange, StateError};
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::api::request::{convert, status};
+use crate::api::middleware::budgeted::ClientContext;
+use crate::api::middleware::compression::MessageEncoding;
+use crate::api::request::status;
+use crate::api::response::StreamedResponse;
+use crate::api::response::chunked::ChunkedBody;
+use crate::api::response::wire::LazyMessage;
 use crate::api::{Api, ForLearner, requires_leader};
 use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, WatcherKey};
-use crate::mailbox::channels::value_bytes;
+use crate::mailbox::channels::{EventBatch, value_bytes};
+use crate::system::memory::budget::{BudgetKind, Reservation};
+use batching::{keep_bytes, parts};
 
 /// What answers of no watcher in particular carry.
 const NO_WATCH_ID: i64 = -1;
@@ -34,11 +42,18 @@ const RESPONSE_BYTES: usize = 1 << 20;
 
 /// Values read from history at a time: a client that is slow to take them keeps them in memory.
 const HISTORY_BYTES: usize = 4 << 20;
+/// The memory of one watcher in its stream and in the hub, without its keys.
+const WATCHER_BYTES: usize = 896;
+/// Responses of these sizes are compressed if the client asks for it.
+const COMPRESSED_BYTES: Range<usize> = 256..64 << 10;
+/// A busy stream lets other tasks run after this long.
+const TIME_SLICE: Duration = Duration::from_micros(500);
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-type Responses = Pin<Box<dyn Stream<Item = Result<pb::WatchResponse, Status>> + Send>>;
+/// The placeholder for a [`StreamedResponse`].
+type Responses = futures::stream::Empty<Result<pb::WatchResponse, Status>>;
 
 #[tonic::async_trait]
 impl pb::watch_server::Watch for Api {
@@ -47,12 +62,12 @@ impl pb::watch_server::Watch for Api {
     async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Responses>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let needs_leader = requires_leader(request.metadata());
-        let session = Box::new(Session::new(self.clone(), request.into_inner(), needs_leader));
-        let responses = futures::stream::unfold(session, |mut session| async move {
-            let response = session.next().await?;
-            Some((response, session))
+        let client = ClientContext::of(request.extensions())?;
+        let session = Box::new(Session::new(self.clone(), request.into_inner(), needs_leader, &client));
+        let chunks = futures::stream::try_unfold(session, |mut session| async move {
+            Ok(session.next().await?.map(|chunk| (chunk, session)))
         });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(StreamedResponse::replacing(futures::stream::empty(), chunks.boxed()))
     }
 }
 
@@ -68,6 +83,19 @@ struct StreamWatcher {
     told: Option<Instant>,
 }
 
+impl StreamWatcher {
+    fn pick(&self, batch: &EventBatch, span: Range<usize>) -> impl Iterator<Item = Event> {
+        batch.events[span]
+            .iter()
+            .filter(|event| self.filters.pass(event) && self.range.contains(&event.kv.key))
+            .cloned()
+    }
+}
+
+fn watcher_bytes(range: &KeyRange) -> usize {
+    WATCHER_BYTES + range.key.len() + range.range_end.len()
+}
+
 struct Session {
     api: Api,
     requests: Streaming<pb::WatchRequest>,
@@ -78,7 +106,13 @@ struct Session {
     watchers: BTreeMap<WatcherKey, StreamWatcher>,
     keys: BTreeMap<i64, WatcherKey>,
     next_id: i64,
-    outbox: VecDeque<pb::WatchResponse>,
+    /// How many watchers asked for progress notifications.
+    notified_watchers: usize,
+    watcher_memory: Reservation,
+    outbox: ChunkedBody,
+    /// Covers the events in `outbox` that are not encoded yet.
+    outbox_memory: Reservation,
+    encoding: Option<MessageEncoding>,
     /// Watchers that read history, and from where.
     behind: VecDeque<(WatcherKey, i64)>,
     /// A popped item that could not be joined to the one before it.
@@ -87,7 +121,8 @@ struct Session {
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
     ticks: Interval,
-    has_failed: bool,
+    /// A progress response for the whole stream is queued. Requests wait until it is sent: it does not hold for a new watcher.
+    is_progress_queued: bool,
 }
 
 impl Drop for Session {
@@ -107,7 +142,7 @@ enum Woken {
 }
 
 impl Session {
-    fn new(api: Api, requests: Streaming<pb::WatchRequest>, needs_leader: bool) -> Session {
+    fn new(api: Api, requests: Streaming<pb::WatchRequest>, needs_leader: bool, client: &ClientContext) -> Session {
         let every = api.options().election_timeout.min(api.options().progress_notify_every);
         let mut ticks = interval(every.max(Duration::from_millis(10)));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -122,75 +157,83 @@ impl Session {
             watchers: BTreeMap::new(),
             keys: BTreeMap::new(),
             next_id: 0,
-            outbox: VecDeque::new(),
+            notified_watchers: 0,
+            watcher_memory: client.account.open(BudgetKind::Watchers),
+            outbox: ChunkedBody::default(),
+            outbox_memory: client.account.open(BudgetKind::Responses),
+            encoding: client.response_encoding,
             behind: VecDeque::new(),
             held: None,
             progress_wanted: None,
             moves,
             ticks,
-            has_failed: false,
+            is_progress_queued: false,
         }
     }
 
-    /// The next response; `None` ends the stream.
-    async fn next(&mut self) -> Option<Result<pb::WatchResponse, Status>> {
-        if self.has_failed {
-            return None;
-        }
+    /// The next chunk of encoded responses; `None` ends the stream.
+    async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
         loop {
-            if let Some(response) = self.outbox.pop_front() {
-                return Some(Ok(response));
+            if !self.outbox.is_full() {
+                self.outbox_memory.release(self.outbox_memory.bytes());
             }
-            // Requests are answered before more events are made, so that a cancel is not stuck behind a flood.
-            if self.has_requests
-                && let Some(request) = self.requests.message().now_or_never()
-            {
-                self.take(request.ok()?);
-                continue;
-            }
-            if let Some(item) = self.held.take().or_else(|| self.sink.pop()) {
-                self.deliver(item);
-                // Who reads history goes on between the batches of the others.
-                self.catch_up();
-                continue;
-            }
-            if !self.behind.is_empty() {
-                self.catch_up();
-                // History is long and the thread is shared.
+            let deadline = Instant::now() + TIME_SLICE;
+            let is_idle = self.fill_outbox(deadline)?;
+            if !is_idle && Instant::now() >= deadline {
                 tokio::task::yield_now().await;
+            }
+            if let Some(chunk) = self.outbox.next() {
+                return Ok(Some(chunk));
+            }
+            if !is_idle {
                 continue;
             }
             if !self.has_requests && self.watchers.is_empty() {
                 // Nothing is watched and nothing more can be asked for.
-                return None;
+                return Ok(None);
             }
             match self.wait().await? {
                 Woken::Request(request) => self.take(request),
                 Woken::Pushed => {}
                 Woken::Moved => self.progress(),
-                Woken::Tick => {
-                    if self.lacks_leader() {
-                        self.has_failed = true;
-                        return Some(Err(status::no_leader()));
-                    }
-                    self.notify_idle();
-                }
+                Woken::Tick if self.lacks_leader() => return Err(status::no_leader()),
+                Woken::Tick => self.notify_idle(),
             }
         }
     }
 
-    async fn wait(&mut self) -> Option<Woken> {
-        let needs_ticks = self.needs_leader || self.watchers.values().any(|watcher| watcher.told.is_some());
-        tokio::select! {
-            request = self.requests.message(), if self.has_requests => Some(Woken::Request(request.ok()?)),
-            () = self.sink.pushed() => Some(Woken::Pushed),
-            moved = self.moves.changed(), if self.progress_wanted.is_some() => {
-                // The hub lives as long as the process.
-                moved.ok()?;
-                Some(Woken::Moved)
+    /// Works until the outbox is full or the deadline passes. Returns true if no work is left.
+    fn fill_outbox(&mut self, deadline: Instant) -> Result<bool, Status> {
+        let mut may_have_requests = true;
+        while !self.outbox.is_full() {
+            // Requests go first, so that a cancellation does not wait behind a backlog of events.
+            if may_have_requests && self.has_requests && !self.is_progress_queued {
+                match self.requests.message().now_or_never() {
+                    Some(request) => self.take(request?),
+                    None => may_have_requests = false,
+                }
             }
-            _ = self.ticks.tick(), if needs_ticks => Some(Woken::Tick),
+            match self.held.take().or_else(|| self.sink.pop()) {
+                Some(item) => self.deliver(item)?,
+                None if self.behind.is_empty() && !(may_have_requests && self.has_requests) => return Ok(true),
+                None => {}
+            }
+            self.catch_up()?;
+            if Instant::now() >= deadline {
+                break;
+            }
         }
+        Ok(false)
+    }
+
+    async fn wait(&mut self) -> Result<Woken, Status> {
+        let needs_ticks = self.needs_leader || self.notified_watchers > 0;
+        Ok(tokio::select! {
+            request = self.requests.message(), if self.has_requests => Woken::Request(request?),
+            () = self.sink.pushed() => Woken::Pushed,
+            Ok(()) = self.moves.changed(), if self.progress_wanted.is_some() => Woken::Moved,
+            _ = self.ticks.tick(), if needs_ticks => Woken::Tick,
+        })
     }
 
     fn lacks_leader(&mut self) -> bool {
@@ -217,7 +260,7 @@ impl Session {
                     self.forget(key);
                     let revision = self.api.handle().overview().revision();
                     let canceled = pb::WatchResponse { canceled: true, ..self.response(request.watch_id, revision) };
-                    self.outbox.push_back(canceled);
+                    self.write(&canceled, Vec::new());
                 }
             }
             Some(RequestUnion::ProgressRequest(_)) => {
@@ -230,8 +273,9 @@ impl Session {
     }
 
     fn create(&mut self, request: pb::WatchCreateRequest) {
-        let key = if request.key.is_empty() { bytes::Bytes::from_static(FROM_KEY) } else { request.key };
-        let range = KeyRange::new(key, request.range_end);
+        let key = if request.key.is_empty() { FROM_KEY } else { &request.key };
+        // Copied, because a slice would keep the request buffer alive.
+        let range = KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
         let reason = if range.is_empty() {
             Some(EMPTY_RANGE)
         } else if request.start_revision < 0 {
@@ -244,6 +288,11 @@ impl Session {
         if let Some(reason) = reason {
             return self.refuse(reason);
         }
+        if let Err(exhausted) = self.watcher_memory.grow(watcher_bytes(&range)) {
+            // A status would end the stream and its other watchers. This is how etcd writes a code into a reason.
+            return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {exhausted}"));
+        }
+        self.notified_watchers += usize::from(request.progress_notify);
         let id = if request.watch_id == 0 { self.free_id() } else { request.watch_id };
         let wants = |kind: FilterType| request.filters.contains(&i32::from(kind));
         let filters = Filters { no_puts: wants(FilterType::Noput), no_deletes: wants(FilterType::Nodelete) };
@@ -262,7 +311,7 @@ impl Session {
             self.behind.push_back((begun.key, from));
         }
         let created = pb::WatchResponse { created: true, ..self.response(id, begun.revision) };
-        self.outbox.push_back(created);
+        self.write(&created, Vec::new());
     }
 
     fn refuse(&mut self, reason: &str) {
@@ -273,7 +322,7 @@ impl Session {
             cancel_reason: reason.to_owned(),
             ..self.response(NO_WATCH_ID, revision)
         };
-        self.outbox.push_back(refused);
+        self.write(&refused, Vec::new());
     }
 
     fn free_id(&mut self) -> i64 {
@@ -288,8 +337,13 @@ impl Session {
         if let Some(watcher) = self.watchers.remove(&key) {
             self.api.hub().end(key, &watcher.range);
             self.keys.remove(&watcher.id);
+            self.notified_watchers -= usize::from(watcher.told.is_some());
+            self.watcher_memory.release(watcher_bytes(&watcher.range));
         }
-        self.behind.retain(|(behind, _)| *behind != key);
+        // Stale entries are harmless. Removing each one would make mass cancellation quadratic.
+        if self.behind.len() > 2 * self.watchers.len() {
+            self.behind.retain(|(behind, _)| self.watchers.contains_key(behind));
+        }
     }
 
     // Progress.
@@ -301,10 +355,11 @@ impl Session {
             self.progress_wanted = None;
             return;
         }
-        let watchers = self.watchers.iter().map(|(key, watcher)| (*key, &watcher.range));
+        let watchers = self.watchers.keys().copied();
         self.moves.mark_unchanged();
         match self.api.hub().progress(watchers, None, &self.sink, wanted) {
-            ProgressAnswer::Queued | ProgressAnswer::Silent => self.progress_wanted = None,
+            ProgressAnswer::Queued => (self.progress_wanted, self.is_progress_queued) = (None, true),
+            ProgressAnswer::Silent => self.progress_wanted = None,
             ProgressAnswer::NotYet => {}
         }
     }
@@ -313,7 +368,7 @@ impl Session {
         let every = self.api.options().progress_notify_every;
         for (key, watcher) in &mut self.watchers {
             if watcher.told.is_some_and(|told| told.elapsed() >= every) {
-                let one = std::iter::once((*key, &watcher.range));
+                let one = std::iter::once(*key);
                 // Silence is right for one that is not in step.
                 self.api.hub().progress(one, Some(*key), &self.sink, 0);
                 watcher.told = Some(Instant::now());
@@ -327,13 +382,13 @@ impl Session {
         pb::WatchResponse { header: Some(self.api.header(revision)), watch_id, ..Default::default() }
     }
 
-    fn deliver(&mut self, item: QueuedItem) {
+    fn deliver(&mut self, item: QueuedItem) -> Result<(), Status> {
         match item {
-            QueuedItem::Events { watcher, batch, picks } => {
-                let picked = |at: &u32| batch.events[*at as usize].clone();
-                let mut events: Vec<Event> = picks.iter().map(picked).collect();
-                self.join(watcher, &mut events);
-                self.send(watcher, &events);
+            QueuedItem::Events { watcher: key, batch, span } => {
+                let Some(watcher) = self.watchers.get(&key) else { return Ok(()) };
+                let mut events = watcher.pick(&batch, span).collect();
+                self.join(key, &mut events);
+                self.send(key, events)?;
             }
             QueuedItem::Behind { watcher, from } => {
                 if self.watchers.contains_key(&watcher) {
@@ -341,16 +396,18 @@ impl Session {
                 }
             }
             QueuedItem::Progress { watcher: None, revision } => {
+                self.is_progress_queued = false;
                 let response = self.response(NO_WATCH_ID, revision);
-                self.outbox.push_back(response);
+                self.write(&response, Vec::new());
             }
             QueuedItem::Progress { watcher: Some(key), revision } => {
                 if let Some(watcher) = self.watchers.get(&key) {
                     let response = self.response(watcher.id, revision);
-                    self.outbox.push_back(response);
+                    self.write(&response, Vec::new());
                 }
             }
         }
+        Ok(())
     }
 
     /// Adds what follows in the queue for the same watcher: fewer and larger responses when a client is slow.
@@ -359,9 +416,9 @@ impl Session {
         let mut weight = bytes(events);
         while events.len() < EVENTS_AT_ONCE && weight < RESPONSE_BYTES {
             match self.sink.pop() {
-                Some(QueuedItem::Events { watcher: same, batch, picks }) if same == watcher => {
+                Some(QueuedItem::Events { watcher: same, batch, span }) if same == watcher => {
                     let before = events.len();
-                    events.extend(picks.iter().map(|at| batch.events[*at as usize].clone()));
+                    events.extend(self.watchers[&watcher].pick(&batch, span));
                     weight += bytes(&events[before..]);
                 }
                 other => {
@@ -372,8 +429,14 @@ impl Session {
         }
     }
 
-    fn send(&mut self, key: WatcherKey, events: &[Event]) {
-        let Some(watcher) = self.watchers.get_mut(&key) else { return };
+    fn send(&mut self, key: WatcherKey, mut events: Vec<Event>) -> Result<(), Status> {
+        let Some(watcher) = self.watchers.get_mut(&key) else { return Ok(()) };
+        if events.len() > 4 * EVENTS_AT_ONCE {
+            // Only a single revision with many changes is this long.
+            self.outbox_memory.grow(size_of_val(&events[..]))?;
+        } else {
+            self.outbox_memory.force(size_of_val(&events[..]));
+        }
         if let Some(told) = &mut watcher.told {
             *told = Instant::now();
         }
@@ -382,27 +445,35 @@ impl Session {
         let is_told = |event: &Event| event.replaced.is_some() || event.is_create();
         let view = (prev_kv && !events.iter().all(is_told)).then(|| self.api.handle().view());
         let bytes_max = if fragment { self.api.options().max_request_bytes } else { usize::MAX };
-        let events = events.iter().map(|event| to_wire(event, prev_kv, view.as_deref())).collect();
-        for part in parts(events, RESPONSE_BYTES.min(bytes_max), fragment) {
-            let mut response = self.response(id, part.events.last().map_or(0, revision_of));
-            response.fragment = part.is_fragment;
-            response.events = part.events;
-            self.outbox.push_back(response);
+        for event in &mut events {
+            event.replaced = event.replaced.take().filter(|_| prev_kv).or_else(|| view.as_ref()?.prev_kv(event));
         }
+        for part in parts(events, RESPONSE_BYTES.min(bytes_max), fragment) {
+            let mut response = self.response(id, part.events.last().map_or(0, Event::revision));
+            response.fragment = part.is_fragment;
+            self.write(&response, part.events);
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, response: &pb::WatchResponse, events: Vec<Event>) {
+        let message = LazyMessage::of_events(response, events);
+        let encoding = self.encoding.filter(|_| COMPRESSED_BYTES.contains(&message.length));
+        message.write(&mut self.outbox, encoding);
     }
 
     /// Reads one stretch of history for the watcher that waits longest.
-    fn catch_up(&mut self) {
-        let Some((key, from)) = self.behind.pop_front() else { return };
-        let Some(watcher) = self.watchers.get(&key) else { return };
+    fn catch_up(&mut self) -> Result<(), Status> {
+        let Some((key, from)) = self.behind.pop_front() else { return Ok(()) };
+        let Some(watcher) = self.watchers.get(&key) else { return Ok(()) };
         let (id, range, filters) = (watcher.id, watcher.range.clone(), watcher.filters);
         let view = self.api.handle().view();
         match view.events(&range, from, EVENTS_AT_ONCE) {
             Ok(mut read) => {
                 keep_bytes(&mut read, HISTORY_BYTES);
                 read.events.retain(|event| filters.pass(event));
-                self.send(key, &read.events);
-                if !self.api.hub().resume(key, &range, read.next_revision) {
+                self.send(key, read.events)?;
+                if !self.api.hub().resume(key, read.next_revision) {
                     self.behind.push_back((key, read.next_revision));
                 }
             }
@@ -414,133 +485,9 @@ impl Session {
                     compact_revision: view.compact_revision(),
                     ..self.response(id, view.revision())
                 };
-                self.outbox.push_back(response);
+                self.write(&response, Vec::new());
             }
         }
-    }
-}
-
-fn to_wire(event: &Event, wants_prev_kv: bool, view: Option<&View>) -> mvccpb::Event {
-    let prev_kv = || event.replaced.clone().or_else(|| view?.prev_kv(event));
-    convert::event(event, wants_prev_kv.then(prev_kv).flatten())
-}
-
-fn revision_of(event: &mvccpb::Event) -> i64 {
-    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-#[derive(PartialEq, Debug)]
-struct Part {
-    events: Vec<mvccpb::Event>,
-    /// More of the same revision follows.
-    is_fragment: bool,
-}
-
-/// Cuts events into responses of about `bytes_max`, old values included: between revisions, and within one only if the client
-/// allows it.
-fn parts(events: Vec<mvccpb::Event>, bytes_max: usize, may_split: bool) -> Vec<Part> {
-    let mut all: Vec<Part> = Vec::new();
-    let (mut part, mut bytes) = (Vec::new(), 0);
-    for event in events {
-        let weight = event.encoded_len();
-        let is_new = part.last().is_none_or(|last| revision_of(last) != revision_of(&event));
-        if !part.is_empty() && bytes + weight > bytes_max && (is_new || may_split) {
-            all.push(Part { events: std::mem::take(&mut part), is_fragment: !is_new });
-            bytes = 0;
-        }
-        bytes += weight;
-        part.push(event);
-    }
-    if !part.is_empty() {
-        all.push(Part { events: part, is_fragment: false });
-    }
-    all
-}
-
-/// Drops what is beyond `bytes_max`, whole revisions only, and gives the revision to go on at.
-fn keep_bytes(events: &mut Events, bytes_max: usize) {
-    let mut bytes = 0;
-    let too_much = events.events.iter().position(|event| {
-        bytes += event.kv.value.len();
-        bytes > bytes_max
-    });
-    let Some(at) = too_much else { return };
-    let first = events.events[0].revision();
-    let cut = events.events[at].revision();
-    // One revision is sent whole, however large.
-    let cut = if cut > first { cut } else { first + 1 };
-    let kept = events.events.partition_point(|event| event.revision() < cut);
-    if kept < events.events.len() {
-        events.next_revision = events.events[kept].revision();
-        events.events.truncate(kept);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use quorate_state::{EventKind, KeyValue};
-
-    use super::*;
-
-    fn events(revisions: &[i64]) -> Vec<Event> {
-        let event = |revision: &i64| Event {
-            kind: EventKind::Put,
-            kv: Arc::new(KeyValue {
-                key: Bytes::from_static(b"key"),
-                value: Bytes::from(vec![0; 85]),
-                mod_revision: *revision,
-                version: 1,
-                ..Default::default()
-            }),
-            replaced: None,
-        };
-        revisions.iter().map(event).collect()
-    }
-
-    /// Each event weighs about 100 bytes on the wire.
-    fn cut(revisions: &[i64], bytes_max: usize, may_split: bool) -> Vec<(usize, bool)> {
-        let events = events(revisions).iter().map(|event| to_wire(event, false, None)).collect();
-        parts(events, bytes_max, may_split).iter().map(|part| (part.events.len(), part.is_fragment)).collect()
-    }
-
-    #[test]
-    fn responses_end_between_revisions() {
-        assert_eq!(cut(&[2, 2, 2, 3, 4], 250, false), [(3, false), (2, false)]);
-        assert_eq!(cut(&[2, 3, 4], 1000, false), [(3, false)]);
-        assert_eq!(cut(&[], 1000, false), []);
-    }
-
-    #[test]
-    fn a_large_revision_is_split_only_for_who_allows_it() {
-        assert_eq!(cut(&[2, 2, 2, 2, 2], 250, false), [(5, false)]);
-        assert_eq!(cut(&[2, 2, 2, 2, 2], 250, true), [(2, true), (2, true), (1, false)]);
-    }
-
-    #[test]
-    fn one_event_above_the_limit_is_sent_all_the_same() {
-        assert_eq!(cut(&[2, 3], 10, true), [(1, false), (1, false)]);
-    }
-
-    #[test]
-    fn old_values_weigh_as_much_as_new_ones() {
-        let old = KeyValue { value: Bytes::from(vec![0; 200]), ..Default::default() };
-        let deleted = |event: &Event| convert::event(event, Some(Arc::new(old.clone())));
-        let all: Vec<_> = events(&[2, 2, 2, 2]).iter().map(deleted).collect();
-        assert_eq!(parts(all, 700, true).iter().map(|part| part.events.len()).collect::<Vec<_>>(), [2, 2]);
-    }
-
-    #[test]
-    fn history_is_read_in_stretches_of_whole_revisions() {
-        let read = |revisions: &[i64], bytes_max| {
-            let mut read = Events { events: events(revisions), next_revision: 9 };
-            keep_bytes(&mut read, bytes_max);
-            (read.events.len(), read.next_revision)
-        };
-        assert_eq!(read(&[2, 3, 4], 1000), (3, 9));
-        assert_eq!(read(&[2, 3, 4], 200), (2, 4));
-        assert_eq!(read(&[2, 3, 3, 4], 200), (1, 3), "a revision is not cut");
-        assert_eq!(read(&[2, 2, 2, 4], 100), (3, 4), "the first one comes whole");
-        assert_eq!(read(&[2], 10), (1, 9));
+        Ok(())
     }
 }

@@ -18,12 +18,14 @@ use httlib_huffman::DecoderSpeed;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
+use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::calls::CallCounts;
 use crate::api::middleware::write_coalescing::Gathered;
+use crate::system::memory::budget::Reservation;
 use crate::tls::Served;
 
 /// How HTTP/2 begins.
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
 /// What a client may send in one frame, since we ask for no more.
 const FRAME_BYTES_MAX: usize = 16 << 10;
@@ -216,23 +218,31 @@ impl Inbound {
     }
 }
 
+/// The bytes that the server reads if `bytes` arrive in parts of `part_bytes`, and whether any were rewritten.
+pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
+    let mut inbound = Inbound::default();
+    bytes.chunks(part_bytes).for_each(|part| inbound.take(part));
+    ([&inbound.out[..], &inbound.held[..]].concat(), inbound.is_odd)
+}
+
 /// A client's connection, with what is odd about it set right, and counted.
 #[derive(Debug)]
 pub(crate) struct Tolerant {
     stream: Gathered<Served>,
     inbound: Inbound,
     calls: Arc<CallCounts>,
+    memory: Reservation,
 }
 
 impl Tolerant {
-    pub(crate) fn new(stream: Served, calls: Arc<CallCounts>) -> Tolerant {
-        Tolerant { stream: Gathered::new(stream), inbound: Inbound::default(), calls }
+    pub(crate) fn new(stream: Served, calls: Arc<CallCounts>, memory: Reservation) -> Tolerant {
+        Tolerant { stream: Gathered::new(stream), inbound: Inbound::default(), calls, memory }
     }
 }
 
 impl AsyncRead for Tolerant {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Tolerant { stream, inbound, calls } = self.get_mut();
+        let Tolerant { stream, inbound, calls, .. } = self.get_mut();
         let count = |bytes: usize| calls.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         while inbound.out.is_empty() {
             if inbound.stage == Stage::Through {
@@ -276,10 +286,11 @@ impl AsyncWrite for Tolerant {
 }
 
 impl Connected for Tolerant {
-    type ConnectInfo = <Served as Connected>::ConnectInfo;
+    type ConnectInfo = ClientContext;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.stream.stream().connect_info()
+        let (rights, account) = (self.stream.stream().connect_info(), self.memory.account().clone());
+        ClientContext { rights, account, response_encoding: None, wants_json: false }
     }
 }
 

@@ -1,7 +1,12 @@
 //! The layers between a client connection and a service.
 
 pub(crate) mod authority;
+pub(crate) mod budgeted;
 pub(crate) mod calls;
+pub(crate) mod compression;
 pub(crate) mod gate;
 pub(crate) mod gateway;
+mod inbound;
+mod outbound;
+pub(crate) mod schema;
 pub(crate) mod write_coalescing;

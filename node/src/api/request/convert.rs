@@ -149,14 +149,6 @@ fn kvs(all: &[Arc<state::KeyValue>]) -> Vec<mvccpb::KeyValue> {
     all.iter().map(|one| kv(one)).collect()
 }
 
-pub(crate) fn event(event: &state::Event, prev_kv: Option<Arc<state::KeyValue>>) -> mvccpb::Event {
-    let kind = match event.kind {
-        state::EventKind::Put => mvccpb::event::EventType::Put,
-        state::EventKind::Delete => mvccpb::event::EventType::Delete,
-    };
-    mvccpb::Event { r#type: kind.into(), kv: Some(kv(&event.kv)), prev_kv: prev_kv.as_deref().map(kv) }
-}
-
 pub(crate) fn range_response(header: pb::ResponseHeader, result: &state::RangeResult) -> pb::RangeResponse {
     pb::RangeResponse { header: Some(header), kvs: kvs(&result.kvs), more: result.more, count: result.count }
 }

@@ -1,0 +1,108 @@
+//! Evaluates reads within the memory budget, and keeps long scans off the service threads.
+
+use std::sync::Arc;
+
+use quorate_state::{Range, RangeResult, Txn, TxnOp, View};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::pages::PageCounts;
+use crate::api::Api;
+use crate::api::request::status;
+use crate::api::response::kv::KvResponder;
+
+/// The most keys that one transaction may visit. Every member applies a writing transaction while later writes wait.
+const TXN_SCANNED_KEYS_MAX: usize = 1 << 24;
+/// The most compares and operations of a transaction that scans on a service thread.
+const BRIEF_OPS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct Scans {
+    threads: Arc<Semaphore>,
+    pages: PageCounts,
+}
+
+impl Default for Scans {
+    /// Scans use at most half of the cores.
+    fn default() -> Scans {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Scans { threads: Arc::new(Semaphore::new((cores / 2).max(1))), pages: PageCounts::default() }
+    }
+}
+
+impl Api {
+    /// Runs `work` immediately if it is brief, and otherwise on a scan thread.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        is_brief: bool,
+        work: impl FnOnce(&Api) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        if is_brief {
+            return work(self);
+        }
+        let (api, permit) = (self.clone(), self.0.scans.threads.clone().acquire_owned().await);
+        let scanning = tokio::task::spawn_blocking(move || {
+            // The scan outlives a cancelled call, and so must its permit.
+            let _permit = permit;
+            work(&api)
+        });
+        scanning.await.map_err(|error| Status::internal(error.to_string()))?
+    }
+
+    pub(super) fn read_range(
+        &self,
+        view: &View,
+        range: &Range,
+        responder: &KvResponder,
+    ) -> Result<RangeResult, Status> {
+        if range.range.is_one() {
+            return view.range(range).map_err(status::of_state);
+        }
+        let count = self.0.scans.pages.count(view, &range.range, range.revision).map_err(status::of_state)?;
+        responder.reserve(range.cost(count).memory_bytes)?;
+        view.range_counted(range, Some(count)).map_err(status::of_state)
+    }
+
+    /// Refuses a writing transaction whose result would be too large. This is the last point at which a refusal is true.
+    pub(super) async fn admit_write(&self, txn: Txn, responder: KvResponder) -> Result<(Txn, KvResponder), Status> {
+        if !txn.scans() {
+            return Ok((txn, responder));
+        }
+        txn.validate(self.options().limits).map_err(status::of_state)?;
+        let view = self.handle().view();
+        let is_brief = is_brief(&view, &txn);
+        let admit = move |_: &Api| {
+            reserve_txn(&view, &txn, &responder)?;
+            if view.txn_range_bytes(&txn) > responder.bytes_max() {
+                return Err(responder.too_large());
+            }
+            Ok((txn, responder))
+        };
+        self.scan(is_brief, admit).await
+    }
+}
+
+pub(super) fn is_brief(view: &View, txn: &Txn) -> bool {
+    let is_brief = |op: &TxnOp| match op {
+        TxnOp::Range(range) => view.is_brief(range),
+        TxnOp::Put(_) | TxnOp::DeleteRange(_) => true,
+        TxnOp::Txn(_) => false,
+    };
+    !txn.scans()
+        || (txn.compares.len() + txn.success.len() + txn.failure.len() <= BRIEF_OPS_MAX
+            && txn
+                .compares
+                .iter()
+                .all(|compare| view.is_brief(&Range { range: compare.range.clone(), ..Range::default() }))
+            && txn.success.iter().chain(&txn.failure).all(is_brief))
+}
+
+pub(super) fn reserve_txn(view: &View, txn: &Txn, responder: &KvResponder) -> Result<(), Status> {
+    let cost = view.txn_cost(txn, TXN_SCANNED_KEYS_MAX);
+    if cost.scanned_keys > TXN_SCANNED_KEYS_MAX {
+        return Err(Status::resource_exhausted(format!(
+            "etcdserver: the transaction would visit more than {TXN_SCANNED_KEYS_MAX} keys: use fewer or narrower ranges"
+        )));
+    }
+    responder.reserve(cost.memory_bytes)
+}

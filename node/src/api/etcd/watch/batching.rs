@@ -1,0 +1,123 @@
+//! Divides events into watch responses.
+
+use quorate_state::{Event, Events};
+
+use crate::api::response::wire::event_bytes;
+
+#[derive(PartialEq, Debug)]
+pub(super) struct Part {
+    pub events: Vec<Event>,
+    /// More of the same revision follows.
+    pub is_fragment: bool,
+}
+
+/// Cuts events into responses of about `bytes_max`, old values included: between revisions, and within one only if the client
+/// allows it.
+pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Vec<Part> {
+    let mut all: Vec<Part> = Vec::new();
+    let (mut part, mut bytes) = (Vec::new(), 0);
+    for event in events {
+        let weight = event_bytes(&event);
+        let is_new = part.last().is_none_or(|last: &Event| last.revision() != event.revision());
+        if !part.is_empty() && bytes + weight > bytes_max && (is_new || may_split) {
+            all.push(Part { events: std::mem::take(&mut part), is_fragment: !is_new });
+            bytes = 0;
+        }
+        bytes += weight;
+        part.push(event);
+    }
+    if !part.is_empty() {
+        all.push(Part { events: part, is_fragment: false });
+    }
+    all
+}
+
+/// Drops what is beyond `bytes_max`, whole revisions only, and gives the revision to go on at.
+pub(super) fn keep_bytes(events: &mut Events, bytes_max: usize) {
+    let mut bytes = 0;
+    let too_much = events.events.iter().position(|event| {
+        bytes += event.kv.value.len();
+        bytes > bytes_max
+    });
+    let Some(at) = too_much else { return };
+    let first = events.events[0].revision();
+    let cut = events.events[at].revision();
+    // One revision is sent whole, however large.
+    let cut = if cut > first { cut } else { first + 1 };
+    let kept = events.events.partition_point(|event| event.revision() < cut);
+    if kept < events.events.len() {
+        events.next_revision = events.events[kept].revision();
+        events.events.truncate(kept);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use quorate_state::{EventKind, KeyValue};
+
+    use super::*;
+
+    fn events(revisions: &[i64]) -> Vec<Event> {
+        let event = |revision: &i64| Event {
+            kind: EventKind::Put,
+            kv: Arc::new(KeyValue {
+                key: Bytes::from_static(b"key"),
+                value: Bytes::from(vec![0; 85]),
+                mod_revision: *revision,
+                version: 1,
+                ..Default::default()
+            }),
+            replaced: None,
+        };
+        revisions.iter().map(event).collect()
+    }
+
+    /// Each event weighs about 100 bytes on the wire.
+    fn cut(revisions: &[i64], bytes_max: usize, may_split: bool) -> Vec<(usize, bool)> {
+        let events = events(revisions);
+        parts(events, bytes_max, may_split).iter().map(|part| (part.events.len(), part.is_fragment)).collect()
+    }
+
+    #[test]
+    fn responses_end_between_revisions() {
+        assert_eq!(cut(&[2, 2, 2, 3, 4], 250, false), [(3, false), (2, false)]);
+        assert_eq!(cut(&[2, 3, 4], 1000, false), [(3, false)]);
+        assert_eq!(cut(&[], 1000, false), []);
+    }
+
+    #[test]
+    fn a_large_revision_is_split_only_for_who_allows_it() {
+        assert_eq!(cut(&[2, 2, 2, 2, 2], 250, false), [(5, false)]);
+        assert_eq!(cut(&[2, 2, 2, 2, 2], 250, true), [(2, true), (2, true), (1, false)]);
+    }
+
+    #[test]
+    fn one_event_above_the_limit_is_sent_all_the_same() {
+        assert_eq!(cut(&[2, 3], 10, true), [(1, false), (1, false)]);
+    }
+
+    #[test]
+    fn old_values_weigh_as_much_as_new_ones() {
+        let old = KeyValue { value: Bytes::from(vec![0; 200]), ..Default::default() };
+        let deleted = |event: &Event| Event { replaced: Some(Arc::new(old.clone())), ..event.clone() };
+        let all: Vec<_> = events(&[2, 2, 2, 2]).iter().map(deleted).collect();
+        assert_eq!(parts(all, 700, true).iter().map(|part| part.events.len()).collect::<Vec<_>>(), [2, 2]);
+    }
+
+    #[test]
+    fn history_is_read_in_stretches_of_whole_revisions() {
+        let read = |revisions: &[i64], bytes_max| {
+            let mut read = Events { events: events(revisions), next_revision: 9 };
+            keep_bytes(&mut read, bytes_max);
+            (read.events.len(), read.next_revision)
+        };
+        assert_eq!(read(&[2, 3, 4], 1000), (3, 9));
+        assert_eq!(read(&[2, 3, 4], 200), (2, 4));
+        assert_eq!(read(&[2, 3, 3, 4], 200), (1, 3), "a revision is not cut");
+        assert_eq!(read(&[2, 2, 2, 4], 100), (3, 4), "the first one comes whole");
+        assert_eq!(read(&[2], 10), (1, 9));
+    }
+}

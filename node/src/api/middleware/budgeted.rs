@@ -1,0 +1,153 @@
+//! Applies the memory budgets to every call of a gRPC service.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use http::{Extensions, HeaderValue, Request, Response};
+use http_body::{Body as _, Frame};
+use http_body_util::StreamBody;
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::server::NamedService;
+
+use super::compression::{ENCODING, MessageEncoding};
+use super::inbound::MessageReader;
+use super::outbound::{CallMemory, OverBudget, trailers};
+use super::schema::{TYPES, can_expand};
+use crate::api::response::{ResponseChunks, StreamedResponse};
+use crate::system::memory::budget::{BudgetKind, ClientAccount};
+use crate::tls::CallRights;
+
+/// Unary methods that can wait indefinitely. They count as streams.
+const WAITING: [&str; 2] = ["Lock", "Campaign"];
+/// Unary methods that change nothing and that can have a large response encoded by tonic.
+const READING: [&str; 6] = ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read"];
+
+/// The request extension that describes the client. The connection creates it, and the layers above complete it.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientContext {
+    pub rights: CallRights,
+    pub account: Arc<ClientAccount>,
+    pub response_encoding: Option<MessageEncoding>,
+    /// The JSON gateway will take a [`StreamedResponse`] as it is.
+    pub wants_json: bool,
+}
+
+impl ClientContext {
+    pub(crate) fn of(extensions: &Extensions) -> Result<ClientContext, Status> {
+        extensions.get().cloned().ok_or_else(|| Status::internal("the request has no client connection"))
+    }
+}
+
+/// Makes the connection's rights available to the gate.
+pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
+    if let Some(rights) = request.extensions().get::<ClientContext>().map(|client| client.rights.clone()) {
+        request.extensions_mut().insert(rights);
+    }
+    request
+}
+
+pub(super) fn budget_of(method: &MethodDescriptor) -> BudgetKind {
+    let is_open_ended = method.is_server_streaming() || WAITING.contains(&method.name());
+    if is_open_ended { BudgetKind::Streams } else { BudgetKind::Requests }
+}
+
+struct MethodBudget {
+    kind: BudgetKind,
+    over_budget: OverBudget,
+    expanding: Option<MessageDescriptor>,
+}
+
+static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
+    let mut methods = HashMap::new();
+    for service in TYPES.services() {
+        for method in service.methods() {
+            let reads = method.is_server_streaming() || READING.contains(&method.name());
+            let budget = MethodBudget {
+                kind: budget_of(&method),
+                over_budget: if reads { OverBudget::Refuse } else { OverBudget::ReportExecuted },
+                expanding: Some(method.input()).filter(can_expand),
+            };
+            methods.insert(format!("/{}/{}", service.full_name(), method.name()), budget);
+        }
+    }
+    methods
+});
+
+#[derive(Clone, Debug)]
+pub(crate) struct Budgeted<S> {
+    pub service: S,
+    /// The largest request message, after decompression.
+    pub message_bytes_max: usize,
+}
+
+impl<S: NamedService> NamedService for Budgeted<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> Service<Request<Body>> for Budgeted<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let (mut parts, body) = request.into_parts();
+        let (Some(method), Some(client)) = (METHODS.get(parts.uri.path()), parts.extensions.get_mut::<ClientContext>())
+        else {
+            return Box::pin(self.service.call(Request::from_parts(parts, body)));
+        };
+        let call = match CallMemory::admit(&client.account, method.kind, &parts.headers) {
+            Ok(call) => call,
+            Err(refused) => return Box::pin(std::future::ready(Ok(refused.into_http()))),
+        };
+        client.response_encoding = MessageEncoding::of_response(&parts.headers);
+        let (response_encoding, wants_json) = (client.response_encoding, client.wants_json);
+        let reader = MessageReader {
+            body,
+            unread: Bytes::new(),
+            call: call.clone(),
+            encoding: MessageEncoding::of_request(&parts.headers),
+            expanding: method.expanding.as_ref(),
+            bytes_max: self.message_bytes_max,
+        };
+        let responding = self.service.call(Request::from_parts(parts, reader.into_body()));
+        Box::pin(async move {
+            let mut response = responding.await?;
+            if response.body().is_end_stream() {
+                return Ok(response);
+            }
+            let streamed = if wants_json { None } else { StreamedResponse::take(response.extensions_mut()) };
+            let Some(chunks) = streamed else { return Ok(response.map(|body| call.meter(body, method.over_budget))) };
+            if let Some(encoding) = response_encoding {
+                response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));
+            }
+            Ok(response.map(|_| call.meter(with_trailers(chunks), OverBudget::Send)))
+        })
+    }
+}
+
+fn with_trailers(chunks: ResponseChunks) -> Body {
+    Body::new(StreamBody::new(futures::stream::unfold(Some(chunks), |chunks| async move {
+        let mut chunks = chunks?;
+        Some(match chunks.next().await {
+            Some(Ok(chunk)) => (Ok(Frame::data(Bytes::from(chunk))), Some(chunks)),
+            Some(Err(status)) => (trailers(&status), None),
+            None => (trailers(&Status::ok("")), None),
+        })
+    })))
+}

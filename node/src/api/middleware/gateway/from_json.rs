@@ -1,0 +1,165 @@
+//! Converts a JSON request body to gRPC messages.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures::stream::{self, Stream, StreamExt};
+use http_body::Frame;
+use http_body_util::BodyExt;
+use prost::Message;
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::fields;
+use crate::api::middleware::schema::too_deep;
+use crate::api::response::wire::PREFIX_BYTES;
+use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
+
+const WATCH: &str = "etcdserverpb.Watch.Watch";
+/// The largest message of a client stream.
+const PART_BYTES_MAX: usize = 64 << 10;
+/// The recursion limit of the JSON parser. Each transaction level takes three JSON levels.
+const DEPTH_MAX: usize = 127;
+/// Memory for one parsed object or array, and for each further element.
+const CONTAINER_BYTES: usize = 1_536;
+const ELEMENT_BYTES: usize = 128;
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+type GrpcFrame = Result<Frame<Bytes>, Status>;
+
+/// What the caller asks, as gRPC sends it. The first message is read before anything is done; an empty body is an empty message.
+pub(crate) async fn asked(
+    body: Body,
+    method: &MethodDescriptor,
+    json_bytes_max: usize,
+    account: &Arc<ClientAccount>,
+) -> Result<impl Stream<Item = GrpcFrame> + Send + use<>, Status> {
+    let (kind, is_single) = (method.input(), !method.is_client_streaming());
+    let bytes_max = if is_single { json_bytes_max } else { PART_BYTES_MAX };
+    let memory = account.open(BudgetKind::Requests);
+    let mut objects =
+        JsonObjects { body, read: BytesMut::new(), looked_at: 0, place: JsonPlace::default(), bytes_max, memory };
+    let first = match objects.next().await? {
+        Some(json) => message(&kind, &json)?,
+        None => grpc_frame(&DynamicMessage::new(kind.clone())),
+    };
+    // curl has said all that it will say, and waits for events. Nor does a slip at the end stop what is watched already.
+    let stays_open = method.full_name() == WATCH;
+    let rest = stream::unfold((!is_single).then_some((objects, kind)), move |state| async move {
+        let (mut objects, kind) = state?;
+        let next = objects.next().await.and_then(|json| json.map(|json| message(&kind, &json)).transpose());
+        match next {
+            Ok(Some(frame)) => Some((Ok(Frame::data(frame)), Some((objects, kind)))),
+            Ok(None) | Err(_) if stays_open => std::future::pending().await,
+            Ok(None) => None,
+            Err(refused) => Some((Err(refused), None)),
+        }
+    });
+    Ok(stream::once(async { Ok(Frame::data(first)) }).chain(rest))
+}
+
+/// JSON objects that follow each other in a body. Each byte is looked at once, however small the parts are in which it comes.
+struct JsonObjects {
+    body: Body,
+    read: BytesMut,
+    looked_at: usize,
+    place: JsonPlace,
+    bytes_max: usize,
+    memory: Reservation,
+}
+
+#[derive(Default)]
+struct JsonPlace {
+    depth: usize,
+    in_text: bool,
+    is_escaped: bool,
+    /// The memory that the structure of the current object will take when it is parsed.
+    parsed_bytes: usize,
+}
+
+impl JsonPlace {
+    /// Whether this byte ends an object, or is none of one.
+    fn ends_at(&mut self, byte: u8) -> bool {
+        if self.in_text {
+            self.in_text = self.is_escaped || byte != b'"';
+            self.is_escaped = !self.is_escaped && byte == b'\\';
+            return false;
+        }
+        match byte {
+            b'"' => self.in_text = true,
+            b'{' | b'[' => {
+                self.depth += 1;
+                self.parsed_bytes += CONTAINER_BYTES;
+            }
+            b',' => self.parsed_bytes += ELEMENT_BYTES,
+            b'}' | b']' => self.depth = self.depth.saturating_sub(1),
+            _ => {}
+        }
+        self.depth == 0 && !self.in_text && !byte.is_ascii_whitespace() && !BYTE_ORDER_MARK.contains(&byte)
+    }
+}
+
+impl JsonObjects {
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            while let Some(byte) = self.read.get(self.looked_at) {
+                self.looked_at += 1;
+                if self.place.ends_at(*byte) {
+                    return self.take().map(Some);
+                }
+                if self.place.depth > DEPTH_MAX {
+                    return Err(too_deep(DEPTH_MAX / 3));
+                }
+            }
+            if self.read.len() > self.bytes_max {
+                return Err(Status::resource_exhausted(format!("a message has more than {} bytes", self.bytes_max)));
+            }
+            self.memory.grow_to(self.read.capacity())?;
+            match self.body.frame().await {
+                Some(frame) => self.read.extend(frame?.into_data().ok()),
+                None if self.read.iter().all(u8::is_ascii_whitespace) => return Ok(None),
+                // It ends in the middle: whoever reads it says where.
+                None => return self.take().map(Some),
+            }
+        }
+    }
+
+    /// Takes the scanned text if the budget has room to parse it. Parsing does not yield, so it holds no reservation.
+    fn take(&mut self) -> Result<Bytes, Status> {
+        self.memory.account().reserve(BudgetKind::Requests, std::mem::take(&mut self.place).parsed_bytes)?;
+        Ok(self.read.split_to(std::mem::take(&mut self.looked_at)).freeze())
+    }
+}
+
+fn message(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
+    let value = serde_json::from_slice(json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json));
+    let value = value.map_err(|error| Status::invalid_argument(format!("this is no JSON: {error}")))?;
+    let message =
+        fields::decode(kind, value).map_err(|error| Status::invalid_argument(format!("{}{error}", kind.name())))?;
+    Ok(grpc_frame(&message))
+}
+
+fn grpc_frame(message: &DynamicMessage) -> Bytes {
+    let length = message.encoded_len();
+    let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
+    frame.put_u8(0);
+    frame.put_u32(u32::try_from(length).expect("its JSON was shorter than 4 GiB"));
+    message.encode(&mut frame).expect("a buffer that grows takes everything");
+    frame.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_told_apart_byte_by_byte() {
+        let ends = |text: &str| {
+            let mut place = JsonPlace::default();
+            text.bytes().enumerate().filter(|(_, byte)| place.ends_at(*byte)).map(|(at, _)| at).collect::<Vec<_>>()
+        };
+        assert_eq!(ends(r#" {"a": "}\\\"{"} {"b":[{}]}"#), [15, 26]);
+        assert_eq!(ends(r#"{"a"#), [0; 0]);
+    }
+}

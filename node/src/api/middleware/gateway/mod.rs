@@ -1,0 +1,299 @@
+//! The JSON gateway: etcd's calls by plain HTTP, for curl and for languages without gRPC.
+//!
+//! A call becomes the gRPC call that it stands for, and passes the same gate with the same certificate. Names of fields are etcd's, bytes are
+//! in Base64, and numbers of 64 bits are text. Calls that answer more than once give a line for each answer.
+
+mod fields;
+pub(crate) mod from_json;
+pub(crate) mod to_json;
+
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use bytes::{Buf, Bytes, BytesMut};
+use futures::future::poll_fn;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
+use serde_json::json;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::{Code, Status};
+
+use crate::api::middleware::budgeted::{ClientContext, budget_of};
+use crate::api::middleware::gate::Gated;
+use crate::api::middleware::outbound::{CallMemory, OverBudget};
+use crate::api::middleware::schema::TYPES;
+use crate::api::request::{headers, status};
+use crate::api::response::StreamedResponse;
+use crate::api::response::wire::PREFIX_BYTES;
+use crate::replica::handle::{CallError, Shared};
+
+/// What stands behind `/v3/`, and the method that it stands for.
+pub(crate) const CALLS: &[(&str, &str)] = &[
+    ("kv/range", "etcdserverpb.KV/Range"),
+    ("kv/put", "etcdserverpb.KV/Put"),
+    ("kv/deleterange", "etcdserverpb.KV/DeleteRange"),
+    ("kv/txn", "etcdserverpb.KV/Txn"),
+    ("kv/compaction", "etcdserverpb.KV/Compact"),
+    ("watch", "etcdserverpb.Watch/Watch"),
+    ("lease/grant", "etcdserverpb.Lease/LeaseGrant"),
+    ("lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
+    ("kv/lease/revoke", "etcdserverpb.Lease/LeaseRevoke"),
+    ("lease/keepalive", "etcdserverpb.Lease/LeaseKeepAlive"),
+    ("lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
+    ("kv/lease/timetolive", "etcdserverpb.Lease/LeaseTimeToLive"),
+    ("lease/leases", "etcdserverpb.Lease/LeaseLeases"),
+    ("kv/lease/leases", "etcdserverpb.Lease/LeaseLeases"),
+    ("cluster/member/add", "etcdserverpb.Cluster/MemberAdd"),
+    ("cluster/member/remove", "etcdserverpb.Cluster/MemberRemove"),
+    ("cluster/member/update", "etcdserverpb.Cluster/MemberUpdate"),
+    ("cluster/member/list", "etcdserverpb.Cluster/MemberList"),
+    ("cluster/member/promote", "etcdserverpb.Cluster/MemberPromote"),
+    ("maintenance/alarm", "etcdserverpb.Maintenance/Alarm"),
+    ("maintenance/status", "etcdserverpb.Maintenance/Status"),
+    ("maintenance/defragment", "etcdserverpb.Maintenance/Defragment"),
+    ("maintenance/hash", "etcdserverpb.Maintenance/Hash"),
+    ("maintenance/hashkv", "etcdserverpb.Maintenance/HashKV"),
+    ("maintenance/snapshot", "etcdserverpb.Maintenance/Snapshot"),
+    ("maintenance/transfer-leadership", "etcdserverpb.Maintenance/MoveLeader"),
+    ("maintenance/downgrade", "etcdserverpb.Maintenance/Downgrade"),
+    ("auth/status", "etcdserverpb.Auth/AuthStatus"),
+    ("auth/authenticate", "etcdserverpb.Auth/Authenticate"),
+    ("auth/enable", "etcdserverpb.Auth/AuthEnable"),
+    ("auth/disable", "etcdserverpb.Auth/AuthDisable"),
+    ("auth/user/add", "etcdserverpb.Auth/UserAdd"),
+    ("auth/user/get", "etcdserverpb.Auth/UserGet"),
+    ("auth/user/list", "etcdserverpb.Auth/UserList"),
+    ("auth/user/delete", "etcdserverpb.Auth/UserDelete"),
+    ("auth/user/changepw", "etcdserverpb.Auth/UserChangePassword"),
+    ("auth/user/grant", "etcdserverpb.Auth/UserGrantRole"),
+    ("auth/user/revoke", "etcdserverpb.Auth/UserRevokeRole"),
+    ("auth/role/add", "etcdserverpb.Auth/RoleAdd"),
+    ("auth/role/get", "etcdserverpb.Auth/RoleGet"),
+    ("auth/role/list", "etcdserverpb.Auth/RoleList"),
+    ("auth/role/delete", "etcdserverpb.Auth/RoleDelete"),
+    ("auth/role/grant", "etcdserverpb.Auth/RoleGrantPermission"),
+    ("auth/role/revoke", "etcdserverpb.Auth/RoleRevokePermission"),
+    ("lock/lock", "v3lockpb.Lock/Lock"),
+    ("lock/unlock", "v3lockpb.Lock/Unlock"),
+    ("election/campaign", "v3electionpb.Election/Campaign"),
+    ("election/proclaim", "v3electionpb.Election/Proclaim"),
+    ("election/leader", "v3electionpb.Election/Leader"),
+    ("election/observe", "v3electionpb.Election/Observe"),
+    ("election/resign", "v3electionpb.Election/Resign"),
+];
+/// How grpc-gateway's callers name headers of the call itself.
+const OF_CALL: &str = "grpc-metadata-";
+
+/// The method that a path stands for.
+pub(crate) fn method(uri: &Uri) -> Option<&'static str> {
+    // The last two are those of older releases, which clients still hold.
+    let path = ["/v3/", "/v3beta/", "/v3alpha/"].iter().find_map(|prefix| uri.path().strip_prefix(prefix))?;
+    CALLS.iter().find(|(known, _)| *known == path).map(|(_, method)| *method)
+}
+
+/// Carries a call out and answers it in JSON. The time that `Grpc-Timeout` allows begins now: the server counts it as well, and would end the
+/// call with what only gRPC understands.
+pub(crate) fn carry(
+    gated: Gated,
+    method: &'static str,
+    request: Request<Body>,
+) -> impl Future<Output = Response<Body>> + Send + 'static {
+    let within =
+        request.headers().get(headers::GRPC_TIMEOUT).and_then(|value| headers::grpc_timeout(value.to_str().ok()?));
+    let end = within.map(tokio::time::sleep);
+    async move {
+        let answering = call(gated, method, request);
+        let answered = match end {
+            None => answering.await,
+            Some(end) => tokio::select! {
+                biased;
+                answered = answering => answered,
+                () = end => Err(Status::deadline_exceeded("it took longer than Grpc-Timeout allows")),
+            },
+        };
+        answered.unwrap_or_else(|refused| refusal(&refused))
+    }
+}
+
+async fn call(mut gated: Gated, method: &'static str, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let (mut parts, body) = request.into_parts();
+    if parts.method != Method::POST {
+        let why = refused_json(&Status::unimplemented("call it by POST"));
+        return Ok(answer_with(StatusCode::METHOD_NOT_ALLOWED, why));
+    }
+    // A page of any site could write to a member that its reader can reach.
+    if parts.headers.contains_key(header::ORIGIN) {
+        return Err(Status::permission_denied("browsers may not call from pages of other sites: nothing was done"));
+    }
+    let described = described(method)?;
+    let client =
+        ClientContext { wants_json: !described.is_server_streaming(), ..ClientContext::of(&parts.extensions)? };
+    let memory = CallMemory::admit(&client.account, budget_of(&described), &parts.headers)?;
+    let asked = from_json::asked(body, &described, gated.json_bytes_max, &client.account).await?;
+    parts.extensions.insert(client);
+    let mut call = Request::new(Body::new(StreamBody::new(asked)));
+    *call.method_mut() = Method::POST;
+    *call.uri_mut() = Uri::try_from(format!("/{method}")).map_err(|error| Status::internal(error.to_string()))?;
+    *call.version_mut() = Version::HTTP_2;
+    *call.headers_mut() = headers_of_call(&parts.headers);
+    *call.extensions_mut() = parts.extensions;
+    let Ok(()) = poll_fn(|context| gated.poll_ready(context)).await;
+    let Ok(answer) = gated.call(call).await;
+    if let Some(refused) = Status::from_header_map(answer.headers()).filter(|status| status.code() != Code::Ok) {
+        return Err(refused);
+    }
+    if described.is_server_streaming() {
+        streaming_response(answer.into_body(), described.output(), memory, gated.shared).await
+    } else {
+        unary_response(answer, described.output(), memory).await
+    }
+}
+
+/// One line per message. An error before the first message becomes the HTTP status, and a later one becomes the last line.
+async fn streaming_response(
+    body: Body,
+    kind: MessageDescriptor,
+    memory: Arc<CallMemory>,
+    shared: Arc<Shared>,
+) -> Result<Response<Body>, Status> {
+    let stopping = async move { shared.left().await };
+    let mut answers = to_json::answers(body, kind, memory.account().clone()).boxed();
+    let first = answers.next().await.transpose()?;
+    // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member stops.
+    let rest = stream::unfold(Some((answers, Box::pin(stopping))), |state| async move {
+        let (mut answers, mut stopping) = state?;
+        tokio::select! {
+            next = answers.next() => Some((next?, Some((answers, stopping)))),
+            () = &mut stopping => Some((Err(status::of_call(CallError::Stopped)), None)),
+        }
+    });
+    let lines = stream::iter(first.map(Ok)).chain(rest).map(|answer| {
+        let line = match answer {
+            Ok(Some(result)) => ["{\"result\":", &result, "}\n"].concat(),
+            Ok(None) => "\n".to_owned(),
+            Err(refused) => format!("{{\"error\":{}}}\n", refused_json(&refused)),
+        };
+        Ok::<_, Status>(Frame::data(Bytes::from(line)))
+    });
+    Ok(with_type(Response::new(memory.meter(Body::new(StreamBody::new(lines)), OverBudget::Send))))
+}
+
+async fn unary_response(
+    answer: Response<Body>,
+    kind: MessageDescriptor,
+    memory: Arc<CallMemory>,
+) -> Result<Response<Body>, Status> {
+    let (mut parts, mut body) = answer.into_parts();
+    let (mut metadata, mut message) = (headers::take_ours(&mut parts.headers), BytesMut::new());
+    // Each frame is dropped before the next is read, because a metered body may wait for that.
+    while let Some(frame) = body.frame().await {
+        let mut frame = frame?;
+        message.extend_from_slice(frame.data_ref().map_or(&[], |data| &data[..]));
+        if let Some(trailers) = frame.trailers_mut() {
+            if let Some(refused) = Status::from_header_map(trailers).filter(|status| status.code() != Code::Ok) {
+                return Err(refused);
+            }
+            metadata.extend(headers::take_ours(trailers));
+        }
+    }
+    let body = if let Some(chunks) = StreamedResponse::take(&mut parts.extensions) {
+        let frames = chunks.map_ok(|chunk| Frame::data(Bytes::from(chunk)));
+        memory.meter(Body::new(StreamBody::new(frames)), OverBudget::Send)
+    } else {
+        message.advance(PREFIX_BYTES.min(message.len()));
+        let json = to_json::in_json(kind, memory.charge(message.freeze())).await?;
+        Body::new(Full::new(memory.charge(json.into())))
+    };
+    let mut response = with_type(Response::new(body));
+    response.headers_mut().extend(metadata);
+    Ok(response)
+}
+
+pub(crate) fn described(method: &str) -> Result<MethodDescriptor, Status> {
+    let found = method
+        .split_once('/')
+        .and_then(|(service, name)| TYPES.get_service_by_name(service)?.methods().find(|method| method.name() == name));
+    found.ok_or_else(|| Status::unimplemented(format!("{method} is not there")))
+}
+
+/// Headers of ours, and those that the caller means for the call.
+fn headers_of_call(given: &HeaderMap) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for (name, value) in given {
+        let (name, is_meant) = match name.as_str().strip_prefix(OF_CALL) {
+            Some(name) => (name, !name.starts_with("grpc-")),
+            None if name == headers::GRPC_TIMEOUT => (name.as_str(), true),
+            None => (name.as_str(), name == header::AUTHORIZATION || name.as_str().starts_with(headers::PREFIX)),
+        };
+        if is_meant && let Ok(name) = HeaderName::try_from(name) {
+            headers.append(name, value.clone());
+        }
+    }
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    headers
+}
+
+/// As both generations of grpc-gateway write it.
+fn refused_json(refused: &Status) -> String {
+    json!({"error": refused.message(), "code": i32::from(refused.code()), "message": refused.message()}).to_string()
+}
+
+/// A refusal with the code that HTTP has for it.
+pub(crate) fn refusal(refused: &Status) -> Response<Body> {
+    let mut response = answer_with(http_code(refused.code()), refused_json(refused));
+    response.headers_mut().extend(headers::take_ours(&mut refused.metadata().clone().into_headers()));
+    response
+}
+
+/// To whoever asks for a call that there is not.
+pub(crate) fn no_such_call(uri: &Uri) -> Response<Body> {
+    let why = format!("{}: there is no such call", uri.path());
+    answer_with(StatusCode::NOT_FOUND, refused_json(&Status::not_found(why)))
+}
+
+fn answer_with(code: StatusCode, json: String) -> Response<Body> {
+    let mut response = with_type(Response::new(Body::new(json)));
+    *response.status_mut() = code;
+    response
+}
+
+fn with_type(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// As grpc-gateway has it.
+fn http_code(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_path_stands_for_a_method_that_is_there() {
+        for (path, method) in CALLS {
+            assert!(described(method).is_ok(), "{path}: {method}");
+        }
+        assert_eq!(method(&Uri::from_static("/v3/kv/put")), Some("etcdserverpb.KV/Put"));
+        assert_eq!(method(&Uri::from_static("/v3/kv")), None);
+    }
+}

@@ -1,0 +1,194 @@
+//! Converts gRPC responses to JSON.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures::stream::{self, Stream};
+use http_body_util::BodyExt;
+use prost::encoding::{DecodeContext, decode_key, decode_varint, skip_field};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions};
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::api::KEEPALIVE_EVERY;
+use crate::api::response::wire::PREFIX_BYTES;
+use crate::system::memory::budget::{BudgetKind, ClientAccount};
+
+/// Shorter messages are converted on the service thread, without a reservation.
+const BRIEF_BYTES: usize = 64 << 10;
+/// Memory per byte of a message while it is converted.
+const CONVERSION_FACTOR: usize = 5;
+
+/// What is long is written on a thread where nobody waits for it.
+pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<String, Status> {
+    if bytes.len() <= BRIEF_BYTES {
+        return as_json(&kind, bytes);
+    }
+    let writing = tokio::task::spawn_blocking(move || as_json(&kind, bytes));
+    writing.await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+/// Fields come in the order in which they are declared, as from etcd. Of a list, one element is taken apart at a time: all of them would need
+/// many times the memory that the keys have.
+pub(crate) fn as_json(kind: &MessageDescriptor, mut bytes: Bytes) -> Result<String, Status> {
+    let broken = |error: prost::DecodeError| Status::internal(error.to_string());
+    let mut json = JsonObject::default();
+    while !bytes.is_empty() {
+        let field = bytes.clone();
+        let (number, wire_type) = decode_key(&mut bytes).map_err(broken)?;
+        let inner = bytes.clone();
+        skip_field(wire_type, number, &mut bytes, DecodeContext::default()).map_err(broken)?;
+        let list = kind.get_field(number).filter(FieldDescriptor::is_list);
+        match list.as_ref().map(|list| (list.name(), list.kind())) {
+            Some((name, Kind::Message(element))) => {
+                let mut inner = inner.slice(..inner.len() - bytes.len());
+                decode_varint(&mut inner).map_err(broken)?;
+                json.end_fields(kind)?;
+                json.add_to_list(name, &element, inner)?;
+            }
+            _ => json.fields.extend_from_slice(&field[..field.len() - bytes.len()]),
+        }
+    }
+    json.end_fields(kind)?;
+    json.end_list();
+    String::from_utf8([b"{", &json.text[..], b"}"].concat()).map_err(|error| Status::internal(error.to_string()))
+}
+
+#[derive(Default)]
+struct JsonObject {
+    /// Without its outermost braces.
+    text: Vec<u8>,
+    /// The list that is open.
+    list: String,
+    /// Other fields, not written yet.
+    fields: Vec<u8>,
+}
+
+impl JsonObject {
+    fn add_to_list(&mut self, name: &str, kind: &MessageDescriptor, element: Bytes) -> Result<(), Status> {
+        if self.list == name {
+            self.text.push(b',');
+        } else {
+            self.end_list();
+            self.begin_field();
+            self.text.extend_from_slice(format!("\"{name}\":[").as_bytes());
+            name.clone_into(&mut self.list);
+        }
+        write_message(kind, element, &mut self.text)
+    }
+
+    fn end_fields(&mut self, kind: &MessageDescriptor) -> Result<(), Status> {
+        if self.fields.is_empty() {
+            return Ok(());
+        }
+        self.end_list();
+        let mut written = Vec::new();
+        write_message(kind, std::mem::take(&mut self.fields).into(), &mut written)?;
+        // Of what is there by default, nothing is written.
+        if let Some(inner) = written.get(1..written.len() - 1).filter(|inner| !inner.is_empty()) {
+            self.begin_field();
+            self.text.extend_from_slice(inner);
+        }
+        Ok(())
+    }
+
+    fn end_list(&mut self) {
+        if !std::mem::take(&mut self.list).is_empty() {
+            self.text.push(b']');
+        }
+    }
+
+    fn begin_field(&mut self) {
+        if !self.text.is_empty() {
+            self.text.push(b',');
+        }
+    }
+}
+
+fn write_message(kind: &MessageDescriptor, bytes: Bytes, out: &mut Vec<u8>) -> Result<(), Status> {
+    let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(true);
+    let message = DynamicMessage::decode(kind.clone(), bytes).map_err(|error| Status::internal(error.to_string()))?;
+    let written = message.serialize_with_options(&mut serde_json::Serializer::new(out), &options);
+    written.map_err(|error| Status::internal(error.to_string()))
+}
+
+/// Each message in JSON, and nothing now and then: only who writes learns that a client is gone. The last one may say why there are no more.
+pub(super) fn answers(
+    body: Body,
+    kind: MessageDescriptor,
+    account: Arc<ClientAccount>,
+) -> impl Stream<Item = Result<Option<String>, Status>> + Send + 'static {
+    stream::unfold(Some((body, BytesMut::new())), move |reading| {
+        let (kind, memory) = (kind.clone(), account.open(BudgetKind::Responses));
+        async move {
+            let (mut body, mut read) = reading?;
+            loop {
+                let length = message_length(&read).unwrap_or(0);
+                if let Err(exhausted) = memory.grow_to(length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR) {
+                    return Some((Err(exhausted.into()), None));
+                }
+                if let Some(message) = take_message(&mut read) {
+                    return Some(match in_json(kind, message).await {
+                        Ok(json) => (Ok(Some(json)), Some((body, read))),
+                        Err(refused) => (Err(refused), None),
+                    });
+                }
+                let Ok(frame) = tokio::time::timeout(KEEPALIVE_EVERY, body.frame()).await else {
+                    return Some((Ok(None), Some((body, read))));
+                };
+                let ended = match frame? {
+                    Ok(frame) => match frame.into_data() {
+                        Ok(data) => {
+                            read.extend_from_slice(&data);
+                            continue;
+                        }
+                        Err(frame) => Status::from_header_map(frame.trailers_ref()?)?,
+                    },
+                    Err(refused) => refused,
+                };
+                return (ended.code() != Code::Ok).then_some((Err(ended), None));
+            }
+        }
+    })
+}
+
+fn message_length(read: &[u8]) -> Option<usize> {
+    Some(read.get(1..PREFIX_BYTES)?.get_u32() as usize)
+}
+
+fn take_message(read: &mut BytesMut) -> Option<Bytes> {
+    let length = message_length(read)?;
+    if read.len() < PREFIX_BYTES + length {
+        return None;
+    }
+    read.advance(PREFIX_BYTES);
+    let message = read.split_to(length).freeze();
+    if length > BRIEF_BYTES {
+        // The remainder would keep the large buffer alive.
+        *read = BytesMut::from(&read[..]);
+    }
+    Some(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use quorate_proto::{etcdserverpb as pb, mvccpb};
+
+    use super::super::described;
+    use super::*;
+
+    #[test]
+    fn an_answer_is_written_field_by_field_as_if_at_once() {
+        let kind = described("etcdserverpb.KV/Range").expect("it is there").output();
+        let kv = |key: &'static str| mvccpb::KeyValue { key: key.into(), version: 7, ..Default::default() };
+        let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
+        for kvs in [vec![], vec![kv("a")], vec![kv("a"), kv(""), kv("c")]] {
+            let answer = pb::RangeResponse { header, kvs, more: true, count: 9 }.encode_to_vec();
+            let mut at_once = Vec::new();
+            write_message(&kind, answer.clone().into(), &mut at_once).expect("it can be written");
+            assert_eq!(as_json(&kind, answer.into()).expect("it can be written").as_bytes(), at_once);
+        }
+        assert_eq!(as_json(&kind, Bytes::new()).expect("it can be written"), "{}");
+    }
+}

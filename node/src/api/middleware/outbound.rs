@@ -1,0 +1,137 @@
+//! Charges a call for its memory until the last byte of its response has left the HTTP layer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use tokio::sync::Notify;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use crate::api::response::chunked::CHUNK_BYTES;
+use crate::system::memory::budget::{BudgetExhausted, BudgetKind, ClientAccount, Reservation};
+
+/// Codec buffers, task and HTTP/2 state of one call.
+const CALL_BYTES: usize = 24 << 10;
+/// Memory for one header in addition to its text.
+const HEADER_BYTES: usize = 96;
+/// A response lets other tasks run after this many bytes.
+const YIELD_BYTES: usize = 64 << 10;
+/// Smaller frames are sent even if the budget is exhausted.
+const ALWAYS_SENT_BYTES: usize = 48 << 10;
+
+impl From<BudgetExhausted> for Status {
+    fn from(exhausted: BudgetExhausted) -> Status {
+        Status::resource_exhausted(exhausted.to_string())
+    }
+}
+
+/// How to treat a large frame that does not fit the response budget.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum OverBudget {
+    /// The body bounds its own frames.
+    Send,
+    /// The call changes nothing.
+    Refuse,
+    /// The call may have changed the store, so the error must not look like a refusal.
+    ReportExecuted,
+}
+
+#[derive(Debug)]
+pub(crate) struct CallMemory {
+    base_bytes: usize,
+    request: Reservation,
+    unsent: Reservation,
+    sent: Notify,
+}
+
+impl CallMemory {
+    pub(super) fn admit(
+        account: &Arc<ClientAccount>,
+        kind: BudgetKind,
+        headers: &HeaderMap,
+    ) -> Result<Arc<Self>, Status> {
+        let headers = headers.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES);
+        let base_bytes = CALL_BYTES + headers.sum::<usize>();
+        let (request, unsent) = (account.reserve(kind, base_bytes)?, account.open(BudgetKind::Responses));
+        Ok(Arc::new(CallMemory { base_bytes, request, unsent, sent: Notify::new() }))
+    }
+
+    pub(super) fn account(&self) -> &Arc<ClientAccount> {
+        self.request.account()
+    }
+
+    /// Buffers keep their capacity, so a call is charged for its largest message. The base charge covers small messages, which
+    /// lets an open stream cancel watches while the budget is exhausted.
+    pub(super) fn hold_request(&self, bytes: usize) -> Result<(), Status> {
+        Ok(self.request.grow_to(self.base_bytes + bytes.saturating_sub(4 << 10))?)
+    }
+
+    /// Charges `data` and keeps the call's reservation until the returned bytes are dropped.
+    pub(super) fn charge(self: &Arc<Self>, data: Bytes) -> Bytes {
+        self.unsent.force(data.len());
+        Bytes::from_owner(UnsentData { data, call: self.clone() })
+    }
+
+    /// Charges every frame of `body`. While the budget is exhausted, a call has one frame in flight at a time: a client that
+    /// reads makes progress, and a client that does not read holds no more memory.
+    pub(super) fn meter(self: Arc<Self>, body: Body, policy: OverBudget) -> Body {
+        let frames = futures::stream::unfold((self, body, 0), move |(call, mut body, mut unyielded)| async move {
+            if unyielded >= YIELD_BYTES {
+                unyielded = 0;
+                tokio::task::yield_now().await;
+            }
+            while call.unsent.bytes() > 0 && !call.unsent.has_room_for(CHUNK_BYTES) {
+                call.sent.notified().await;
+            }
+            let frame = body.frame().await?;
+            let length = frame.as_ref().ok().and_then(Frame::data_ref).map_or(0, Bytes::len);
+            if let Some(status) = call.refusal(length, policy) {
+                return Some((trailers(&status), (call, Body::empty(), 0)));
+            }
+            Some((frame.map(|frame| frame.map_data(|data| call.charge(data))), (call, body, unyielded + length)))
+        });
+        Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
+    }
+
+    fn refusal(&self, length: usize, policy: OverBudget) -> Option<Status> {
+        if length <= ALWAYS_SENT_BYTES || policy == OverBudget::Send {
+            return None;
+        }
+        let exhausted = self.account().reserve(BudgetKind::Responses, length).err()?;
+        Some(match policy {
+            OverBudget::ReportExecuted => Status::new(
+                Code::Unknown,
+                format!("{exhausted}; the request was executed, but its response was dropped"),
+            ),
+            OverBudget::Refuse | OverBudget::Send => exhausted.into(),
+        })
+    }
+}
+
+/// The frame that ends a gRPC response.
+pub(super) fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+    let mut headers = HeaderMap::new();
+    status.add_header(&mut headers)?;
+    Ok(Frame::trailers(headers))
+}
+
+struct UnsentData {
+    data: Bytes,
+    call: Arc<CallMemory>,
+}
+
+impl AsRef<[u8]> for UnsentData {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Drop for UnsentData {
+    fn drop(&mut self) {
+        self.call.unsent.release(self.data.len());
+        self.call.sent.notify_one();
+    }
+}

@@ -1,0 +1,208 @@
+//! Turns the result of a KV call into a response within the client's memory budget.
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use futures::StreamExt;
+use quorate_proto::etcdserverpb as pb;
+use quorate_state::{KeyValue, Response as StoreResult};
+use tokio::task::JoinSet;
+use tonic::{Response, Status};
+
+use super::chunked::ChunkedBody;
+use super::wire::{LazyMessage, MESSAGE_BYTES_MAX};
+use super::{ResponseChunks, StreamedResponse, json};
+use crate::api::etcd::kv::mismatch;
+use crate::api::middleware::budgeted::ClientContext;
+use crate::api::request::convert;
+use crate::system::memory::budget::{BudgetKind, Reservation};
+
+/// The fixed charge for a call covers a result of this size, and tonic encodes it.
+const SMALL_BYTES: usize = 16 << 10;
+/// An upper bound on the encoding of one version without its key and value, and of one operation without its versions.
+const FRAMING_BYTES: usize = 64;
+/// Larger responses are sent uncompressed, because compression needs the whole message in memory.
+const COMPRESSED_BYTES_MAX: usize = 4 << 20;
+/// A result keeps its values alive after a compaction, so it is dropped if the client reads nothing for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The response message of a unary KV method.
+pub(crate) trait KvMessage: Default + Send + 'static {
+    fn of(header: pb::ResponseHeader, result: &StoreResult) -> Option<Self>;
+}
+
+macro_rules! kv_message {
+    ($message:ident, $variant:ident, $convert:ident) => {
+        impl KvMessage for pb::$message {
+            fn of(header: pb::ResponseHeader, result: &StoreResult) -> Option<Self> {
+                let StoreResult::$variant(result) = result else { return None };
+                Some(convert::$convert(header, result))
+            }
+        }
+    };
+}
+kv_message!(RangeResponse, Range, range_response);
+kv_message!(PutResponse, Put, put_response);
+kv_message!(DeleteRangeResponse, DeleteRange, delete_range_response);
+kv_message!(TxnResponse, Txn, txn_response);
+
+fn versions(result: &StoreResult) -> &[Arc<KeyValue>] {
+    match result {
+        StoreResult::Range(range) => &range.kvs,
+        StoreResult::Put(put) => put.prev_kv.as_slice(),
+        StoreResult::DeleteRange(delete) => &delete.prev_kvs,
+        _ => &[],
+    }
+}
+
+pub(crate) fn version_count(result: &StoreResult) -> usize {
+    match result {
+        StoreResult::Txn(txn) => txn.responses.iter().map(version_count).sum(),
+        other => versions(other).len(),
+    }
+}
+
+/// What is left of `room` after encoding `result`, if it fits.
+fn fit(room: usize, result: &StoreResult) -> Option<usize> {
+    let room = room.checked_sub(FRAMING_BYTES)?;
+    match result {
+        StoreResult::Txn(txn) => txn.responses.iter().try_fold(room, fit),
+        other => {
+            let mut sizes = versions(other).iter().map(|kv| kv.key.len() + kv.value.len() + FRAMING_BYTES);
+            sizes.try_fold(room, usize::checked_sub)
+        }
+    }
+}
+
+/// Holds the memory reservation of one result from before it is computed until it is sent.
+pub(crate) struct KvResponder {
+    client: ClientContext,
+    memory: Reservation,
+}
+
+impl KvResponder {
+    pub(crate) fn new(extensions: &http::Extensions) -> Result<KvResponder, Status> {
+        let client = ClientContext::of(extensions)?;
+        Ok(KvResponder { memory: client.account.open(BudgetKind::Responses), client })
+    }
+
+    /// Reserves memory for a result that is about to be computed.
+    pub(crate) fn reserve(&self, bytes: usize) -> Result<(), Status> {
+        Ok(self.memory.grow(bytes.saturating_sub(SMALL_BYTES))?)
+    }
+
+    /// The largest response. The whole store is smaller than the member's memory, so only repeated reads reach that bound.
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.client.account.budgets.memory_bytes().min(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn too_large(&self) -> Status {
+        Status::resource_exhausted(format!(
+            "etcdserver: the response would exceed {} bytes: set limit, or read fewer ranges in one request",
+            self.bytes_max()
+        ))
+    }
+
+    pub(crate) fn read<T: KvMessage>(
+        self,
+        header: pb::ResponseHeader,
+        result: StoreResult,
+    ) -> Result<Response<T>, Status> {
+        fit(self.bytes_max(), &result).ok_or_else(|| self.too_large())?;
+        self.respond(header, result)
+    }
+
+    /// The write has been applied, so no budget may refuse its response.
+    pub(crate) fn write<T: KvMessage>(
+        self,
+        header: pb::ResponseHeader,
+        result: StoreResult,
+    ) -> Result<Response<T>, Status> {
+        if fit(MESSAGE_BYTES_MAX, &result).is_none() {
+            return Err(Status::unknown(format!(
+                "etcdserver: the write was applied at revision {}, but its response exceeds {MESSAGE_BYTES_MAX} bytes: \
+                 do not repeat it; read the keys in pages",
+                header.revision
+            )));
+        }
+        self.respond(header, result)
+    }
+
+    fn respond<T: KvMessage>(self, header: pb::ResponseHeader, result: StoreResult) -> Result<Response<T>, Status> {
+        if fit(SMALL_BYTES, &result).is_some() {
+            return T::of(header, &result).map(Response::new).ok_or_else(mismatch);
+        }
+        self.memory.force((version_count(&result) * size_of::<Arc<KeyValue>>()).saturating_sub(self.memory.bytes()));
+        let chunks = if self.client.wants_json {
+            let mut body = ChunkedBody::default();
+            json::write_result(&mut body, header, result);
+            until_stalled(body, self.memory, STALL_TIMEOUT)
+        } else {
+            self.stream(vec![LazyMessage::of_result(Some(header), result)])
+        };
+        Ok(StreamedResponse::replacing(T::default(), chunks))
+    }
+
+    pub(crate) fn stream(self, messages: Vec<LazyMessage>) -> ResponseChunks {
+        let length = messages.iter().map(|message| message.length).sum();
+        let may_compress = length <= COMPRESSED_BYTES_MAX && self.memory.has_room_for(length);
+        let encoding = self.client.response_encoding.filter(|_| may_compress).inspect(|_| self.memory.force(length));
+        let mut body = ChunkedBody::default();
+        messages.into_iter().for_each(|message| message.write(&mut body, encoding));
+        until_stalled(body, self.memory, STALL_TIMEOUT)
+    }
+}
+
+struct UnreadBody {
+    body: ChunkedBody,
+    was_read: bool,
+    _memory: Reservation,
+}
+
+/// A stalled response is not polled, so a separate task has to release it.
+fn until_stalled(body: ChunkedBody, memory: Reservation, timeout: Duration) -> ResponseChunks {
+    let unread = Arc::new(Mutex::new(Some(UnreadBody { body, was_read: false, _memory: memory })));
+    let mut watchdog = JoinSet::new();
+    watchdog.spawn(release_if_stalled(Arc::downgrade(&unread), timeout));
+    let chunks = std::iter::from_fn(move || {
+        let _aborted_on_drop = &watchdog;
+        match &mut *unread.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(unread) => {
+                unread.was_read = true;
+                unread.body.next().map(Ok)
+            }
+            None => Some(Err(Status::unknown(format!(
+                "etcdserver: the request was executed, but the client did not read its response for {timeout:?}"
+            )))),
+        }
+    });
+    futures::stream::iter(chunks).boxed()
+}
+
+async fn release_if_stalled(unread: Weak<Mutex<Option<UnreadBody>>>, timeout: Duration) {
+    loop {
+        tokio::time::sleep(timeout).await;
+        let Some(unread) = unread.upgrade() else { return };
+        let mut unread = unread.lock().unwrap_or_else(PoisonError::into_inner);
+        if unread.take_if(|unread| !std::mem::take(&mut unread.was_read)).is_some() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::system::memory::budget::ClientAccount;
+
+    #[tokio::test]
+    async fn an_unread_response_releases_its_memory_and_fails() {
+        let account = Arc::new(ClientAccount::default());
+        let memory = account.reserve(BudgetKind::Responses, 100).unwrap();
+        let mut chunks = until_stalled(ChunkedBody::default(), memory, Duration::from_millis(1));
+        while account.budgets.usage().iter().any(|(_, used, _)| *used > 0) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(chunks.next().await.unwrap().unwrap_err().code(), tonic::Code::Unknown);
+    }
+}

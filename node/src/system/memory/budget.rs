@@ -1,0 +1,217 @@
+//! Memory budgets for the work that a member does for clients. `docs/reference/limits.md` documents the policy.
+//!
+//! Each connection has an account. The last quarter of every budget is available only to connections that hold little of it, so
+//! a client that reaches a limit does not lock out the others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+/// Budgets assume at least this much memory, so that the largest request always fits.
+const MEMORY_BYTES_MIN: usize = 128 << 20;
+const KINDS: usize = BudgetKind::ALL.len();
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BudgetKind {
+    Connections,
+    Requests,
+    Responses,
+    Streams,
+    Watchers,
+}
+
+impl BudgetKind {
+    const ALL: [BudgetKind; 5] = [Self::Connections, Self::Requests, Self::Responses, Self::Streams, Self::Watchers];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Connections => "connections",
+            Self::Requests => "requests",
+            Self::Responses => "responses",
+            Self::Streams => "streams",
+            Self::Watchers => "watchers",
+        }
+    }
+
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::Connections => "close unused connections",
+            Self::Requests => "send fewer or smaller requests at a time",
+            Self::Responses => "read fewer keys at a time",
+            Self::Streams => "close unused streams",
+            Self::Watchers => "cancel unused watches",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "etcdserver: the memory budget for {} is exhausted ({wanted} bytes requested, {used} in use): {}, or give the member more memory",
+    kind.name(),
+    kind.remedy()
+)]
+pub(crate) struct BudgetExhausted {
+    kind: BudgetKind,
+    wanted: usize,
+    used: usize,
+}
+
+/// Bytes in use if a reservation is granted.
+#[derive(Clone, Copy, Debug)]
+struct BudgetDemand {
+    connection: usize,
+    budget: usize,
+    all_budgets: usize,
+}
+
+fn permits(memory: usize, kind: BudgetKind, demand: BudgetDemand) -> bool {
+    let is_light = demand.connection <= memory / 256;
+    // In sixteenths of the memory. Small requests have a margin that idle streams and connections cannot take.
+    let (budget, all_budgets) = match kind {
+        _ if !is_light => (3, 6),
+        BudgetKind::Requests => (4, 9),
+        _ => (4, 8),
+    };
+    demand.budget <= memory / 16 * budget && demand.all_budgets <= memory / 16 * all_budgets
+}
+
+/// The budgets of one member.
+#[derive(Debug, Default)]
+pub struct ClientBudgets {
+    memory_bytes: AtomicUsize,
+    used: [AtomicUsize; KINDS],
+    refused: [AtomicU64; KINDS],
+}
+
+impl ClientBudgets {
+    pub(super) fn resize(&self, memory_bytes: u64) {
+        self.memory_bytes.store(usize::try_from(memory_bytes).unwrap_or(usize::MAX), Relaxed);
+    }
+
+    /// The memory from which the budgets are derived.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.memory_bytes.load(Relaxed).max(MEMORY_BYTES_MIN)
+    }
+
+    /// The name, bytes in use and number of refusals of each budget.
+    pub fn usage(&self) -> [(&'static str, u64, u64); KINDS] {
+        BudgetKind::ALL.map(|kind| {
+            (kind.name(), self.used[kind as usize].load(Relaxed) as u64, self.refused[kind as usize].load(Relaxed))
+        })
+    }
+}
+
+/// The share of the budgets that one connection holds.
+#[derive(Debug, Default)]
+pub(crate) struct ClientAccount {
+    pub budgets: Arc<ClientBudgets>,
+    used: [AtomicUsize; KINDS],
+}
+
+impl ClientAccount {
+    pub(crate) fn new(budgets: Arc<ClientBudgets>) -> Arc<ClientAccount> {
+        Arc::new(ClientAccount { budgets, used: Default::default() })
+    }
+
+    /// An empty reservation.
+    pub(crate) fn open(self: &Arc<Self>, kind: BudgetKind) -> Reservation {
+        Reservation { account: self.clone(), kind, bytes: AtomicUsize::new(0) }
+    }
+
+    pub(crate) fn reserve(self: &Arc<Self>, kind: BudgetKind, bytes: usize) -> Result<Reservation, BudgetExhausted> {
+        let reservation = self.open(kind);
+        reservation.grow(bytes)?;
+        Ok(reservation)
+    }
+}
+
+/// Bytes that count against a budget until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    account: Arc<ClientAccount>,
+    kind: BudgetKind,
+    bytes: AtomicUsize,
+}
+
+impl Reservation {
+    pub(crate) fn account(&self) -> &Arc<ClientAccount> {
+        &self.account
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Relaxed)
+    }
+
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        let [_, connection, budget] = self.counters().map(|counter| counter.load(Relaxed).saturating_add(bytes));
+        let budgets = &self.account.budgets;
+        let all_budgets = budgets.used.iter().map(|used| used.load(Relaxed)).sum::<usize>().saturating_add(bytes);
+        permits(budgets.memory_bytes(), self.kind, BudgetDemand { connection, budget, all_budgets })
+    }
+
+    /// Threads that race can exceed a budget by one reservation each.
+    pub(crate) fn grow(&self, bytes: usize) -> Result<(), BudgetExhausted> {
+        if bytes == 0 || self.has_room_for(bytes) {
+            self.force(bytes);
+            return Ok(());
+        }
+        let (budgets, kind) = (&self.account.budgets, self.kind);
+        let exhausted = BudgetExhausted { kind, wanted: bytes, used: budgets.used[kind as usize].load(Relaxed) };
+        let refusals = budgets.refused[kind as usize].fetch_add(1, Relaxed) + 1;
+        if refusals.is_power_of_two() {
+            tracing::warn!(refusals, "{exhausted}");
+        }
+        Err(exhausted)
+    }
+
+    /// Raises the reservation to at least `bytes`.
+    pub(crate) fn grow_to(&self, bytes: usize) -> Result<(), BudgetExhausted> {
+        self.grow(bytes.saturating_sub(self.bytes()))
+    }
+
+    /// Accounts for memory that is already allocated, even beyond the budget.
+    pub(crate) fn force(&self, bytes: usize) {
+        for counter in self.counters() {
+            counter.fetch_add(bytes, Relaxed);
+        }
+    }
+
+    pub(crate) fn release(&self, bytes: usize) {
+        for counter in self.counters() {
+            counter.fetch_sub(bytes, Relaxed);
+        }
+    }
+
+    fn counters(&self) -> [&AtomicUsize; 3] {
+        [&self.bytes, &self.account.used[self.kind as usize], &self.account.budgets.used[self.kind as usize]]
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.release(self.bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::BudgetKind::{Connections, Requests, Streams, Watchers};
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn heavy_connections_leave_room_for_light_ones() {
+        let budgets = Arc::new(ClientBudgets::default());
+        budgets.resize(512 << 20);
+        let reserve = |kind, bytes| ClientAccount::new(budgets.clone()).reserve(kind, bytes);
+        let heavy = reserve(Streams, 96 * MIB).unwrap();
+        assert!(heavy.grow(1).is_err());
+        assert!(reserve(Streams, 3 * MIB).is_err());
+        let fill = |kind| std::iter::from_fn(|| reserve(kind, MIB).ok()).collect::<Vec<_>>();
+        let light = [Streams, Connections, Watchers, Requests].map(fill);
+        assert_eq!(light.each_ref().map(Vec::len), [32, 128, 0, 32]);
+        drop((heavy, light));
+        assert!(budgets.usage().iter().all(|(_, used, _)| *used == 0));
+    }
+}
