@@ -4,7 +4,6 @@
 //! KUBECONFIG. A linearizable writer runs under every scenario and accounts for each acknowledged write.
 
 mod acks;
-mod alarm;
 mod bench;
 mod chaos;
 mod hosted;
@@ -15,6 +14,7 @@ mod poll;
 mod probe;
 mod scenario;
 mod transfers;
+mod upgrade;
 mod writer;
 
 use clap::{Parser, Subcommand};
@@ -46,8 +46,14 @@ enum Command {
     Hosted(hosted::HostedArgs),
     /// Runs members as processes, as told line by line (used by `hosted`)
     Host(hosted::host::HostArgs),
-    /// Raises, lowers or lists alarms
-    Alarm(alarm::AlarmArgs),
+    /// Upgrades and rolls back members between the previous release and the current build, under load
+    Upgrade(upgrade::rolling::RollingArgs),
+    /// Opens the data directories and the backup of an earlier version, or records them
+    Fixture(upgrade::fixtures::FixtureArgs),
+    /// Checks that the public names of a release still exist, or records them
+    PublicNames(upgrade::names::PublicNamesArgs),
+    /// Installs from release files and upgrades the previous chart, on the Kubernetes cluster that KUBECONFIG names
+    Install(upgrade::kubernetes::InstallArgs),
     /// Puts load on an etcd-compatible cluster and prints rate and latency as JSON (used by `cargo xtask bench`)
     Load(bench::load::LoadArgs),
     /// Lets a member lead and changes settings, before something is measured (used by `cargo xtask bench`)
@@ -72,7 +78,10 @@ async fn main() -> anyhow::Result<()> {
         Command::Transfers(args) => transfers::run(args).await,
         Command::Hosted(args) => hosted::run(args).await,
         Command::Host(args) => hosted::host::run(args).await,
-        Command::Alarm(args) => alarm::run(args).await,
+        Command::Upgrade(args) => upgrade::rolling::run(args).await,
+        Command::Fixture(args) => upgrade::fixtures::run(args).await,
+        Command::PublicNames(args) => upgrade::names::run(args).await,
+        Command::Install(args) => upgrade::kubernetes::run(args).await,
         Command::Load(args) => bench::load::run(args).await,
         Command::Prepare(args) => bench::prepare::run(args).await,
         Command::Relay(args) => bench::relay::run(args).await,

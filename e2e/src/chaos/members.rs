@@ -75,6 +75,10 @@ impl ChaosMember {
         self.url(CLIENT_PORT)
     }
 
+    pub fn peer_url(&self) -> String {
+        self.url(PEER_PORT)
+    }
+
     pub fn admin_url(&self) -> String {
         self.url(ADMIN_PORT)
     }
@@ -164,7 +168,8 @@ pub async fn status(url: &str) -> Result<StatusResponse> {
 #[derive(Debug)]
 pub struct Members {
     pub list: Vec<ChaosMember>,
-    program: Program,
+    /// What the next call of `start` runs.
+    pub program: Program,
 }
 
 impl Members {
@@ -203,7 +208,7 @@ impl Members {
         command.args(["--name", &member.name, "--data-dir"]).arg(&member.home.data_dir);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &initial.join(","), "--initial-cluster-state", "new"]);
+        command.args(["--initial-cluster", &initial.join(",")]);
         if self.program.kind == Kind::Quorate {
             command.args(["--listen-admin-urls", &member.url(ADMIN_PORT)]);
         }

@@ -7,8 +7,8 @@
 mod flip;
 mod flush;
 mod full;
-mod judge;
-mod load;
+pub mod judge;
+pub mod load;
 pub mod members;
 mod network;
 mod power;

@@ -1,0 +1,241 @@
+//! Installs from release files, upgrades the previous chart and rolls it back, on a Kubernetes cluster without Quorate.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::{CURRENT_VERSION, PREVIOUS_VERSION, TOO_OLD};
+use crate::kubernetes::KubernetesArgs;
+use crate::kubernetes::api::KubeApi;
+use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, text};
+use crate::poll::until;
+use crate::scenario::ScenarioReport;
+
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const POLICY: &str = "quorate-crd-downgrade";
+const OPERATOR_NAMESPACE: &str = "--namespace=quorate-system";
+/// Part of the message with which the policy denies a request.
+const DENIED: &str = "would erase";
+
+#[derive(Args, Debug)]
+pub struct InstallArgs {
+    #[command(flatten)]
+    kubernetes: KubernetesArgs,
+    /// The release's install.yaml
+    #[arg(long)]
+    install_yaml: String,
+    /// The release's image, already loaded onto the nodes
+    #[arg(long)]
+    release_image: String,
+    /// The previous release's image, already loaded onto the nodes
+    #[arg(long)]
+    baseline_image: String,
+    /// Source tree of the previous release
+    #[arg(long)]
+    baseline_source: String,
+}
+
+struct InstallSuite {
+    cluster: Cluster,
+    args: InstallArgs,
+}
+
+pub async fn run(args: InstallArgs) -> Result<()> {
+    let suite =
+        InstallSuite { cluster: Cluster { args: args.kubernetes.clone(), api: KubeApi::connect().await? }, args };
+    ensure!(suite.crds().await?.is_empty(), "this suite deletes Quorate's CRDs; use a cluster that has none");
+    let mut report = ScenarioReport::default();
+    let outcome = suite.scenarios(&mut report).await;
+    if outcome.is_err() {
+        suite.cluster.print_evidence().await;
+    }
+    outcome.and(report.print())
+}
+
+impl InstallSuite {
+    async fn scenarios(&self, report: &mut ScenarioReport) -> Result<()> {
+        let namespace = self.cluster.args.namespace.as_str();
+        self.kubectl(&["create", "namespace", namespace]).await?;
+        report.scenario("install_yaml_gives_a_ready_cluster", self.install_yaml()).await?;
+        report.scenario("packaged_chart_gives_a_ready_cluster", self.packaged_chart()).await?;
+        report.scenario("previous_chart_runs_under_a_writer", self.previous_chart()).await?;
+        report.scenario("operator_upgrade_restarts_no_member", self.upgrade_operator()).await?;
+        report.scenario("helm_rollback_keeps_crds_and_fields", self.roll_back_chart()).await?;
+        report.scenario("members_upgrade_under_hold", self.roll(Some(PREVIOUS_VERSION))).await?;
+        report.scenario("releasing_the_hold_raises_the_version", self.roll(None)).await?;
+        report.scenario("old_image_stops_at_the_first_member", self.refuse_old_image()).await?;
+        report
+            .scenario("nothing_acknowledged_is_lost", async { self.cluster.stop_writer(WRITER).await?.check() })
+            .await?;
+        self.uninstall_chart().await?;
+        self.kubectl(&["delete", "namespace", namespace]).await.map(drop)
+    }
+
+    async fn install_yaml(&self) -> Result<String> {
+        self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
+        self.create_cluster().await?;
+        self.cluster.plugin(&["status", NAME]).await?;
+        let old_crds = format!("{}/crds", self.args.baseline_source);
+        expect_denial(self.kubectl(&["apply", "-f", &old_crds]).await)?;
+        // Server-side apply leaves the release annotation in place, so only the schema shows the downgrade.
+        let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", &old_crds];
+        expect_denial(self.kubectl(&forced).await)?;
+        self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
+        self.cluster.mine(&["delete", "qcc", NAME]).await?;
+        self.kubectl(&["delete", "-f", &self.args.install_yaml]).await?;
+        Ok("applying the previous CRD is denied".into())
+    }
+
+    async fn packaged_chart(&self) -> Result<String> {
+        self.helm(&["install", "quorate", &self.cluster.chart()?, "--create-namespace"]).await?;
+        self.create_cluster().await?;
+        self.uninstall_chart().await?;
+        Ok(String::new())
+    }
+
+    async fn previous_chart(&self) -> Result<String> {
+        let chart = format!("{}/charts/quorate", self.args.baseline_source);
+        self.helm(&["install", "quorate", &chart, "--create-namespace", &set_image(&self.args.baseline_image)?])
+            .await?;
+        self.create_cluster().await?;
+        self.cluster.start_writer().await?;
+        Ok(String::new())
+    }
+
+    async fn upgrade_operator(&self) -> Result<String> {
+        let before = self.pods("/metadata/uid").await?;
+        self.upgrade_chart().await?;
+        self.expect_version(PREVIOUS_VERSION).await?;
+        ensure!(self.pods("/metadata/uid").await? == before, "the new operator restarted members");
+        Ok(String::new())
+    }
+
+    async fn roll_back_chart(&self) -> Result<String> {
+        // The previous CRD lacks maxClusterVersion. Pausing keeps each operator from restarting the members over it.
+        self.cluster.edit(json!({"paused": true, "maxClusterVersion": PREVIOUS_VERSION})).await?;
+        let crds = self.crds().await?;
+        let check = async |timeout: &str| {
+            // Fields are pruned on a write. Wait for the previous operator to write the status as well.
+            self.cluster.edit(json!({"progressDeadline": timeout})).await?;
+            until("the operator to write the status", LIMIT, POLL, async || self.cluster.status().await).await?;
+            ensure!(self.crds().await? == crds, "the rollback changed or deleted a CRD");
+            let spec = self.cluster.custom_resource().await?["spec"].take();
+            ensure!(spec["maxClusterVersion"] == PREVIOUS_VERSION, "the rollback erased a field: {spec}");
+            Ok(())
+        };
+        self.helm(&["rollback", "quorate", "1"]).await?;
+        self.expect_operator(&self.args.baseline_image).await?;
+        check("11m").await?;
+        self.upgrade_chart().await?;
+
+        // Kubernetes before 1.36 has only the validating policy.
+        self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
+        let probe = ["annotate", "--dry-run=server", "crd/consistentclusters.quorate.dev", "quorate.dev/release-"];
+        until("the mutation to stop", LIMIT, POLL, async || expect_denial(self.kubectl(&probe).await)).await?;
+        expect_denial(self.helm(&["rollback", "quorate", "1"]).await)?;
+        self.expect_operator(&self.args.baseline_image).await?;
+        check("12m").await?;
+        self.upgrade_chart().await?;
+        Ok("with and without the mutating policy".into())
+    }
+
+    async fn roll(&self, hold: Option<&str>) -> Result<String> {
+        let image = &self.args.release_image;
+        self.cluster.edit(json!({"paused": false, "image": image, "maxClusterVersion": hold})).await?;
+        until("every member to run the release", 3 * LIMIT, POLL, async || {
+            let images = self.pods("/spec/containers/0/image").await?;
+            ensure!(images.iter().eq([image]), "members run {images:?}");
+            Ok(())
+        })
+        .await?;
+        self.expect_version(hold.unwrap_or(CURRENT_VERSION)).await?;
+        self.cluster.nothing_lost().await?;
+        Ok(String::new())
+    }
+
+    async fn refuse_old_image(&self) -> Result<String> {
+        self.cluster.edit(json!({"image": self.args.baseline_image})).await?;
+        until("one member to refuse to start", LIMIT, POLL, async || {
+            let mut pods = self.cluster.owned("pods").await?;
+            pods.retain(|pod| text(pod, "/spec/containers/0/image") == self.args.baseline_image);
+            ensure!(pods.len() == 1, "{} members have the old image", pods.len());
+            ensure!(pods[0]["status"]["containerStatuses"][0]["restartCount"].as_u64() > Some(0), "it has not exited");
+            let log = self.cluster.mine(&["logs", &text(&pods[0], "/metadata/name"), "--tail=20"]).await?;
+            ensure!(log.contains(TOO_OLD), "{log}");
+            Ok(())
+        })
+        .await?;
+        self.roll(None).await
+    }
+
+    async fn kubectl(&self, args: &[&str]) -> Result<String> {
+        self.cluster.kubectl(args, None).await
+    }
+
+    async fn helm(&self, args: &[&str]) -> Result<String> {
+        self.cluster.helm(&[args, &[OPERATOR_NAMESPACE, "--wait", "--timeout=140s"]].concat()).await
+    }
+
+    async fn upgrade_chart(&self) -> Result<()> {
+        let image = &self.args.release_image;
+        self.helm(&["upgrade", "quorate", &self.cluster.chart()?, "--reuse-values", &set_image(image)?]).await?;
+        self.expect_operator(image).await
+    }
+
+    async fn uninstall_chart(&self) -> Result<()> {
+        self.cluster.mine(&["delete", "qcc", NAME]).await?;
+        self.helm(&["uninstall", "quorate"]).await?;
+        self.kubectl(&["delete", "mutatingadmissionpolicy,mutatingadmissionpolicybinding", POLICY]).await?;
+        self.kubectl(&["delete", "--ignore-not-found", "-f", &self.args.install_yaml]).await.map(drop)
+    }
+
+    async fn create_cluster(&self) -> Result<()> {
+        let manifest = self.cluster.args.manifest.display().to_string();
+        until("the CRD to be served", LIMIT, POLL, async || self.cluster.mine(&["apply", "-f", &manifest]).await)
+            .await?;
+        self.cluster.ready(3).await.map(drop)
+    }
+
+    async fn expect_operator(&self, image: &str) -> Result<()> {
+        until(&format!("a single operator on {image}"), LIMIT, POLL, async || {
+            let pods = self.cluster.api.items("/api/v1/namespaces/quorate-system/pods").await?;
+            let images: Vec<String> = pods.iter().map(|pod| text(pod, "/spec/containers/0/image")).collect();
+            ensure!(images == [image], "operators run {images:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn expect_version(&self, version: &str) -> Result<()> {
+        until(&format!("cluster version {version}"), 3 * LIMIT, POLL, async || {
+            self.cluster.ready(3).await?;
+            let found = text(&self.cluster.status().await?, "/clusterVersion");
+            ensure!(found == version, "status.clusterVersion is {found:?}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn pods(&self, field: &str) -> Result<BTreeSet<String>> {
+        Ok(self.cluster.owned("pods").await?.iter().map(|pod| text(pod, field)).collect())
+    }
+
+    /// The specs of Quorate's CRDs.
+    async fn crds(&self) -> Result<Vec<Value>> {
+        let specs = self.cluster.api.items(CRDS).await?.into_iter().map(|mut crd| crd["spec"].take());
+        Ok(specs.filter(|spec| spec["group"] == "quorate.dev").collect())
+    }
+}
+
+fn set_image(image: &str) -> Result<String> {
+    let (repository, tag) = image.rsplit_once(':').with_context(|| format!("image {image} has no tag"))?;
+    Ok(format!("--set=image.repository={repository},image.tag={tag}"))
+}
+
+fn expect_denial(result: Result<String>) -> Result<()> {
+    let denied = result.as_ref().is_err_and(|error| error.to_string().contains(DENIED));
+    ensure!(denied, "expected the policy {POLICY} to deny the downgrade: {result:?}");
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! The clients that run throughout a rolling upgrade, and the check that their acknowledged writes survived.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail, ensure};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::cluster::MixedCluster;
+use super::patterns::{PatternRound, ROUND_LIMIT, check_register, is_transient};
+use super::{CALL_LIMIT, POLL, WAIT_LIMIT, eventually};
+use crate::chaos::judge::{check_acks, current_revision, same_hashes};
+use crate::chaos::load::Load;
+use crate::chaos::members::channel;
+use crate::transfers::{Bank, NOTES};
+use crate::writer::{ClientTlsArgs, read_all};
+
+const PATTERN_PREFIX: &str = "pattern/";
+const ACCOUNTS: usize = 10;
+
+#[derive(Default)]
+struct PatternProgress {
+    /// Completed rounds, by the member that took the writes.
+    rounds: [u64; 3],
+    acknowledged: Vec<String>,
+    last_error: String,
+}
+
+pub struct UpgradeWorkload {
+    keys: Load,
+    bank: Arc<Bank>,
+    transfers: JoinSet<Result<()>>,
+    patterns: JoinSet<Result<()>>,
+    progress: watch::Receiver<PatternProgress>,
+}
+
+impl UpgradeWorkload {
+    /// The first cluster is the one under test. Each cluster coordinates two- and three-phase transactions.
+    pub async fn start(clusters: [&MixedCluster; 3]) -> Result<UpgradeWorkload> {
+        let names = ["upgraded", "previous", "current"].map(String::from);
+        let endpoints = clusters.map(|cluster| cluster.members.endpoints());
+        for cluster in clusters {
+            for (name, urls) in names.iter().zip(&endpoints) {
+                cluster.configure(&format!("participant/{name}"), &urls.join(",")).await?;
+            }
+        }
+        let bank = Arc::new(Bank::new(endpoints.to_vec(), names.into(), ACCOUNTS, ClientTlsArgs::default()));
+        tokio::time::timeout(WAIT_LIMIT, bank.open()).await.context("the first transaction did not commit")??;
+        let (sender, progress) = watch::channel(PatternProgress::default());
+        let patterns = JoinSet::from_iter([run_patterns(endpoints[0].clone(), sender)]);
+        let keys = Load::start(endpoints[0].clone(), 1, 1);
+        Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, progress })
+    }
+
+    /// Waits until transactions commit and every pattern succeeds through every member.
+    pub async fn advance(&mut self) -> Result<()> {
+        let (rounds, transfers) = (self.progress.borrow().rounds, self.bank.committed());
+        let advanced = eventually("every client to make progress", async || {
+            let now = self.progress.borrow();
+            // The first round to complete may have begun before this call.
+            let done = now.rounds.iter().zip(rounds).all(|(now, before)| *now >= before + 2);
+            ensure!(done, "rounds went from {rounds:?} to {:?}: {}", now.rounds, now.last_error);
+            ensure!(self.bank.committed() >= transfers + 10, "transactions: {}", self.bank.describe());
+            Ok(())
+        });
+        tokio::select! {
+            advanced = advanced => advanced?,
+            Some(ended) = self.patterns.join_next() => bail!("the pattern client stopped: {ended:?}"),
+            Some(ended) = self.transfers.join_next() => bail!("a transaction client stopped: {ended:?}"),
+        }
+        self.keys.answers_everywhere(WAIT_LIMIT).await
+    }
+
+    /// Stops the clients and reads everything back.
+    pub async fn verify(mut self, clusters: [&MixedCluster; 3]) -> Result<String> {
+        self.advance().await?;
+        self.patterns.shutdown().await;
+        let recorder = self.keys.stop().await?;
+        tokio::time::timeout(WAIT_LIMIT, self.bank.end(self.transfers)).await.context("transactions did not end")??;
+        let mut notes = BTreeSet::new();
+        for cluster in clusters {
+            notes.extend(read_all(&cluster.url(0), NOTES, None).await?.1.into_iter().map(|kv| kv.key));
+        }
+        for (id, committed) in self.bank.heard() {
+            let stored = notes.contains(&format!("{NOTES}{id}"));
+            ensure!(stored == committed, "transaction {id}: reported as committed: {committed}, stored: {stored}");
+        }
+        let (url, channel) = (clusters[0].url(0), clusters[0].connect(0).await?);
+        let puts = check_acks(&recorder, &url).await?;
+        let (_, stored) = read_all(&url, PATTERN_PREFIX, None).await?;
+        let keys = self.progress.borrow().acknowledged.clone();
+        for key in &keys {
+            let found = stored.iter().find(|kv| kv.key == *key);
+            ensure!(found.is_some_and(|kv| kv.value == *key && kv.version == 1), "{key} is {found:?}");
+            check_register(&channel, key).await?;
+        }
+        let revision = current_revision(&url).await?;
+        eventually("equal hashes", async || same_hashes(&clusters[0].members, revision).await).await?;
+        Ok(format!("{puts} puts, {} fenced writes and registers, {} transactions", keys.len(), notes.len()))
+    }
+}
+
+async fn run_patterns(endpoints: Vec<String>, progress: watch::Sender<PatternProgress>) -> Result<()> {
+    for (number, at) in (0..endpoints.len()).cycle().enumerate() {
+        tokio::time::sleep(POLL).await;
+        let Ok(writer) = channel(&endpoints[at], CALL_LIMIT).await else { continue };
+        let Ok(reader) = channel(&endpoints[(at + 1) % endpoints.len()], CALL_LIMIT).await else { continue };
+        let round = PatternRound { writer, reader, key: format!("{PATTERN_PREFIX}{number}") };
+        let acknowledged = || progress.send_modify(|progress| progress.acknowledged.push(round.key.clone()));
+        match tokio::time::timeout(ROUND_LIMIT, round.run(acknowledged)).await {
+            Ok(Ok(())) => progress.send_modify(|progress| progress.rounds[at] += 1),
+            Ok(Err(error)) if !is_transient(&error) => return Err(error.context(format!("{} on m{at}", round.key))),
+            failed => progress.send_modify(|progress| progress.last_error = format!("{failed:?}")),
+        }
+    }
+    Ok(())
+}
