@@ -18,8 +18,8 @@ mod engine;
 mod node_image;
 
 use engine::Engine;
-pub use node_image::BUSYBOX;
-use node_image::{NodeImage, copy, fresh_dir};
+use node_image::NodeImage;
+pub use node_image::{BUSYBOX, copy, fresh_dir};
 
 const NAME: &str = "quorate";
 /// The nodes in kind's naming, in the order of their zones a, b and c.
@@ -193,6 +193,14 @@ impl KindCluster {
                 .args(["load", "docker-image", "--name", NAME, image])
                 .limit(LOAD_LIMIT_SECONDS)
                 .run()
+        })
+    }
+
+    /// Loads an image archive onto every node.
+    pub fn load_archive(&self, archive: &Path) -> Result<()> {
+        step("kind", &format!("loading {} onto the nodes", archive.display()), || {
+            let load = self.kind("loading an image archive").args(["load", "image-archive", "--name", NAME]);
+            load.arg(archive).limit(LOAD_LIMIT_SECONDS).run()
         })
     }
 

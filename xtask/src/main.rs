@@ -3,12 +3,15 @@
 //! Only decides what to run and says so; the work is done by cargo, by the programs of this workspace and by real tools.
 //! Must stay quick to compile: no async runtime, no Kubernetes client.
 
+mod baseline;
 mod bench;
 mod chaos;
 mod cmd;
+mod compatibility;
 mod fuzz;
 mod kind;
 mod mutants;
+mod release;
 mod suite;
 mod tools;
 mod up;
@@ -51,6 +54,10 @@ enum Command {
     Bench(bench::BenchArgs),
     /// Writes crds/ and the chart's copy from the API types
     Crds,
+    /// Builds the release files: programs, image, chart, install.yaml, krew manifest, SBOM and checksums
+    Release(release::ReleaseArgs),
+    /// Regenerates e2e/fixtures by building and running earlier versions
+    Fixtures,
     /// Only reads: formatting and lints, as CI runs them
     Verify,
     /// Writes: formatting and machine-made fixes
@@ -90,6 +97,8 @@ fn main() -> anyhow::Result<()> {
         Command::Chaos(args) => chaos::chaos(&args),
         Command::Bench(args) => bench::bench(&args),
         Command::Crds => suite::crds(),
+        Command::Release(args) => release::release(&args),
+        Command::Fixtures => compatibility::record_fixtures(),
         Command::Verify => suite::verify(),
         Command::Fix => suite::fix(),
         Command::Tools(args) => suite::tools(&args),

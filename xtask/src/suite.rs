@@ -8,22 +8,23 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
 use crate::cmd::{self, Programs};
-use crate::{kind, tools};
+use crate::{compatibility, kind, release, tools};
 
 /// The image tag the suite builds and loads; the chart is told to use it.
 const IMAGE: &str = "quorate:dev";
 /// The image of the end-to-end driver, with etcdctl beside it.
-const DRIVER_IMAGE: &str = "quorate-e2e:dev";
+pub const DRIVER_IMAGE: &str = "quorate-e2e:dev";
 /// Where the chart is installed.
-const NAMESPACE: &str = "quorate-system";
+pub const NAMESPACE: &str = "quorate-system";
 /// Where the end-to-end suite works; it makes and removes it.
-const TEST_NAMESPACE: &str = "quorate-e2e";
+pub const TEST_NAMESPACE: &str = "quorate-e2e";
 /// Seeds of the simulation that a change must pass.
 const SEEDS_PER_CHANGE: u32 = 1_000;
 const SEEDS_FAST: u32 = 100;
 
 /// What suites, faults and measurements run. Built together, so that what they share is compiled once.
-pub const PROGRAMS: [&str; 5] = ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-e2e", "quorate-sim"];
+pub const PROGRAMS: [&str; 6] =
+    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-e2e", "quorate-sim", "quorate-audit"];
 
 #[derive(Args, Debug)]
 pub struct E2eArgs {
@@ -53,6 +54,12 @@ enum Which {
     Monitoring,
     /// A hundred clusters under one operator on Kubernetes, their members in one pod: its memory, and one that hangs
     Hosted,
+    /// Data directories, backups and public names of earlier versions
+    Fixtures,
+    /// Rolling upgrades and rollbacks between the previous release and this build, as local processes
+    Upgrade,
+    /// On kind: installation from the release files, and upgrade and rollback of the previous chart
+    Release,
 }
 
 impl E2eArgs {
@@ -113,31 +120,53 @@ pub fn test(fast: bool) -> Result<()> {
     });
     if let Some(programs) = programs {
         let seeds = if fast { SEEDS_FAST } else { SEEDS_PER_CHANGE };
-        parts.part("simulated seeds", || cmd::run(Command::new(programs.sim()).args(["--seeds", &seeds.to_string()])));
+        parts.part("simulated seeds", || {
+            let mut command = Command::new(programs.sim());
+            // The ledger records the commit.
+            if cmd::root().join(".git").exists() {
+                command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
+            }
+            cmd::run(command.args(["--seeds", &seeds.to_string()]))
+        });
         parts.part("end to end, local processes", || local_suite(&programs));
+        parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs));
         if !fast {
+            parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs));
+            release_parts(&mut parts, &programs);
             parts.part("end to end, kind", || kubernetes_suite(&programs, &E2eArgs::on_kind()));
         }
     }
     parts.finish()
 }
 
+fn release_parts(parts: &mut Parts, programs: &Programs) {
+    parts.part("workflows", release::check::workflows);
+    parts.part("chart values", release::check::chart);
+    parts.part("release files and chart upgrade, kind", || release::check::on_kind(programs));
+}
+
 pub fn e2e(args: &E2eArgs) -> Result<()> {
+    if args.which == Which::Release && args.current_context {
+        bail!("the release suite deletes Quorate's CRDs, so it runs only on kind; remove --current-context");
+    }
     let programs = cmd::build_programs(&PROGRAMS)?;
     let mut parts = Parts::new();
-    if args.which == Which::Monitoring {
-        parts.part("end to end, monitoring", || monitoring_suite(&programs));
-        return parts.finish();
-    }
-    if args.which == Which::Hosted {
-        parts.part("end to end, a hundred clusters", || hosted_suite(&programs, args));
-        return parts.finish();
-    }
-    if args.which != Which::Kubernetes {
+    if matches!(args.which, Which::Local | Which::Both) {
         parts.part("end to end, local processes", || local_suite(&programs));
     }
-    if args.which != Which::Local {
-        parts.part("end to end, Kubernetes", || kubernetes_suite(&programs, args));
+    match args.which {
+        Which::Local => {}
+        Which::Kubernetes | Which::Both => parts.part("end to end, Kubernetes", || kubernetes_suite(&programs, args)),
+        Which::Monitoring => parts.part("end to end, monitoring", || monitoring_suite(&programs)),
+        Which::Hosted => parts.part("end to end, a hundred clusters", || hosted_suite(&programs, args)),
+        Which::Fixtures => {
+            parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs))
+        }
+        Which::Upgrade => parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs)),
+        Which::Release => {
+            release_parts(&mut parts, &programs);
+            take_down(args);
+        }
     }
     parts.finish()
 }
@@ -305,7 +334,7 @@ impl TestCluster {
         if args.all {
             command.arg("--all");
         }
-        if args.all && args.only.is_none() {
+        if args.only.is_none() {
             command.arg("--table").arg(cmd::report_path("scenarios.md")?);
         }
         if let Some(only) = &args.only {
@@ -361,6 +390,7 @@ enum Tool {
     Kubectl,
     Helm,
     Kind,
+    Actionlint,
 }
 
 pub fn tools(args: &ToolsArgs) -> Result<()> {
@@ -375,6 +405,7 @@ pub fn tools(args: &ToolsArgs) -> Result<()> {
             Tool::Kubectl => tools::kubectl(),
             Tool::Helm => tools::helm(),
             Tool::Kind => tools::kind(),
+            Tool::Actionlint => tools::actionlint(),
         };
         println!("{}", path?.display());
     }

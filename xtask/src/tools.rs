@@ -50,6 +50,8 @@ const PROMETHEUS: GoProgram =
     program("prometheus", "prometheus", "github.com/prometheus/prometheus/cmd/prometheus", PROMETHEUS_MODULE);
 const PROMTOOL: GoProgram =
     program("promtool", "prometheus", "github.com/prometheus/prometheus/cmd/promtool", PROMETHEUS_MODULE);
+const ACTIONLINT: GoProgram =
+    program("actionlint", "actionlint", "github.com/rhysd/actionlint/cmd/actionlint", "github.com/rhysd/actionlint");
 const KIND: GoProgram = program("kind", "kind", "sigs.k8s.io/kind", "sigs.k8s.io/kind");
 const COREDNS: GoProgram = program("coredns", "coredns", "github.com/coredns/coredns", "github.com/coredns/coredns");
 const LOCAL_PATH: GoProgram = program(
@@ -102,6 +104,10 @@ pub fn prometheus() -> Result<PathBuf> {
 
 pub fn promtool() -> Result<PathBuf> {
     PROMTOOL.installed()
+}
+
+pub fn actionlint() -> Result<PathBuf> {
+    ACTIONLINT.installed()
 }
 
 pub fn helm() -> Result<PathBuf> {
@@ -338,6 +344,7 @@ mod tests {
             &ETCDUTL,
             &BENCHMARK,
             &HELM,
+            &ACTIONLINT,
             &KIND,
             &COREDNS,
             &LOCAL_PATH,

@@ -8,7 +8,7 @@ use std::fmt::Write;
 const HEAD: &str = "\
 # Seeds that were run
 
-Each row is one run of `quorate-sim --ledger docs/seeds.md --seeds A..B`. The commit is the last one that touched the core
+Each row is one run of `quorate-sim --ledger FILE --seeds A..B`. The commit is the last one that touched the core
 or the log (`git log -1 --format=%h -- node/raft node/log`); only rows of one commit count together.
 
 | Seeds | Core and log | Result | Simulated hours | Hours that count | Client calls | Faults | Speed |

@@ -1,0 +1,124 @@
+//! Writes the image that the Dockerfile describes as an OCI archive, without a container engine.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::{architecture, archive};
+use crate::kind::copy;
+use crate::tools::write;
+
+const BIN: &str = "usr/local/bin";
+const CA_BUNDLE: &str = "etc/ssl/certs/ca-certificates.crt";
+const USER: &str = "65532:65532";
+const ENTRYPOINT: &str = "quorate-operator";
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+
+/// Splits a repository into its registry, if it names one, and its path.
+fn split_registry(repository: &str) -> (Option<&str>, &str) {
+    match repository.split_once('/') {
+        Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => (Some(host), path),
+        _ => (None, repository),
+    }
+}
+
+pub fn parse_repository(repository: &str) -> Result<String> {
+    let alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let valid = |part: &str, separators: &str| {
+        part.starts_with(alphanumeric)
+            && part.ends_with(alphanumeric)
+            && part.chars().all(|c| alphanumeric(c) || separators.contains(c))
+    };
+    let (host, path) = split_registry(repository);
+    ensure!(
+        host.is_none_or(|host| valid(host, ".-:")) && path.split('/').all(|part| valid(part, "._-")),
+        "expected a lowercase repository without a scheme, tag or digest, such as example.com/team/quorate"
+    );
+    Ok(repository.to_owned())
+}
+
+/// The kubelet looks an image up by its fully qualified name, and containerd imports the name unchanged.
+fn qualified(repository: &str) -> String {
+    match split_registry(repository) {
+        (Some(_), _) => repository.to_owned(),
+        (None, path) => format!("docker.io/{}{path}", if path.contains('/') { "" } else { "library/" }),
+    }
+}
+
+pub fn build(bin: &Path, programs: &[&str], repository: &str, tag: &str, out: &Path) -> Result<()> {
+    let work = tempfile::tempdir()?;
+    let (rootfs, layout, blob) = (work.path().join("rootfs"), work.path().join("layout"), work.path().join("blob"));
+    for name in programs {
+        copy(&bin.join(name), &rootfs.join(BIN).join(name))?;
+    }
+    copy(&Path::new("/").join(CA_BUNDLE), &rootfs.join(CA_BUNDLE)).context("install the package ca-certificates")?;
+    fs::create_dir_all(layout.join("blobs/sha256"))?;
+
+    archive::create(&rootfs, &blob)?;
+    let (layer, layer_path) = add_blob(&layout, &blob, "application/vnd.oci.image.layer.v1.tar")?;
+    let config = json!({
+        "architecture": architecture()?,
+        "os": "linux",
+        "config": {
+            "User": USER,
+            "Env": [format!("PATH=/{BIN}")],
+            "Entrypoint": [ENTRYPOINT],
+            "Labels": {
+                "org.opencontainers.image.title": "quorate",
+                "org.opencontainers.image.version": tag,
+                "org.opencontainers.image.licenses": env!("CARGO_PKG_LICENSE"),
+            },
+        },
+        "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]},
+    });
+    write(&blob, config.to_string())?;
+    let (config, config_path) = add_blob(&layout, &blob, "application/vnd.oci.image.config.v1+json")?;
+    write(&blob, json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer]}).to_string())?;
+    let (mut manifest, _) = add_blob(&layout, &blob, MANIFEST)?;
+    manifest["annotations"] = json!({
+        "io.containerd.image.name": format!("{}:{tag}", qualified(repository)),
+        "org.opencontainers.image.ref.name": tag,
+    });
+    write(&layout.join("index.json"), json!({"schemaVersion": 2, "manifests": [manifest]}).to_string())?;
+    write(&layout.join("oci-layout"), json!({"imageLayoutVersion": "1.0.0"}).to_string())?;
+    // `docker load` reads this file instead of the index.
+    let docker = json!([{"Config": config_path, "RepoTags": [format!("{repository}:{tag}")], "Layers": [layer_path]}]);
+    write(&layout.join("manifest.json"), docker.to_string())?;
+    archive::create(&layout, out)
+}
+
+/// Moves a file into the layout, and returns its descriptor and its path there.
+fn add_blob(layout: &Path, file: &Path, media_type: &str) -> Result<(Value, String)> {
+    let (digest, size) = (archive::sha256(file)?, fs::metadata(file)?.len());
+    let path = format!("blobs/sha256/{digest}");
+    fs::rename(file, layout.join(&path))?;
+    Ok((json!({"mediaType": media_type, "digest": format!("sha256:{digest}"), "size": size}), path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_may_have_a_port_but_no_tag() {
+        for good in ["quorate", "team/quorate", "localhost:5000/quorate", "example.com/a_b/c-d"] {
+            assert!(parse_repository(good).is_ok(), "{good}");
+        }
+        for bad in ["", "quorate:1", "Team/quorate", "https://example.com/q", "example.com/q/", "q@sha256:0", "a b"] {
+            assert!(parse_repository(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_image_matches_the_dockerfile() {
+        let dockerfile = fs::read_to_string(crate::cmd::root().join("Dockerfile")).unwrap();
+        let programs = crate::release::IMAGE_PROGRAMS.join(" /out/");
+        let expected = format!(
+            "/{CA_BUNDLE}\nCOPY --from=programs /out/{programs} /{BIN}/\n\
+             ENV PATH=/{BIN}\nUSER {USER}\nENTRYPOINT [\"{ENTRYPOINT}\"]\n"
+        );
+        assert!(dockerfile.ends_with(&expected), "{expected}");
+    }
+}

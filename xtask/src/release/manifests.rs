@@ -1,0 +1,68 @@
+//! The packaged chart, install.yaml and the krew manifest.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+use super::{PLUGIN, VERSION, architecture, archive};
+use crate::cmd::root;
+use crate::suite::NAMESPACE;
+use crate::tools::run::Run;
+use crate::tools::{self, write};
+
+/// Packages the chart with `repository` as its default image.
+pub fn package_chart(repository: &str, out: &Path) -> Result<()> {
+    const DEFAULT: &str = "  repository: quorate\n";
+    let work = tempfile::tempdir()?;
+    Run::new("cp", "copying the chart").arg("-R").arg(root().join("charts/quorate")).arg(work.path()).run()?;
+    let metadata = fs::read_to_string(work.path().join("quorate/Chart.yaml"))?;
+    for expected in [format!("version: {VERSION}"), format!("appVersion: \"{VERSION}\"")] {
+        ensure!(metadata.lines().any(|line| line == expected), "set `{expected}` in charts/quorate/Chart.yaml");
+    }
+    let path = work.path().join("quorate/values.yaml");
+    let values = fs::read_to_string(&path)?;
+    ensure!(values.contains(DEFAULT), "charts/quorate/values.yaml must contain {DEFAULT:?}");
+    write(&path, values.replacen(DEFAULT, &format!("  repository: {repository:?}\n"), 1))?;
+    archive::create(work.path(), out)?;
+    helm("lint")?.arg("--strict").arg(out).run()
+}
+
+/// A helm command that needs no cluster.
+pub(super) fn helm(verb: &str) -> Result<Run> {
+    let flags = [verb, "--namespace", NAMESPACE, "--kube-version", &tools::kubernetes_version()?];
+    Ok(Run::new(tools::helm()?, format!("helm {verb}")).args(flags))
+}
+
+/// The chart with its default values, preceded by its namespace.
+pub fn install_yaml(chart: &Path) -> Result<String> {
+    let rendered = helm("template")?.arg("quorate").arg(chart).output()?;
+    let helm_only = ["# Source: ", "helm.sh/chart: ", "app.kubernetes.io/managed-by: Helm"];
+    let keep = |line: &&str| !helm_only.iter().any(|prefix| line.trim_start().starts_with(prefix));
+    let objects: String = rendered.split_inclusive('\n').filter(keep).collect();
+    Ok(format!("# Quorate {VERSION}\napiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n{objects}"))
+}
+
+pub fn krew(uri: &str, sha256: &str) -> Result<String> {
+    let architecture = architecture()?;
+    Ok(format!(
+        "\
+apiVersion: krew.googlecontainertools.github.com/v1alpha2
+kind: Plugin
+metadata:
+  name: quorate
+spec:
+  version: v{VERSION}
+  shortDescription: Inspect and operate Quorate clusters
+  description: Shows cluster status, previews spec changes, and requests maintenance, backups and restores.
+  platforms:
+    - selector:
+        matchLabels:
+          os: linux
+          arch: {architecture}
+      uri: {uri:?}
+      sha256: {sha256:?}
+      bin: {PLUGIN}
+"
+    ))
+}
