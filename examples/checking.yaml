@@ -1,4 +1,4 @@
-# With savings.yaml: two clusters that can change keys in both by one transaction, or in none. See docs/consistency.md.
+# With savings.yaml: two clusters that can change keys in both by one transaction, or in none. See docs/develop/transactions.md.
 apiVersion: quorate.dev/v1alpha1
 kind: ConsistentCluster
 metadata:

@@ -187,30 +187,6 @@ fn the_top_level_holds_what_the_map_names() {
     }
 }
 
-/// The last column of each table of `docs/reports.md` names a test, a scenario on Kubernetes or a script of the planner.
-#[test]
-fn every_report_is_kept_by_something_that_exists() {
-    let page = std::fs::read_to_string(root().join("docs/reports.md")).expect("the page exists");
-    let parts = ["node", "operator", "e2e", "xtask"].iter().flat_map(|dir| rust_files(&root().join(dir)));
-    let sources: String = parts.map(|file| std::fs::read_to_string(file).expect("source files are text")).collect();
-    let exists = |name: &str| {
-        let script = root().join("operator/plan/tests/scripts").join(format!("{name}.txt"));
-        sources.contains(&format!("fn {name}(")) || sources.contains(&format!("\"{name}\"")) || script.exists()
-    };
-    let rows = page.lines().filter(|line| line.starts_with("| ") && !line.contains("Kept by"));
-    let mut count = 0;
-    for row in rows {
-        let kept_by = row.trim_end_matches([' ', '|']).rsplit(" | ").next().unwrap_or_default();
-        let names: Vec<&str> = kept_by.split('`').skip(1).step_by(2).collect();
-        assert!(!names.is_empty() || kept_by == "nothing yet", "what keeps this row? {row}");
-        for name in names {
-            assert!(exists(name), "{name} does not exist: {row}");
-            count += 1;
-        }
-    }
-    assert!(count >= 40, "{count} rows");
-}
-
 /// Type names that may stand for several things, each with its reason.
 const SHARED_TYPE_NAMES: [(&str, &str); 15] = [
     ("Cli", "the command line of each program"),

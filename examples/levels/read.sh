@@ -3,7 +3,7 @@
 #
 #   read.sh KEY [LEVEL [TOKEN]]
 #
-# LEVEL is linearizable, lease, sequential, causal, bounded=5s or eventual (docs/consistency.md, "Levels"). Prints the value, and the token of what was
+# LEVEL is linearizable, lease, sequential, causal, bounded=5s or eventual (docs/develop/reads.md). Prints the value, and the token of what was
 # seen: the next read that sends it sees as much, from any member. Needs grpcurl in the PATH, and QUORATE_MEMBER with an address unless a
 # member listens on 127.0.0.1:2379.
 set -eu

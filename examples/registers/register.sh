@@ -5,7 +5,7 @@
 #   register.sh KEY VALUE
 #
 # Needs grpcurl in the PATH, and QUORATE_MEMBERS with the addresses of members, such as "127.0.0.1:2379 127.0.0.1:3379". The first one that can
-# answer does: a register needs no leader, only a majority of the members (docs/consistency.md, "Quorum registers").
+# answer does: a register needs no leader, only a majority of the members (docs/develop/registers.md).
 #
 # Exits with 0 on success, 1 if nothing was done, and 2 if a write may still take effect.
 set -eu

@@ -4,7 +4,7 @@
 #   transfer.sh FROM-PARTICIPANT FROM-ACCOUNT TO-PARTICIPANT TO-ACCOUNT AMOUNT
 #
 # Needs quorate-tx in the PATH, QUORATE_TX_ENDPOINT with a client URL of the cluster that coordinates, and both participants in its settings
-# (docs/consistency.md). For https:// also QUORATE_TX_CACERT, QUORATE_TX_CERT and QUORATE_TX_KEY. Accounts are keys whose values are whole numbers.
+# (docs/develop/transactions.md). For https:// also QUORATE_TX_CACERT, QUORATE_TX_CERT and QUORATE_TX_KEY. Accounts are keys whose values are whole numbers.
 set -eu
 from=$1 from_account=$2 to=$3 to_account=$4 amount=$5
 

@@ -111,6 +111,8 @@ pub fn test(fast: bool) -> Result<()> {
     parts.part("format", || cmd::run(cmd::cargo().args(["fmt", "--all", "--check"])));
     parts.part("lints", lints);
     parts.part("unit, script and property tests", || {
+        // The tutorial test runs curl.
+        tools::apt(&[("curl", "curl")])?;
         cmd::run(cmd::cargo().args(["test", "--workspace", "--locked", "--no-fail-fast"]))
     });
     let mut programs = None;

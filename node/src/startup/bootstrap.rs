@@ -204,7 +204,7 @@ async fn create(
     ensure!(
         !foreign.exists(),
         "--data-dir {}: {} is the data of an etcd, which is not read here: give a directory of its own, and copy the keys \
-         as docs/production.md says (Moving in from etcd)",
+         as described in docs/operate/migrating-from-etcd.md",
         args.data_dir.display(),
         foreign.display()
     );
@@ -367,7 +367,7 @@ mod tests {
         std::fs::create_dir(dir.path().join("member")).expect("writable");
         let refused = first_start(dir.path(), "http://h:1", "http://h:1").await.err().expect("refused");
         let refused = format!("{refused:#}");
-        assert!(refused.contains("--data-dir") && refused.contains("Moving in from etcd"), "{refused}");
+        assert!(refused.contains("--data-dir") && refused.contains("migrating-from-etcd.md"), "{refused}");
     }
 
     #[test]

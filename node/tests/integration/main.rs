@@ -13,6 +13,7 @@ mod guarantees;
 mod leases;
 mod limits;
 mod machine;
+mod manual;
 mod memory;
 mod metrics;
 mod participants;

@@ -14,7 +14,7 @@ use crate::observation::{Observation, TlsModes};
 use crate::pods::is_name;
 use crate::tls::CertificateSource;
 
-/// Followed by a name: settings of members, see docs/consistency.md.
+/// Followed by a name: settings of members, see docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
 const CLIENT_PORT: u16 = 2379;

@@ -188,7 +188,7 @@ fn the_policy_tells_where_the_operator_is_and_is_made_when_it_is_wanted() {
 /// Where a namespace denies egress, this is what people paste.
 #[test]
 fn the_policy_for_egress_that_is_documented_lets_members_meet() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operating.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/network.md");
     let page = std::fs::read_to_string(page).expect("the page exists");
     let text = page.split("```yaml\n").find(|block| block.contains("[Egress]")).expect("it has the policy");
     let documented: NetworkPolicy =

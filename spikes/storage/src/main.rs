@@ -1,4 +1,4 @@
-//! Measures candidates for the state engine. See README.md for how and docs/storage-engine.md for what came of it.
+//! Measures candidates for the state engine. See README.md for the method and results.
 
 #[cfg(test)]
 mod contract;

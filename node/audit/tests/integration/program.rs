@@ -46,7 +46,7 @@ fn a_history_is_judged() {
 /// The history that the documentation shows, and the same after its first writer took the lock later than the second.
 #[test]
 fn late_holders_are_found_in_the_history_of_the_documentation() {
-    let page = include_str!("../../../../docs/consistency.md");
+    let page = include_str!("../../../../docs/develop/checking-histories.md");
     let shown = page.split("```jsonl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let judged = |name, text: &str| exit_code(&[Path::new("--fenced"), Path::new("stock"), &file(name, text)]);
     assert_eq!(judged("fenced.jsonl", shown), Some(0));

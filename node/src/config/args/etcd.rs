@@ -1,4 +1,4 @@
-//! Every flag that etcd 3.5 to 3.7 has, and what it does here. `docs/etcd-flags.md` is made of this.
+//! Every flag that etcd 3.5 to 3.7 has, and what it does here. `docs/reference/etcd-flags.md` is made of this.
 
 /// What becomes of a flag.
 #[derive(Clone, Copy, Debug)]

@@ -47,7 +47,7 @@ pub enum ClusterState {
         A member that finds its data in --data-dir continues with it, and does not create or join a cluster again. Keep the --initial-*\n\
         flags anyway: the token is compared when members join, and a damaged log is repaired from the members they name.\n\n\
         Every flag can also be set by an environment variable, QUORATE_NAME_OF_FLAG, or by a key of the YAML file that --config-file\n\
-        names. etcd's flags have their usual meaning, and ETCD_NAME_OF_FLAG works too. docs/etcd-flags.md lists what each flag of etcd\n\
+        names. etcd's flags have their usual meaning, and ETCD_NAME_OF_FLAG works too. docs/reference/etcd-flags.md lists what each flag of etcd\n\
         does here."
 )]
 pub struct Args {

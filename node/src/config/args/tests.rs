@@ -244,11 +244,11 @@ fn the_page_of_flags_says_what_is_so() {
         // Writing to a string cannot fail.
         let _ = writeln!(page, "| `--{}` | {here} |", flag.name);
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/etcd-flags.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/etcd-flags.md");
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &page).expect("writable");
     }
-    assert_eq!(std::fs::read_to_string(&path).expect("docs/etcd-flags.md"), page, "run it with UPDATE=1");
+    assert_eq!(std::fs::read_to_string(&path).expect("docs/reference/etcd-flags.md"), page, "run it with UPDATE=1");
 }
 
 #[test]

@@ -2,5 +2,6 @@
 
 mod ask;
 mod docs;
+mod reference;
 mod requests;
 mod screens;

@@ -64,7 +64,7 @@ impl CostArgs {
         }
         ensure!(
             !writes_pages || self.members.contains(&page::MEMBERS_SHOWN),
-            "--members has no {}, which README.md shows: add it, or give --out FILE to leave the pages as they are",
+            "--members has no {}, which the charts show: add it, or give --out FILE to leave the pages as they are",
             page::MEMBERS_SHOWN
         );
         for (flag, delay) in [("--zone-delay", self.zone_delay), ("--slow-delay", self.slow_delay)] {

@@ -1,4 +1,4 @@
-//! Where the figures are shown: a short table and a picture in README.md, all of them in docs/costs.md.
+//! Renders the measured costs as the tables and charts of docs/costs.md.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -24,13 +24,13 @@ pub struct PriceList {
 pub const WRITES: PriceList = PriceList {
     name: "writes",
     call: "Write",
-    title: "What a write costs, by who must have it (milliseconds, 3 members)",
+    title: "Write latency by replication policy (milliseconds, 3 members)",
     circumstances: [(Circumstance::AllNear, "all members near"), (Circumstance::OneSlow, "zone-b far away")],
 };
 pub const READS: PriceList = PriceList {
     name: "reads",
     call: "Read",
-    title: "What a read costs, by how fresh it must be (milliseconds, 3 members)",
+    title: "Read latency by consistency level (milliseconds, 3 members)",
     circumstances: [(Circumstance::AtLeader, "through the leader"), (Circumstance::AtFollower, "through a follower")],
 };
 pub const PRICE_LISTS: [PriceList; 2] = [WRITES, READS];
@@ -56,15 +56,11 @@ impl PriceList {
 
     /// Every file that shows these figures, as it must be.
     fn shown(&self, costs: &Costs, root: &Path) -> Result<Vec<(PathBuf, String)>> {
-        let pages = [("README.md", self.summary(costs)), ("docs/costs.md", self.tables(costs))];
-        let mut shown = vec![(root.join("docs/costs").join(format!("{}.svg", self.name)), self.picture(costs).svg())];
-        for (page, part) in pages {
-            let file = root.join(page);
-            let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {page}"))?;
-            shown
-                .push((file, with_part(&text, self.name, &part).with_context(|| format!("{page} cannot be updated"))?));
-        }
-        Ok(shown)
+        let page = root.join("docs/costs.md");
+        let text = std::fs::read_to_string(&page).context("cannot read docs/costs.md")?;
+        let text = with_part(&text, self.name, &self.tables(costs)).context("cannot update docs/costs.md")?;
+        let chart = root.join("docs/costs").join(format!("{}.svg", self.name));
+        Ok(vec![(chart, self.picture(costs).svg()), (page, text)])
     }
 
     /// In the order in which they were measured. Some are there in one circumstance only.
@@ -84,28 +80,6 @@ impl PriceList {
         Picture { title: self.title, circumstances: self.circumstances.map(|(_, name)| name), rows }
     }
 
-    /// Medians of a lone client, a column for each cluster that is one.
-    fn summary(&self, costs: &Costs) -> String {
-        let sizes = costs.sizes().into_iter().filter(|members| *members > 1);
-        let columns: Vec<_> = sizes
-            .flat_map(|members| self.circumstances.map(|(circumstance, name)| (members, circumstance, name)))
-            .collect();
-        let mut table = format!("| {} |", self.call);
-        for (members, _, name) in &columns {
-            write!(table, " {members} members, {name} |").expect("a String takes all");
-        }
-        write!(table, "\n|---|{}", "---|".repeat(columns.len())).expect("a String takes all");
-        for choice in self.choices(costs) {
-            write!(table, "\n| {choice} |").expect("a String takes all");
-            for (members, circumstance, _) in &columns {
-                let figure = costs.price(*members, *circumstance, choice);
-                let shown = figure.map_or("–".to_owned(), |figure| milliseconds(figure.lone.p50_us / 1e3) + " ms");
-                write!(table, " {shown} |").expect("a String takes all");
-            }
-        }
-        table
-    }
-
     /// Everything that was measured.
     fn tables(&self, costs: &Costs) -> String {
         let mut text = costs.conditions();
@@ -118,7 +92,7 @@ impl PriceList {
                 let title = if members == 1 { "1 member".to_owned() } else { format!("{members} members, {name}") };
                 write!(
                     text,
-                    "\n\n### {}s: {title}\n\n| {} | p50 ms | p99 ms | beside the first | {} clients: per second | p50 ms | p99 ms | beside the first |\n\
+                    "\n\n### {}s: {title}\n\n| {} | p50 ms | p99 ms | p50 ratio | {} clients: per second | p50 ms | p99 ms | p50 ratio |\n\
                      |---|---|---|---|---|---|---|---|",
                     self.call, self.call, costs.crowd
                 )
