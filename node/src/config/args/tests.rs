@@ -291,6 +291,9 @@ peer-transport-security: {<<: *tls, cert-file: p.pem}
     assert_eq!(from("").expect("empty").name, "default");
     for (file, part) in [
         ("snapshot-count: 1.5", "snapshot-count"),
+        ("a:\n\tb: c", "line 2 is indented with a tab"),
+        ("name:\u{a0}a", "non-breaking space"),
+        ("```yaml\nname: a\n```", "Markdown"),
         ("lease-reads: maybe", "lease-reads"),
         ("name: a\n---\nname: b", "more than one"),
         ("name: a\n  b: c", "line 2"),

@@ -7,7 +7,7 @@ pub(super) fn mapping(text: &str) -> Result<Map<String, Value>, String> {
     let mut found = None;
     for document in serde_yaml_ng::Deserializer::from_str(text) {
         let keys: Option<Map<String, Value>> =
-            serde::Deserialize::deserialize(document).map_err(|error| error.to_string())?;
+            serde::Deserialize::deserialize(document).map_err(|error| explain(text, &error))?;
         if let Some(keys) = keys
             && found.replace(keys).is_some()
         {
@@ -17,6 +17,18 @@ pub(super) fn mapping(text: &str) -> Result<Map<String, Value>, String> {
     let mut keys = found.unwrap_or_default();
     merge(&mut keys);
     Ok(keys)
+}
+
+/// Adds the likely cause to a syntax error if the line looks correct in an editor.
+fn explain(text: &str, error: &serde_yaml_ng::Error) -> String {
+    let number = error.location().map_or(1, |at| at.line());
+    let cause = match text.lines().nth(number.saturating_sub(1)).unwrap_or_default() {
+        line if line.contains('\u{a0}') => "has a non-breaking space: use an ordinary space",
+        line if line.trim_start_matches(' ').starts_with('\t') => "is indented with a tab: use spaces",
+        line if line.starts_with("```") => "is a Markdown code fence: remove it",
+        _ => return error.to_string(),
+    };
+    format!("line {number} {cause} ({error})")
 }
 
 /// Expands `<<` keys. Explicit keys take precedence, then earlier sources.
