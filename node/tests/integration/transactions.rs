@@ -2,6 +2,8 @@
 //!
 //! `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions` goes on for longer (2 rounds).
 
+mod lost_clusters;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -160,6 +162,21 @@ async fn a_transaction_reads_compares_and_writes_in_two_clusters_or_in_none() {
     let request = pb::ExecuteRequest { client_id: client_id.clone(), shares: both("3", "4"), ..Default::default() };
     let known = transactions(here).execute(request).await.expect("known").into_inner();
     assert_eq!((known.state(), known.id), (TransactionState::Committed, first.id));
+}
+
+#[tokio::test]
+async fn a_learner_among_the_urls_of_a_participant_is_skipped() {
+    let mut cluster = Cluster::start(1, &[]);
+    let learner = cluster.add();
+    let add = etcd::MemberAddRequest { peer_ur_ls: vec![cluster.members[learner].peer_url()], is_learner: true };
+    until("the learner is added", || async { cluster.members[0].cluster().member_add(add.clone()).await.ok() }).await;
+    cluster.run(learner, "existing");
+    cluster.members[0].put_surely("k", "").await;
+    cluster.await_count(learner, 1).await;
+    let urls = [learner, 0].map(|at| format!("http://{}", cluster.members[at].client_address())).join(",");
+    let settings = [("participant/b".to_owned(), urls)].into();
+    cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect("it leads");
+    assert_eq!(reads_from_b(&cluster.members[0]).await, Some(()));
 }
 
 async fn reads_from_b(member: &Member) -> Option<()> {

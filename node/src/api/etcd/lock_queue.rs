@@ -207,7 +207,13 @@ impl Api {
             };
             if place.written.is_none() {
                 // It had no turn before, so it is this call's from now on. Once nobody stands before it, another call may have the turn.
-                place.written = self.take_over(&own, Some(&before)).await?;
+                // As in `await_turn`, the task owns the place, so the key is removed even if the call is cancelled meanwhile.
+                let (api, contender) = (self.clone(), contender.clone());
+                let taking = tokio::spawn(async move {
+                    let written = api.take_over(&own, Some(&before)).await;
+                    written.map(|written| Place { api, contender, written })
+                });
+                *place = taking.await.map_err(|_| status::of_call(CallError::Stopped))??;
                 continue;
             }
             let keys = [before.key.clone(), contender.key.clone()].map(KeyRange::one);

@@ -1,0 +1,167 @@
+//! Transactions whose coordinator or participant is restored from a backup or destroyed.
+
+use std::process::Command;
+
+use super::*;
+
+const COORDINATOR: usize = 0;
+const A: usize = 1;
+const B: usize = 2;
+const CLUSTERS: [&str; 3] = ["c", "a", "b"];
+const CLIENT_ID: &str = "00000000-0001-7000-8000-000000000001";
+/// A transaction of an unknown coordinator. It holds back the vote of `a`.
+const BLOCKER: &str = "1.1.1";
+
+/// A transaction that writes `x=new` in `a` and in `b`.
+struct StalledTransaction {
+    clusters: [Cluster; 3],
+    backups: tempfile::TempDir,
+    id: String,
+}
+
+fn request() -> pb::ExecuteRequest {
+    let shares = NAMES.map(|name| share(name, vec![], vec![put("x", "new")])).to_vec();
+    pb::ExecuteRequest { client_id: CLIENT_ID.to_owned(), shares, lock_wait_ms: 9_900, ..Default::default() }
+}
+
+fn run(command: &mut Command) -> (i32, String) {
+    let output = command.output().expect("it runs");
+    (output.status.code().expect("it exits"), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
+}
+
+impl StalledTransaction {
+    /// `b` has voted yes, and `a` waits for a lock.
+    async fn start() -> StalledTransaction {
+        let (clusters, backups) = (CLUSTERS.map(|_| Cluster::start(1, &[])), tempfile::tempdir().expect("a directory"));
+        introduce(&clusters, &CLUSTERS, "http").await;
+        let mut this = StalledTransaction { clusters, backups, id: String::new() };
+        let (mut a, to) = this.participant().await;
+        let share = Some(share("a", vec![], vec![get("x")]));
+        a.prepare(pb::PrepareRequest { id: BLOCKER.to_owned(), to, share, ..Default::default() })
+            .await
+            .expect("a vote");
+        let mut client = transactions(this.member(COORDINATOR));
+        tokio::spawn(async move { client.execute(request()).await });
+        this.id = until("b votes", || async { listed(&this.clusters[B]).await?.in_doubt.pop() }).await.id;
+        this
+    }
+
+    fn member(&self, at: usize) -> &Member {
+        &self.clusters[at].members[0]
+    }
+
+    async fn participant(&self) -> (ParticipantClient<Channel>, Option<pb::ClusterHistory>) {
+        let mut a = ParticipantClient::new(channel(self.member(A)));
+        let history = a.identify(pb::IdentifyRequest {}).await.expect("it answers").into_inner();
+        (a, Some(history))
+    }
+
+    /// Backs up and kills `b`, then lets `a` vote and commit.
+    async fn commit_without_b(&mut self) {
+        assert!(self.backup(B, "save").contains(&self.id), "the backup names the open transaction");
+        self.clusters[B].members[0].kill();
+        let (mut a, to) = self.participant().await;
+        a.decide(pb::DecideRequest { id: BLOCKER.to_owned(), to, commit: false }).await.expect("it is aborted");
+        until("a commits", || async { self.member(A).get("x").await.ok()? }).await;
+    }
+
+    fn url(&self, at: usize) -> String {
+        format!("http://{}", self.member(at).client_address())
+    }
+
+    fn backup(&self, at: usize, verb: &str) -> String {
+        let file = self.backups.path().join(CLUSTERS[at]);
+        let (code, output) = run(Command::new(env!("CARGO_BIN_EXE_quorate-backup"))
+            .args(["--endpoints", &self.url(at), verb])
+            .arg(file));
+        assert_eq!(code, 0, "{output}");
+        output
+    }
+
+    /// Restores a cluster at its old address. A `token` gives it another cluster ID.
+    async fn restore(&mut self, at: usize, token: Option<&str>) {
+        let cluster = &mut self.clusters[at];
+        if cluster.members[0].is_running() {
+            cluster.members[0].kill();
+        }
+        std::fs::remove_dir_all(cluster.data_dir(0)).expect("its data");
+        cluster.flags = token.iter().map(|token| format!("--initial-cluster-token={token}")).collect();
+        cluster.run(0, "new");
+        cluster.leader().await;
+        self.backup(at, "restore");
+    }
+
+    #[track_caller]
+    fn expect(&self, at: usize, words: &str, code: i32, text: &str) {
+        let words = words.replace("ID", &self.id);
+        let result = run(Command::new(env!("CARGO_BIN_EXE_quorate-tx"))
+            .args(["--endpoint", &self.url(at)])
+            .args(words.split(' ')));
+        assert!(result.0 == code && result.1.contains(text), "{words}: {result:?}");
+    }
+
+    async fn await_idle(&self, at: usize) {
+        until("nothing is open or in doubt", || async {
+            listed(&self.clusters[at]).await.filter(|listed| *listed == pb::ListTransactionsResponse::default())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_commit_is_completed_after_a_restore_whether_or_not_the_backup_holds_the_decision() {
+    for (holds_decision, token) in [(true, None), (true, Some("other")), (false, None), (false, Some("other"))] {
+        let mut stalled = StalledTransaction::start().await;
+        stalled.backup(COORDINATOR, "save");
+        stalled.commit_without_b().await;
+        if holds_decision {
+            stalled.backup(COORDINATOR, "save");
+        }
+        stalled.restore(COORDINATOR, token).await;
+        stalled.restore(B, token).await;
+        assert_eq!(stalled.member(B).get("x").await.unwrap().as_deref(), Some("new"));
+        stalled.await_idle(COORDINATOR).await;
+        let mut client = transactions(stalled.member(COORDINATOR));
+        let again = client.execute(request()).await.unwrap().into_inner();
+        assert_eq!((again.state(), &again.id), (TransactionState::Committed, &stalled.id));
+        // This one may have run between the backup and the restore.
+        let unknown = pb::ExecuteRequest { client_id: CLIENT_ID.replace("-0001-", "-0002-"), ..request() };
+        assert!(client.execute(unknown).await.unwrap_err().message().contains("too old"));
+        stalled.expect(COORDINATOR, "a: if x=new put x=next b: if x=new put x=next", 0, "COMMITTED");
+    }
+}
+
+#[tokio::test]
+async fn an_outcome_that_no_cluster_knows_waits_for_an_administrator() {
+    for (resolver, token) in [(COORDINATOR, None), (B, Some("other"))] {
+        let mut stalled = StalledTransaction::start().await;
+        assert_eq!(stalled.member(B).get("x").await.unwrap(), None, "an undecided write does not block reads");
+        stalled.backup(COORDINATOR, "save");
+        stalled.backup(B, "save");
+        stalled.restore(COORDINATOR, token).await;
+        stalled.restore(B, token).await;
+        assert!(stalled.member(B).put("x", "other").await.unwrap_err().message().contains(&stalled.id));
+        stalled.expect(COORDINATOR, "list", 0, "restored without its outcome");
+        stalled.expect(COORDINATOR, "show ID", 2, "put x=new");
+        stalled.expect(COORDINATOR, "resolve ID commit", 2, "never prepared");
+        stalled.expect(resolver, "resolve ID", 2, "give decision");
+        stalled.expect(resolver, "resolve ID abort", 1, "ABORT");
+        stalled.await_idle(COORDINATOR).await;
+        assert_eq!(stalled.member(B).get("x").await.unwrap(), None);
+        is_untouched(stalled.member(B), &["x"]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_destroyed_participant_can_be_abandoned_and_still_commits_if_it_returns() {
+    let mut stalled = StalledTransaction::start().await;
+    stalled.commit_without_b().await;
+    stalled.expect(COORDINATOR, "--gone a resolve ID", 2, "is reachable");
+    stalled.expect(COORDINATOR, "--gone b resolve ID abort", 2, "decided otherwise");
+    stalled.expect(COORDINATOR, "--gone b resolve ID", 0, "b (abandoned");
+    stalled.await_idle(COORDINATOR).await;
+    stalled.expect(COORDINATOR, "show ID", 0, "put x=new");
+    stalled.clusters[B].run(0, "new");
+    let first_read = until("b serves", || async { stalled.member(B).get("x").await.ok() }).await;
+    assert_eq!(first_read.as_deref(), Some("new"));
+}
