@@ -55,6 +55,8 @@ pub enum Feature {
     /// Transactions take fences, can be resolved without destroyed participants, and block compares of prepared writes.
     /// A retried request reports its first outcome under every replication policy.
     CombinedGuarantees,
+    /// A transaction may put keys directly after an open-ended delete that covers them.
+    ReplacedKeys,
     /// A backup is installed as one state, which begins a new incarnation.
     Restore,
 }
@@ -73,7 +75,7 @@ impl Feature {
             | Feature::Audit
             | Feature::LeaseRemainders
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
-            Feature::CombinedGuarantees | Feature::Restore => ClusterVersion::new(0, 2),
+            Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),
         }
     }
 }

@@ -374,7 +374,8 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
     if let Command::Guarded { guard, write } = command {
         return guard::execute(state, guard, write);
     }
-    if let Err(refused) = command.validate(Limits::APPLY) {
+    let may_replace_keys = state.require(Feature::ReplacedKeys).is_ok();
+    if let Err(refused) = command.validate(Limits { may_replace_keys, ..Limits::APPLY }) {
         return (Err(refused), Vec::new());
     }
     if command.grows() && !state.alarms.is_empty() {

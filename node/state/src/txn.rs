@@ -4,6 +4,7 @@
 //! state, all against the state before the transaction; it yields the branches to take or a refusal. The second
 //! executes them and cannot fail.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -114,12 +115,14 @@ pub(crate) struct RevisionWriter<'a, S> {
     state: &'a mut State<S>,
     main: i64,
     events: Vec<Event>,
+    /// Keys that a delete leaves to the puts that follow it. See [`Txn::replacing_puts`].
+    recreated: BTreeSet<Bytes>,
 }
 
 impl<'a, S: Store> RevisionWriter<'a, S> {
     pub fn new(state: &'a mut State<S>) -> RevisionWriter<'a, S> {
         let main = state.revision.checked_add(1).expect("revisions do not run out");
-        RevisionWriter { state, main, events: Vec::new() }
+        RevisionWriter { state, main, events: Vec::new(), recreated: BTreeSet::new() }
     }
 
     /// Ends the revision and gives its changes.
@@ -153,8 +156,13 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     /// Second pass.
     fn run(&mut self, txn: &Txn, branches: &mut std::vec::IntoIter<bool>) -> TxnResult {
         let succeeded = branches.next().expect("a branch is decided for every transaction executed");
-        let mut responses = Vec::with_capacity(branch(txn, succeeded).len());
-        for op in branch(txn, succeeded) {
+        let ops = branch(txn, succeeded);
+        let mut responses = Vec::with_capacity(ops.len());
+        for (at, op) in ops.iter().enumerate() {
+            if let TxnOp::DeleteRange(delete) = op {
+                let puts = Txn::replacing_puts(&ops[at..]).filter(|put| delete.range.contains(&put.key));
+                self.recreated.extend(puts.map(|put| put.key.clone()));
+            }
             responses.push(match op {
                 TxnOp::Range(range) => Response::Range(self.state.read(range, self.current())),
                 TxnOp::Put(put) => Response::Put(self.put(put)),
@@ -175,6 +183,8 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         // The key in use is shared; new bytes are copied, as a slice would keep the whole log entry in memory.
         let key = newest.as_ref().map_or_else(|| Bytes::copy_from_slice(&put.key), |newest| newest.key.clone());
         let prev = newest.filter(|newest| !newest.is_tombstone());
+        let lease_before = prev.as_ref().map_or(0, |prev| prev.lease);
+        let prev = if self.recreated.remove(&put.key) { None } else { prev };
         let value = match &prev {
             Some(prev) if put.ignore_value => prev.value.clone(),
             Some(_) | None => Bytes::copy_from_slice(&put.value),
@@ -188,7 +198,6 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
             version: prev.as_ref().map_or(0, |prev| prev.version) + 1,
             lease: prev.as_ref().filter(|_| put.ignore_lease).map_or(put.lease, |prev| prev.lease),
         };
-        let lease_before = prev.as_ref().map_or(0, |prev| prev.lease);
         self.state.leases.move_key(&version.key, lease_before, version.lease);
         self.append(version, prev.clone());
         PutResult { revision: self.main, prev_kv: prev.filter(|_| put.prev_kv) }
@@ -197,7 +206,9 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     pub fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeResult {
         let doomed: Vec<_> = self.state.store.scan(&delete.range, self.main).cloned().collect();
         for kv in &doomed {
-            self.bury(kv);
+            if !self.recreated.contains(&kv.key) {
+                self.bury(kv);
+            }
         }
         let deleted = as_i64(doomed.len());
         let prev_kvs = if delete.prev_kv { doomed } else { Vec::new() };
