@@ -105,7 +105,11 @@ impl<S> View<S> {
         if record.is_none() && id.number <= catalog.highest_abandoned() {
             return Fate::Unknowable;
         }
-        let newest = catalog.transaction_number_at(self.applied_index());
-        fate_of(id, catalog.own_history(cluster), asker, newest, record.as_ref())
+        // A cluster that was bootstrapped again with the same flags has its predecessor's history until it is restored. Only a
+        // later finished record shows that this cluster could have issued the number to another one and forgotten it.
+        let own = catalog.own_history(cluster);
+        let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
+        let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };
+        fate_of(id, own, asker, newest, record.as_ref())
     }
 }

@@ -174,6 +174,13 @@ fn commands_proposed_before_a_restore_are_refused() {
 }
 
 #[test]
+fn a_cluster_that_awaits_its_restore_presumes_no_abort() {
+    let (_, [id, ..]) = backup();
+    let empty = View::of(State { applied_index: 1_000, ..TestCoordinator::new(2).0 });
+    assert_eq!(empty.fate(OLD.cluster, id, ClusterHistory { cluster: 2, ..OLD }), Fate::Unknowable);
+}
+
+#[test]
 fn a_damaged_export_is_rejected_or_usable() {
     let (exported, _) = backup();
     assert!((1..exported.len()).all(|len| describe_transactions(&exported.slice(..len)).is_err()));
