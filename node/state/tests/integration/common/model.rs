@@ -102,19 +102,6 @@ impl Model {
     fn decide(&mut self, WriteDecision { index, is_executed, report }: &WriteDecision) -> Answered {
         let Some(pending) = self.pending.remove(index) else { return (Err(StateError::NoPendingWrite), Vec::new()) };
         let (outcome, made) = match &*pending.write {
-            Command::Guarded { guard: guard @ Guard { request: Some(id), .. }, write }
-                if !is_executed && self.cluster_version >= ClusterVersion::new(0, 2) =>
-            {
-                let is_new = self.leases.contains_key(&id.session)
-                    && id.number > 0
-                    && !self.requests.contains_key(&(id.session, id.number));
-                let is_twin = |other: &PendingWrite| matches!(&*other.write, Command::Guarded { guard, .. } if guard.request == Some(*id));
-                match (is_new, self.pending.values().any(is_twin)) {
-                    (false, _) => self.guarded(guard, write),
-                    (true, true) => (Err(StateError::AttemptPending), Vec::new()),
-                    (true, false) => (Err(StateError::RolledBack), Vec::new()),
-                }
-            }
             _ if !is_executed => (Err(StateError::RolledBack), Vec::new()),
             Command::Guarded { guard, write } => self.guarded(guard, write),
             write => self.whole(write),
