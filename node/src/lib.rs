@@ -12,6 +12,7 @@ pub mod features;
 #[doc(hidden)]
 pub mod fuzzing;
 mod mailbox;
+pub mod recovery;
 pub mod replica;
 pub mod startup;
 mod storage;

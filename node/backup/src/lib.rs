@@ -1,20 +1,38 @@
-//! Backups: all keys of one moment in one file, in the format of etcd's own snapshots.
+//! Backups: the state of one moment in one file, in the format of etcd's snapshots.
 //!
-//! The file is a bbolt database followed by the SHA-256 of its bytes. [`Backup`] makes one of a view, page by page as it
-//! is sent, so no member needs room for it. [`BackupFile`] reads one, whoever made it, and trusts nothing in it.
+//! The file is a bbolt database followed by the SHA-256 of its bytes. It has etcd's buckets for versions, leases and the
+//! compact revision, and a [`BackupExtension`] with its origin, settings, registers and transactions. [`Backup`] produces
+//! it page by page, so a member needs no disk space for it. [`BackupFile`] reads one and trusts nothing in it.
 //!
-//! What is in it: every version kept of every key, the leases and the compact revision, as etcd keeps them. What only
-//! Quorate knows is not: answers to repeated requests, transactions in doubt, quorum registers.
-//!
-//! [`save`] fetches one from a cluster, and [`restore`] writes the keys of such a file into a cluster that runs, through its API.
+//! [`save`] fetches a backup from a cluster, and [`restore`] installs one in a running cluster.
 
 mod bolt;
+pub mod directory;
+mod extension;
 mod file;
+mod pages;
 mod records;
+mod replay;
 mod restore;
+mod retry;
 mod save;
 
+pub use extension::{BackupExtension, BackupOrigin};
 pub use file::{BackupError, BackupFile, Living, SavedVersion};
 pub use records::{Backup, STORAGE_VERSION};
-pub use restore::{RestoreOptions, Restored, restore};
-pub use save::{Contents, PIECE_WITHIN, UNFINISHED, file_name, save};
+pub use restore::{RestoreOptions, Restored, lease_warning, restore};
+pub use save::{Contents, file_name, save, write};
+
+/// The fuzzing entry point: whatever the reader accepts must install as a state that survives a checkpoint.
+///
+/// # Panics
+/// If it does not.
+#[doc(hidden)]
+pub fn fuzz(bytes: &[u8]) {
+    use quorate_state::{Machine, RestorePlan};
+    let Ok(file) = BackupFile::read(Box::new(bytes.to_vec()), bytes.len() as u64, true) else { return };
+    let Ok((image, source)) = file.living().and_then(|living| Ok((living.image()?, living.source()))) else { return };
+    if let Ok(machine) = Machine::restored(image, &RestorePlan { source, ..RestorePlan::default() }, 1) {
+        Machine::restore(machine.view().snapshot_chunks(b"")).expect("an installed state can be loaded again");
+    }
+}

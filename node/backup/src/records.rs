@@ -9,6 +9,7 @@ use quorate_state::{KeyValue, View};
 use ring::digest::{Context, SHA256};
 
 use crate::bolt::{Bucket, BucketEntries, Database};
+use crate::extension::{self, BackupExtension};
 
 pub const KEYS: &str = "key";
 pub const META: &str = "meta";
@@ -18,6 +19,7 @@ const EMPTY_BEFORE: [&str; 5] = ["alarm", "auth", "authRoles", "authUsers", "clu
 const EMPTY_BETWEEN: [&str; 2] = ["members", "members_removed"];
 
 pub const COMPACTED: &str = "finishedCompactRev";
+pub const COMPACTING: &str = "scheduledCompactRev";
 
 /// Two numbers and what is between them.
 pub const REVISION_BYTES: usize = 17;
@@ -36,18 +38,22 @@ pub struct Backup {
 
 impl Backup {
     /// Takes time in proportion to the number of versions kept.
-    pub fn of(view: &View) -> Backup {
+    pub fn of(view: &View, extension: BackupExtension) -> Backup {
         let keys = Versions(view.versions());
         let leases = view.leases().iter().map(|(id, lease)| {
             let stored = SavedLease { id, ttl: lease.ttl, remaining_ttl: 0 };
-            (id.to_be_bytes().to_vec(), stored.encode_to_vec())
+            (id.to_be_bytes().to_vec(), stored.encode_to_vec().into())
         });
+        // Negative IDs sort last as bytes.
+        let mut leases: Vec<_> = leases.collect();
+        leases.sort_unstable();
         let bucket = |name, entries: Few| Bucket { name, entries: Box::new(entries) };
         let mut buckets: Vec<Bucket> = EMPTY_BEFORE.map(|name| bucket(name, Few::default())).into();
         buckets.push(Bucket { name: KEYS, entries: Box::new(keys) });
-        buckets.push(bucket(LEASES, Few(leases.collect())));
+        buckets.push(bucket(LEASES, Few(leases)));
         buckets.extend(EMPTY_BETWEEN.map(|name| bucket(name, Few::default())));
         buckets.push(bucket(META, meta(view)));
+        buckets.push(bucket(extension::BUCKET, Few(extension.into_entries())));
         Backup { database: Database::new(buckets) }
     }
 
@@ -90,11 +96,11 @@ fn meta(view: &View) -> Few {
         if !view.compaction_pending() {
             entries.push((COMPACTED, compacted.clone()));
         }
-        entries.push(("scheduledCompactRev", compacted));
+        entries.push((COMPACTING, compacted));
     }
     entries.push(("storageVersion", STORAGE_VERSION.into()));
     entries.push(("term", view.applied_term().to_be_bytes().to_vec()));
-    Few(entries.into_iter().map(|(key, value)| (key.into(), value)).collect())
+    Few(entries.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
 }
 
 /// The key of a version in the file: its revision, so that versions lie in the order in which they were made.
@@ -135,7 +141,7 @@ pub struct SavedLease {
 
 /// Entries that are there already.
 #[derive(Default, Debug)]
-struct Few(Vec<(Vec<u8>, Vec<u8>)>);
+struct Few(Vec<(Vec<u8>, Bytes)>);
 
 impl BucketEntries for Few {
     fn len(&self) -> usize {
@@ -159,17 +165,15 @@ impl BucketEntries for Few {
 #[derive(Debug)]
 struct Versions(Vec<Arc<KeyValue>>);
 
-impl Versions {
-    fn value(&self, at: usize) -> mvccpb::KeyValue {
-        let version = &self.0[at];
-        mvccpb::KeyValue {
-            key: version.key.clone(),
-            create_revision: version.create_revision,
-            mod_revision: if version.is_tombstone() { 0 } else { version.mod_revision },
-            version: version.version,
-            value: version.value.clone(),
-            lease: version.lease,
-        }
+/// A version as etcd stores it.
+pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
+    mvccpb::KeyValue {
+        key: version.key.clone(),
+        create_revision: version.create_revision,
+        mod_revision: if version.is_tombstone() { 0 } else { version.mod_revision },
+        version: version.version,
+        value: version.value.clone(),
+        lease: version.lease,
     }
 }
 
@@ -179,7 +183,7 @@ impl BucketEntries for Versions {
     }
 
     fn lengths(&self, at: usize) -> (usize, usize) {
-        (REVISION_BYTES + usize::from(self.0[at].is_tombstone()), self.value(at).encoded_len())
+        (REVISION_BYTES + usize::from(self.0[at].is_tombstone()), stored(&self.0[at]).encoded_len())
     }
 
     fn put_key(&self, at: usize, out: &mut BytesMut) {
@@ -188,6 +192,6 @@ impl BucketEntries for Versions {
     }
 
     fn put_value(&self, at: usize, out: &mut BytesMut) {
-        self.value(at).encode(out).expect("a buffer that grows takes everything");
+        stored(&self.0[at]).encode(out).expect("a buffer that grows takes everything");
     }
 }

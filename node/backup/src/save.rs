@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use ring::digest::{self, SHA256};
@@ -17,20 +17,24 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::file::{BackupError, BackupFile};
+use crate::records::Backup;
 
 /// A member that is frozen never ends.
 pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 /// At the end of a file's name until it is whole.
 pub const UNFINISHED: &str = ".part";
+const WRITE_BYTES: usize = 1 << 20;
 
 /// What a backup has. Clusters whose backups have the same checksum have the same keys and values, whatever their revisions.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub keys: usize,
-    revision: i64,
+    pub revision: i64,
     checksum: u64,
     versions: u64,
     bytes: u64,
+    /// See [`BackupFile::warnings`].
+    pub warnings: Vec<String>,
 }
 
 impl Contents {
@@ -52,13 +56,13 @@ impl Contents {
             checksum ^= u64::from_le_bytes(begin);
         }
         let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());
-        Ok(Contents { keys, revision, checksum, versions, bytes: file.size_bytes() })
+        Ok(Contents { keys, revision, checksum, versions, bytes: file.size_bytes(), warnings: file.warnings() })
     }
 }
 
 impl fmt::Display for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Contents { keys, revision, checksum, versions, bytes } = self;
+        let Contents { keys, revision, checksum, versions, bytes, warnings: _ } = self;
         write!(
             f,
             "{keys} keys at revision {revision}, checksum {checksum:016x} ({versions} versions, {} kB)",
@@ -81,12 +85,46 @@ pub fn file_name(begin: &str, now: OffsetDateTime) -> String {
 /// # Errors
 /// The member refuses or ends, or the file cannot be written.
 pub async fn save(channel: Channel, path: &Path, consistency: &str) -> Result<Contents> {
-    let mut unfinished = path.as_os_str().to_owned();
-    unfinished.push(UNFINISHED);
-    let unfinished = PathBuf::from(unfinished);
-    let written = fetch(channel, &unfinished, consistency).await;
+    publish(path, fetch(channel, &partial(path), consistency).await)
+}
+
+/// Like [`save`], for a backup that was made in this process.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write(backup: &Backup, path: &Path) -> Result<Contents> {
+    let written = create(&partial(path)).and_then(|mut file| {
+        backup.pieces(WRITE_BYTES).try_for_each(|piece| file.write_all(&piece))?;
+        file.sync_all()
+    });
+    publish(path, written.context("it cannot be written"))
+}
+
+fn partial(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(UNFINISHED);
+    name.into()
+}
+
+/// Claims a name by creating its partial file. False if another save has or had it.
+pub fn reserve(path: &Path) -> io::Result<bool> {
+    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial(path)) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+        Ok(_) if path.exists() => fs::remove_file(partial(path)).map(|()| false),
+        created => created.map(|_| true),
+    }
+}
+
+/// Verifies the partial file and renames it, or removes it.
+fn publish(path: &Path, written: Result<()>) -> Result<Contents> {
+    let unfinished = partial(path);
     let contents = written.and_then(|()| Ok(Contents::of(&BackupFile::open(&unfinished, false)?)?));
     let contents = contents.and_then(|contents| {
+        let has_keys = |old: BackupFile| old.versions().next().is_some();
+        ensure!(
+            contents.revision > 1 || !BackupFile::open(path, true).is_ok_and(has_keys),
+            "the cluster has never held a key, and the existing file has some: check --endpoints, or choose another file"
+        );
         fs::rename(&unfinished, path)?;
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(directory)?.sync_all()?;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_backup::{Backup, BackupError, BackupFile, SavedVersion};
+use quorate_backup::{Backup, BackupError, BackupExtension, BackupFile, SavedVersion};
 use quorate_state::command::{DeleteRange, KeyRange, Put};
 use quorate_state::{Command, Machine, View};
 use tempfile::NamedTempFile;
@@ -43,6 +43,8 @@ fn view_after(changes: &[Change]) -> View {
         index += 1;
         machine.apply(index, 1, Some(&command));
     };
+    apply(&mut machine, Command::ClusterVersion(quorate_state::ClusterVersion::SPOKEN));
+    apply(&mut machine, Command::LeaseGrant { id: -1, ttl: 60 });
     for id in [1, 2] {
         apply(&mut machine, Command::LeaseGrant { id, ttl: 60 * id });
     }
@@ -64,7 +66,7 @@ fn view_after(changes: &[Change]) -> View {
 }
 
 fn written(view: &View) -> Vec<u8> {
-    let backup = Backup::of(view);
+    let backup = Backup::of(view, BackupExtension::new(view, 1, [("r".into(), "1".into())].into(), Vec::new()));
     let pieces = backup.pieces(PIECE_BYTES).inspect(|piece| assert!(piece.len() <= PIECE_BYTES));
     let bytes: Vec<u8> = pieces.flatten().collect();
     assert_eq!(bytes.len() as u64, backup.size_bytes() + CHECKSUM_BYTES as u64);
@@ -93,6 +95,8 @@ proptest! {
             key: version.key.clone(),
             value: version.value.clone(),
             made_at: (version.mod_revision, i64::from(version.sub_revision)),
+            create_revision: version.create_revision,
+            version: version.version,
             lease: version.lease,
             is_deletion: version.is_tombstone(),
         });
@@ -126,7 +130,7 @@ proptest! {
         let changed = file(&damaged);
         prop_assert_eq!(versions(changed.path(), false).is_err(), damaged != whole);
         // Without its checksum, what is found may be wrong, but it comes to an end.
-        let _ = versions(changed.path(), true);
+        quorate_backup::fuzz(&damaged);
         let short = file(&whole[..cut.index(whole.len())]);
         prop_assert!(versions(short.path(), false).is_err());
     }
@@ -140,4 +144,16 @@ fn other_files_are_told_from_backups() {
     let whole = written(&view_after(&[]));
     assert!(refused(&whole[..whole.len() - CHECKSUM_BYTES]).contains("--skip-hash-check"));
     assert_eq!(versions(file(&whole).path(), false).unwrap(), []);
+}
+
+#[test]
+fn a_backup_of_a_newer_release_is_refused() {
+    let view = view_after(&[]);
+    for (format, minor) in [(1, 0), (0, 1)] {
+        let mut extension = BackupExtension::new(&view, 1, [].into(), Vec::new());
+        let origin = extension.origin.as_mut().unwrap();
+        (origin.format, origin.minor) = (origin.format + format, origin.minor + minor);
+        let bytes: Vec<u8> = Backup::of(&view, extension).pieces(PIECE_BYTES).flatten().collect();
+        assert!(matches!(versions(file(&bytes).path(), false), Err(BackupError::Newer(_))));
+    }
 }

@@ -27,7 +27,7 @@ pub(crate) use preallocation::Spare;
 pub use preallocation::VolumeSpace;
 
 /// Name of the file with the two meta slots. It is created last: a directory without it never promised anything.
-pub(crate) const META_NAME: &str = "meta";
+pub const META_NAME: &str = "meta";
 /// Files under this suffix are unfinished and removed at open.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";

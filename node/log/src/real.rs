@@ -26,6 +26,7 @@ pub struct RealDisk {
     _lock: Option<File>,
     files: BTreeMap<FileId, File>,
     next_file: u32,
+    is_read_only: bool,
 }
 
 impl RealDisk {
@@ -46,13 +47,40 @@ impl RealDisk {
             _lock: Some(lock),
             files: BTreeMap::new(),
             next_file: 0,
+            is_read_only: false,
         })
     }
 
     /// A second handle for a process that holds the lock already: a scrub reads files nobody writes any more.
     pub fn beside(dir: &Path) -> io::Result<RealDisk> {
         let dir_handle = File::open(dir)?;
-        Ok(RealDisk { dir: dir.to_path_buf(), dir_handle, _lock: None, files: BTreeMap::new(), next_file: 0 })
+        Ok(RealDisk {
+            dir: dir.to_path_buf(),
+            dir_handle,
+            _lock: None,
+            files: BTreeMap::new(),
+            next_file: 0,
+            is_read_only: false,
+        })
+    }
+
+    /// Opens files for reading only, so the volume may be mounted read-only. Takes no lock.
+    pub fn read_only(dir: &Path) -> io::Result<RealDisk> {
+        Ok(RealDisk { is_read_only: true, ..RealDisk::beside(dir)? })
+    }
+
+    /// Makes [`RealDisk::open_dir`] fail until this is dropped.
+    ///
+    /// # Errors
+    /// `WouldBlock` when a process holds the directory.
+    pub fn exclude_writers(&mut self) -> io::Result<()> {
+        let lock = match File::open(self.dir.join(LOCK_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened?,
+        };
+        flock(&lock, FlockOperation::NonBlockingLockShared)?;
+        self._lock = Some(lock);
+        Ok(())
     }
 
     fn file(&self, file: FileId) -> io::Result<&File> {
@@ -84,7 +112,7 @@ impl Disk for RealDisk {
     }
 
     fn open(&mut self, name: &str) -> io::Result<FileId> {
-        let file = OpenOptions::new().read(true).write(true).open(self.dir.join(name))?;
+        let file = OpenOptions::new().read(true).write(!self.is_read_only).open(self.dir.join(name))?;
         Ok(self.keep(file))
     }
 
@@ -127,6 +155,10 @@ impl Disk for RealDisk {
     }
 
     fn sync_and_forget(&mut self, file: FileId) -> io::Result<()> {
+        // Some read-only file systems refuse a flush.
+        if self.is_read_only {
+            return Ok(());
+        }
         let handle = self.file(file)?;
         fdatasync(handle)?;
         Ok(fadvise(handle, 0, None, Advice::DontNeed)?)

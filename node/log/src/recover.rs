@@ -4,7 +4,7 @@
 //! files that were never finished or were dropped before.
 
 use bytes::Bytes;
-use quorate_raft::types::{Entry, HardState, SnapshotMeta};
+use quorate_raft::types::{Entry, HardState, Recovered, SnapshotMeta};
 
 use crate::disk::{Disk, FileId};
 use crate::error::{DirectoryOwner, LogError};
@@ -110,6 +110,30 @@ pub(crate) fn recover<D: Disk>(
         next_generation: newest.generation.saturating_add(step),
         has_reserve,
     })
+}
+
+/// Reads a log without changing it. A torn last batch is left out. The result is not fit to vote with.
+///
+/// # Errors
+/// `Missing`, `Format`, `Corrupt`, `Io`.
+pub fn read_log<D: Disk>(disk: &mut D) -> Result<(DirectoryOwner, Recovered), LogError> {
+    let names = disk.list().map_err(failed("listing", "."))?;
+    if !names.iter().any(|name| name == META_NAME) {
+        return Err(LogError::Missing);
+    }
+    let (_, newest) = check_meta(&read_meta(disk)?, None)?;
+    let (ids, mut replay, mut tail) = (live_segments(&names)?, Replay::default(), None);
+    for id in &ids {
+        let mut walk = Walk::read(disk, &Options::new(0), *id, &newest.identity, tail.as_ref())?;
+        disk.close(walk.tail.file);
+        replay.segments.open(*id);
+        walk.replay(&mut replay)?;
+        walk.end(ids.last() == Some(id), &newest, false)?;
+        tail = Some(walk.tail);
+    }
+    let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file is left"))?;
+    let (snapshot, entries, hard) = conclude(replay.mark, replay.entries, replay.hard, &tail)?;
+    Ok((newest.identity, Recovered { hard, snapshot, entries, incarnation: newest.identity.incarnation }))
 }
 
 pub(crate) fn corrupt(file: &str, offset_bytes: u64, what: impl Into<String>) -> LogError {

@@ -20,7 +20,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{Index, Term, Time};
-use quorate_state::{Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX};
+use quorate_state::{
+    Catalog, Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX,
+};
 
 const SECOND_US: u64 = 1_000_000;
 /// Most time that passes for leases between two looks.
@@ -68,6 +70,7 @@ pub struct Lessor {
     /// The state last looked at.
     applied: Index,
     leases: Leases,
+    catalog: Catalog,
     looked: Time,
     clock_us: u64,
     countdowns: BTreeMap<i64, Countdown>,
@@ -94,6 +97,7 @@ impl Lessor {
         // Callers overtake each other; what an older state lacks is not gone.
         if overview.applied_index() > self.applied {
             self.applied = overview.applied_index();
+            self.catalog = overview.catalog().clone();
             self.may_note = overview.require(Feature::LeaseRemainders).is_ok();
             let before = std::mem::replace(&mut self.leases, overview.leases().clone());
             for (id, lease) in overview.leases().changes_since(&before) {
@@ -142,9 +146,9 @@ impl Lessor {
         self.countdowns.get(&id).filter(|countdown| !countdown.is_expiring)
     }
 
-    /// Gives a lease its full time again. None if there is no such lease, or if it is about to end.
+    /// Gives a lease its full time again. None if there is no such lease, or if it is about to end or predates a restore.
     pub fn renew(&mut self, id: i64) -> Option<Renewal> {
-        let Countdown { lease, noted, .. } = *self.live(id)?;
+        let Countdown { lease, noted, .. } = *self.live(id).filter(|live| !self.catalog.is_inherited(live.lease))?;
         self.stop(id);
         self.start(id, lease, None);
         if let Some(countdown) = self.countdowns.get_mut(&id) {

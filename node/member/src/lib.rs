@@ -102,6 +102,7 @@ mod quota;
 mod reads;
 pub mod replication;
 mod requests;
+pub mod salvage;
 mod stopping;
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};

@@ -143,6 +143,15 @@ impl<D: Disk> RegisterFile<D> {
             disk.close(written.0);
             install(&mut disk)?;
         }
+        RegisterFile::load(disk, owner, take)
+    }
+
+    /// Reads the existing file without changing it.
+    pub(crate) fn load(
+        mut disk: D,
+        owner: RegisterOwner,
+        take: &mut dyn FnMut(RegisterRecord),
+    ) -> Result<RegisterFile<D>, RegisterError> {
         let file = disk.open(NAME)?;
         // What a process that died had not flushed is in the page cache, and may never reach the medium.
         disk.sync_and_forget(file)?;

@@ -1,5 +1,8 @@
 //! A replica with its disk: a reply leaves only when what it says is durable.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use quorate_log::Disk;
 
 use crate::file::{RegisterError, RegisterFile, RegisterOwner};
@@ -75,4 +78,14 @@ impl<D: Disk> Keeper<D> {
     pub fn into_disk(self) -> D {
         self.file.into_disk()
     }
+}
+
+/// The newest value of each register on a member's disk. Changes nothing.
+///
+/// # Errors
+/// The file is missing, damaged or another member's.
+pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> Result<BTreeMap<Bytes, Bytes>, RegisterError> {
+    let mut replica = Replica::default();
+    RegisterFile::load(disk, owner, &mut |record| replica.restore(record))?;
+    Ok(replica.into_values())
 }

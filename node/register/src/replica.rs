@@ -221,6 +221,10 @@ impl Replica {
         }
     }
 
+    pub(crate) fn into_values(self) -> BTreeMap<Bytes, Bytes> {
+        self.registers.into_iter().map(|(key, stamped)| (key, stamped.value)).collect()
+    }
+
     /// Everything, as it has to be on disk.
     pub(crate) fn records(&self) -> impl Iterator<Item = RegisterRecord> {
         let stored = self.registers.iter();

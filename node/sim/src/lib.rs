@@ -39,6 +39,7 @@ pub mod net;
 pub mod oracle;
 mod process;
 pub mod promises;
+mod recovery;
 mod registers;
 mod replicas;
 pub mod rng;

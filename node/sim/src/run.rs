@@ -246,6 +246,7 @@ fn life(world: &mut World, faults: &mut Faults, rng: &mut Rng, until: u64) -> Re
     world.start()?;
     world.schedule_fault(1_000_000);
     world.run(until, &mut |world| faults.next(world))?;
+    world.check_recovery()?;
     heal(world, rng)?;
     serve(world)?;
     converge(world)?;

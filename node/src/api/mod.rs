@@ -102,6 +102,7 @@ pub struct Listeners {
 /// Limits and intervals of the services.
 #[derive(Clone, Debug)]
 pub struct Options {
+    pub data_dir: std::path::PathBuf,
     pub max_request_bytes: usize,
     pub limits: Limits,
     pub election_timeout: Duration,
@@ -116,6 +117,7 @@ pub struct Options {
 impl Options {
     pub fn from_args(args: &Args) -> Options {
         Options {
+            data_dir: args.data_dir.clone(),
             max_request_bytes: args.max_request_bytes,
             limits: Limits { txn_ops_max: args.max_txn_ops, may_replace_keys: true },
             election_timeout: Duration::from_millis(args.election_timeout),

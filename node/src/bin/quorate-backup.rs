@@ -1,23 +1,28 @@
-//! Backups from a shell or a pod: saves, checks and restores them. `etcdctl snapshot save` makes the same file.
+//! Saves, checks and restores backups, and inspects the data directories of stopped members.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, Subcommand};
-use quorate_backup::{BackupFile, Contents, PIECE_WITHIN, RestoreOptions, UNFINISHED, file_name, restore};
+use quorate_backup::{BackupFile, Contents, RestoreOptions, directory, restore};
 use quorate_node::dial::{self, TlsFiles};
-use time::OffsetDateTime;
+use quorate_node::recovery::survivor::Survivor;
+use serde_json::{Value, json};
 
 const HELP: &str = "\
-quorate-backup save orders.db                     all keys of this moment, in one file
-quorate-backup save /backups --keep 7             a file named by the time, and no more than 7 of them
-quorate-backup check orders.db                    reads all of it, and says what is in it
-quorate-backup --endpoints http://10.0.2.1:2379 restore orders.db     into a new cluster
+Examples:
+  quorate-backup save orders.db
+  quorate-backup save /backups --keep 7
+  quorate-backup save --data-dir /var/lib/quorate orders.db
+  quorate-backup check orders.db
+  quorate-backup --endpoints http://10.0.2.1:2379 restore orders.db
 
-The file is a snapshot of etcd: `etcdctl snapshot save` makes it too, `etcdutl snapshot restore` makes an etcd of it, and `restore` takes those
-of etcd. Versions of before, answers to repeated requests and transactions in doubt are not restored.";
+A backup is an etcd snapshot that also holds settings, registers and open transactions. `etcdctl snapshot save` writes
+the same file, `etcdutl` reads it, and `restore` accepts snapshots of etcd. Older versions of keys are not restored.";
+
+/// Bounds the output of `inspect`, so that it fits into a container's termination message of 4,096 bytes.
+const SUMMARY_WARNINGS_BYTES: usize = 1_500;
 
 /// Saves and restores the keys of a cluster.
 #[derive(Parser, Debug)]
@@ -47,22 +52,13 @@ struct BackupArgs {
 
 #[derive(Subcommand, Debug)]
 enum BackupCommand {
-    /// Write all keys of this moment into a file. It appears once it is whole and was read back
-    Save {
-        /// The file, or a directory, where it is named by the time
-        #[arg(value_name = "FILE|DIRECTORY")]
-        to: PathBuf,
-        /// In a directory: remove all but this many of the newest, once the new one is there
-        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-        keep: Option<u32>,
-        /// What must be in it. `linearizable`: everything acknowledged before; `eventual`: what the member asked has, which is all there is
-        /// once it has lost the others
-        #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
-        consistency: String,
-    },
-    /// Read a file to its end and say what is in it
+    /// Write a backup. The file appears only when it is complete and verified
+    Save(SaveArgs),
+    /// Verify a backup and summarize it
     Check(FileArgs),
-    /// Write the keys of a file into a cluster that has none
+    /// Show what a stopped member's data directory, or a backup, would restore
+    Inspect(InspectArgs),
+    /// Install a backup in a running cluster
     Restore {
         #[command(flatten)]
         file: FileArgs,
@@ -72,93 +68,117 @@ enum BackupCommand {
 }
 
 #[derive(Args, Debug)]
+struct SaveArgs {
+    /// The file, or a directory in which the file is named by the time
+    #[arg(value_name = "FILE|DIRECTORY")]
+    to: PathBuf,
+    /// In a directory: keep this many backups of this cluster, and remove its older ones
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// `linearizable` includes every acknowledged write and needs a quorum. `eventual` falls back to everything that the
+    /// member has in its log
+    #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
+    consistency: String,
+    /// Read the data directory of a stopped member instead of connecting to a cluster
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["consistency", "keep"])]
+    data_dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
 struct FileArgs {
-    /// The file, or a directory that `save` wrote into, for the newest in it
+    /// The file, or a directory of backups to take the newest from
     #[arg(value_name = "FILE|DIRECTORY")]
     file: PathBuf,
-    /// Take a file that has no checksum, as those from a data directory of etcd (member/snap/db)
+    /// Accept a file without a checksum, such as member/snap/db from a data directory of etcd
     #[arg(long)]
     skip_hash_check: bool,
 }
 
+#[derive(Args, Debug)]
+struct InspectArgs {
+    /// A data directory, a backup file, or a directory of backups
+    path: PathBuf,
+    /// Print one JSON object
+    #[arg(long)]
+    json: bool,
+    /// Also write the output to this file
+    #[arg(long, value_name = "FILE")]
+    output_file: Option<PathBuf>,
+}
+
 impl FileArgs {
-    /// Says which, as a directory has several.
     fn open(&self) -> Result<(PathBuf, BackupFile)> {
-        let path = match self.file.is_dir() {
-            true => {
-                let newest = backups(&self.file)?.into_iter().next();
-                let wanted = || format!("{}: nothing in it is called {NAME_BEGIN}-TIME.db", self.file.display());
-                self.file.join(newest.with_context(wanted)?)
-            }
-            false => self.file.clone(),
-        };
+        let path = directory::resolve(&self.file)?;
         let file = BackupFile::open(&path, self.skip_hash_check).with_context(|| path.display().to_string())?;
         Ok((path, file))
     }
 }
 
-/// What a directory of backups has, besides what others put there.
-const NAME_BEGIN: &str = "quorate";
-
-/// The names that `save` gave among these, newest first.
-fn newest_first(names: impl Iterator<Item = String>) -> Vec<String> {
-    let is_one = |name: &String| {
-        let time = name.strip_prefix(NAME_BEGIN).and_then(|name| name.strip_prefix('-')?.strip_suffix(".db"));
-        time.is_some_and(|time| time.len() == 16 && time.starts_with(|first: char| first.is_ascii_digit()))
-    };
-    let mut names: Vec<_> = names.filter(is_one).collect();
-    names.sort_unstable_by(|a, b| b.cmp(a));
-    names
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
 }
 
-fn backups(directory: &Path) -> Result<Vec<String>> {
-    let entries = fs::read_dir(directory).with_context(|| directory.display().to_string())?;
-    Ok(newest_first(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok())))
-}
-
-/// Removes what a save that was killed left in a directory. One that goes on writes again and again.
-fn remove_unfinished(directory: &Path) -> Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let is_one = name.starts_with(NAME_BEGIN) && name.ends_with(UNFINISHED);
-        if is_one && entry.metadata()?.modified()?.elapsed().is_ok_and(|age| age > 2 * PIECE_WITHIN) {
-            fs::remove_file(entry.path())?;
-            println!("{}: removed, as it was never finished", entry.path().display());
-        }
-    }
-    Ok(())
-}
-
-async fn save(args: &BackupArgs, to: &Path, keep: Option<u32>, consistency: &str) -> Result<()> {
-    let is_directory = to.is_dir();
-    if keep.is_some() && !is_directory {
-        bail!("--keep: {} is no directory", to.display());
-    }
-    if is_directory {
-        remove_unfinished(to).with_context(|| to.display().to_string())?;
-    }
-    let name = || file_name(NAME_BEGIN, OffsetDateTime::now_utc());
-    let path = if is_directory { to.join(name()) } else { to.to_owned() };
-    let contents = quorate_backup::save(connect(args).await?, &path, consistency).await?;
+fn report(path: &Path, contents: &Contents) {
     println!("{}: {contents}", path.display());
-    if contents.keys == 0 && keep.is_some() {
-        println!("nothing is removed, as there is no key in it");
+    warn(&contents.warnings);
+}
+
+async fn destination(to: &Path) -> Result<PathBuf> {
+    if !to.is_dir() {
+        return Ok(to.to_owned());
+    }
+    directory::remove_unfinished(to, |line| println!("{line}")).with_context(|| to.display().to_string())?;
+    directory::reserve_next(to).await
+}
+
+async fn save(args: &BackupArgs, SaveArgs { to, keep, consistency, data_dir }: &SaveArgs) -> Result<()> {
+    ensure!(keep.is_none() || to.is_dir(), "--keep: {} is no directory", to.display());
+    if let Some(data_dir) = data_dir {
+        let (backup, path) = (Survivor::read(data_dir)?.into_backup(), destination(to).await?);
+        report(&path, &quorate_backup::write(&backup, &path)?);
         return Ok(());
     }
-    let Some(keep) = keep else { return Ok(()) };
-    let names = backups(to)?;
-    if names.first().is_some_and(|newest| !path.ends_with(newest)) {
-        bail!(
-            "--keep {keep}: nothing is removed, as {} claims to be newer than this one: look at it, and at the clock",
-            to.join(&names[0]).display()
-        );
-    }
-    for name in names.into_iter().skip(keep as usize) {
-        fs::remove_file(to.join(&name)).with_context(|| format!("--keep {keep}: {name} cannot be removed"))?;
-        println!("{}: removed, as {keep} newer ones are there", to.join(name).display());
+    let (channel, path) = (connect(args).await?, destination(to).await?);
+    let contents = quorate_backup::save(channel, &path, consistency).await?;
+    report(&path, &contents);
+    match keep {
+        Some(_) if contents.keys == 0 => println!("nothing is removed, as there is no key in it"),
+        Some(keep) => directory::prune(to, &path, *keep as usize, |line| println!("{line}"))?,
+        None => {}
     }
     Ok(())
+}
+
+fn backup_summary(path: &Path) -> Result<Value> {
+    let (path, file) = FileArgs { file: path.to_owned(), skip_hash_check: false }.open()?;
+    let living = file.living().with_context(|| path.display().to_string())?;
+    ensure!(!living.is_empty(), "{}: there is no key in the file: choose another backup", path.display());
+    let (mut warnings, mut bytes) = (file.warnings(), 0);
+    warnings.retain(|warning| {
+        bytes += warning.len();
+        bytes <= SUMMARY_WARNINGS_BYTES
+    });
+    if bytes > SUMMARY_WARNINGS_BYTES {
+        warnings.push("there are more warnings: run `quorate-backup check` to see all".to_owned());
+    }
+    Ok(json!({
+        "path": path.display().to_string(),
+        "incarnation": living.source().incarnation,
+        "revision": living.revision(),
+        "keys": living.key_count(),
+        "registers": file.extension().registers.len(),
+        "warnings": warnings,
+    }))
+}
+
+fn inspect(InspectArgs { path, json, output_file }: &InspectArgs) -> Result<()> {
+    let summary = if Survivor::is_at(path) { Survivor::read(path)?.summary() } else { backup_summary(path)? };
+    let line = |(name, value): (&String, &Value)| format!("{name}: {value}");
+    let lines: Vec<String> = summary.as_object().into_iter().flatten().map(line).collect();
+    let text = if *json { summary.to_string() } else { lines.join("\n") };
+    println!("{text}");
+    let Some(file) = output_file else { return Ok(()) };
+    std::fs::write(file, text).with_context(|| format!("--output-file {}", file.display()))
 }
 
 async fn connect(args: &BackupArgs) -> Result<tonic::transport::Channel> {
@@ -167,18 +187,20 @@ async fn connect(args: &BackupArgs) -> Result<tonic::transport::Channel> {
 
 async fn run(args: &BackupArgs) -> Result<()> {
     match &args.command {
-        BackupCommand::Save { to, keep, consistency } => save(args, to, *keep, consistency).await,
+        BackupCommand::Save(options) => save(args, options).await,
+        BackupCommand::Inspect(options) => inspect(options),
         BackupCommand::Check(file) => {
             let (path, backup) = file.open()?;
             let contents = Contents::of(&backup).with_context(|| path.display().to_string())?;
-            println!("{}: {contents}", path.display());
+            report(&path, &contents);
             Ok(())
         }
         BackupCommand::Restore { file, options } => {
             let (path, backup) = file.open()?;
-            let tell = |written, all| eprintln!("{written} of {all} keys are written");
+            let tell = |written, all| eprintln!("{written} of {all} keys are sent");
             let restored = restore(connect(args).await?, &backup, *options, tell).await?;
             println!("{}: {} keys are restored, at revision {}", path.display(), restored.keys, restored.revision);
+            warn(&restored.warnings);
             Ok(())
         }
     }
@@ -193,19 +215,5 @@ async fn main() -> ExitCode {
             eprintln!("quorate-backup: {error:#}");
             ExitCode::FAILURE
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_tell_the_time_and_what_others_put_there_is_left_alone() {
-        let noon = OffsetDateTime::from_unix_timestamp(1_766_577_600).unwrap();
-        assert_eq!(file_name(NAME_BEGIN, noon), "quorate-20251224T120000Z.db");
-        let names = ["quorate-20251223T120000Z.db", "quorate-old.db", "a.db", "quorate-20251224T120000Z.db"];
-        let found = newest_first(names.iter().map(|&name| name.to_owned()));
-        assert_eq!(found, ["quorate-20251224T120000Z.db", "quorate-20251223T120000Z.db"]);
     }
 }

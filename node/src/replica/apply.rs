@@ -11,7 +11,9 @@ use std::sync::mpsc::{Receiver, Sender};
 
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Token};
-use quorate_state::{Applied, ClusterVersion, Command, KeyValue, Machine, StateTurn, StateWriter, View};
+use quorate_state::{
+    Applied, ClusterVersion, Command, KeyValue, Machine, RestoreCommand, StateTurn, StateWriter, View,
+};
 use tokio::sync::oneshot;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
@@ -63,6 +65,8 @@ pub(crate) struct Applier {
     is_checkpointing: bool,
     /// A compaction was carried out to its end since the last checkpoint.
     has_compacted: bool,
+    /// A restore replaced the keys since the last checkpoint, so a full one is due.
+    was_restored: bool,
     /// An entry came that this program must not apply: it applies nothing any more.
     is_too_old: bool,
     /// Where the version that was agreed on is kept.
@@ -100,6 +104,7 @@ impl Applier {
             applied_bytes: 0,
             is_checkpointing: false,
             has_compacted: false,
+            was_restored: false,
             is_too_old: false,
             dir,
         }
@@ -182,6 +187,11 @@ impl Applier {
                     }
                 }
                 let mut applied = turn.apply(index, term, Some(&command));
+                if matches!(command, Command::Restore(RestoreCommand::Install { .. })) && applied.outcome.is_ok() {
+                    tracing::info!(revision = applied.revision, "installed a backup");
+                    self.was_restored = true;
+                    owed.transactions.push(TransactionNews::Jumped);
+                }
                 if let Command::Audit { .. } = command {
                     self.shared.audit.note_hash(index, turn.machine().state_hash());
                 }
@@ -292,13 +302,14 @@ impl Applier {
         let enough = if self.has_compacted { bytes_max / 16 } else { bytes_max };
         let is_due = index >= self.checkpointed + self.checkpoint_every || self.applied_bytes >= enough;
         // After a stop, `self.term` belongs to an entry that was not applied.
-        if self.is_too_old || self.is_checkpointing || !is_due {
+        if self.is_too_old || self.is_checkpointing || !(is_due || self.was_restored) {
             return;
         }
         self.is_checkpointing = true;
         self.has_compacted = false;
         self.applied_bytes = 0;
-        let since = std::mem::replace(&mut self.checkpointed, index);
+        let since = (!self.was_restored).then_some(self.checkpointed);
+        (self.checkpointed, self.was_restored) = (index, false);
         let changes = std::mem::take(&mut self.changes);
         let meta = SnapshotMeta { index, term: self.term, config: (*self.config).clone(), config_at: self.config_at };
         // When the checkpoint thread is gone the process is ending.

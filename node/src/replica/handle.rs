@@ -61,7 +61,7 @@ impl Handle {
 
     /// The incarnation of the applied state. A restore changes it while the member runs.
     pub fn incarnation(&self) -> u64 {
-        self.overview().catalog().incarnation()
+        self.shared.incarnation_of(&self.overview())
     }
 
     /// How long a request is held before it is answered with [`CallError::Timeout`].

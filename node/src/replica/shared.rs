@@ -73,6 +73,11 @@ impl Drop for Reading<'_> {
 }
 
 impl Shared {
+    pub fn incarnation_of(&self, state: &quorate_state::Overview) -> u64 {
+        // A member that joined a restored cluster has no state until its first snapshot.
+        state.catalog().incarnation().max(self.identity.incarnation)
+    }
+
     /// The process is about to end: nobody waits for anything.
     pub fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) == 1

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quorate_log::{DirectoryOwner, Log, LogError, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta};
+use quorate_state::history::FIRST_INCARNATION;
 use tokio::sync::watch;
 
 use crate::config::args::{Args, ClusterState, TOKEN_DEFAULT};
@@ -17,8 +18,6 @@ use crate::replica::repair;
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
-/// The incarnation a cluster is founded with.
-const FIRST_INCARNATION: u64 = 1;
 /// What etcd keeps in its data directory.
 const ETCD_DATA: &str = "member";
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
@@ -42,7 +41,7 @@ fn sorted(urls: &[String]) -> Vec<&str> {
 }
 
 /// The first configuration and the cluster id: the same on every member that was given the same flags.
-fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
+pub(super) fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let token = args.initial_cluster_token.as_str();
     let own = members.get(&args.name).with_context(|| {
@@ -203,8 +202,8 @@ async fn create(
     let foreign = args.data_dir.join(ETCD_DATA);
     ensure!(
         !foreign.exists(),
-        "--data-dir {}: {} is the data of an etcd, which is not read here: give a directory of its own, and copy the keys \
-         as described in docs/operate/migrating-from-etcd.md",
+        "--data-dir {}: {} is etcd's data, which cannot be opened in place: use an empty --data-dir with --restore-from \
+         SNAPSHOT, or start an empty cluster and run `quorate-backup restore --skip-hash-check` on member/snap/db",
         args.data_dir.display(),
         foreign.display()
     );
@@ -367,7 +366,7 @@ mod tests {
         std::fs::create_dir(dir.path().join("member")).expect("writable");
         let refused = first_start(dir.path(), "http://h:1", "http://h:1").await.err().expect("refused");
         let refused = format!("{refused:#}");
-        assert!(refused.contains("--data-dir") && refused.contains("migrating-from-etcd.md"), "{refused}");
+        assert!(refused.contains("--data-dir") && refused.contains("quorate-backup restore"), "{refused}");
     }
 
     #[test]

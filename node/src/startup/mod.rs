@@ -6,6 +6,7 @@ pub(crate) mod bootstrap;
 pub mod cli;
 mod initialization;
 pub(crate) mod listen;
+mod restore;
 pub(crate) mod threads;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
@@ -41,7 +42,7 @@ use crate::startup::bootstrap::OpenedDirectory;
 use crate::startup::threads::Threads;
 use crate::storage::checkpoints::{Snapshots, Unreadable};
 use crate::storage::vote_promise::VotePromise;
-use crate::storage::{checkpoints, disk, versions};
+use crate::storage::{checkpoints, disk, layout, versions};
 use crate::system::connections::Connections;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
@@ -58,9 +59,15 @@ const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let mut interrupts = take_directory(&args)?;
+    let _lock = restore::lock_and_resume(&args)?;
+    restore::restore(&args)?;
+    if args.restore_only {
+        return Ok(());
+    }
     let tls = args.open_tls()?;
     let Some(listeners) = interrupts.unless_told(AllListeners::bind(&args)).await? else { return Ok(()) };
     tokio::spawn(tls.clone().keep_fresh());
+    restore::force_new_cluster(&args, &tls.peer).await?;
     // Gigabytes, or a disk that does not answer.
     let Some(found) = interrupts.unless_told(load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
@@ -131,7 +138,7 @@ async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
     let check =
         |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
     check(versions::kept(&args.data_dir).context("cannot read what the cluster agreed on")?)?;
-    let checkpoints = args.data_dir.join("snap");
+    let checkpoints = args.data_dir.join(layout::CHECKPOINTS);
     let found = tokio::task::spawn_blocking(move || Snapshots::open(checkpoints)).await??;
     check(found.loaded.as_ref().map(|(_, machine)| machine.cluster_version()))?;
     Ok(found)
@@ -195,7 +202,7 @@ fn adopt(
             Ok(meta.clone())
         }
         None if mark.index > 0 => {
-            let dir = args.data_dir.join("snap");
+            let dir = args.data_dir.join(layout::CHECKPOINTS);
             let what =
                 format!("the log begins behind {}, but no checkpoint can be read in {}", mark.index, dir.display());
             Err(anyhow::Error::new(repair::LostForGood).context(format!("{what}: replace this member under a new id")))
@@ -206,7 +213,7 @@ fn adopt(
 
 /// Where a member notes that it may never speak again.
 pub(crate) fn halted_file(args: &Args) -> std::path::PathBuf {
-    args.data_dir.join("halted")
+    args.data_dir.join(layout::HALTED)
 }
 
 /// Why an earlier run found that this member may never speak again.
@@ -360,7 +367,7 @@ impl Origin<'_> {
             snapshots: shared.snapshots.clone(),
             addresses: Mutex::default(),
             members: Mutex::new((newest.at, newest.config.clone())),
-            identities: Identities::open(self.args.data_dir.join("peers"))?,
+            identities: Identities::open(self.args.data_dir.join(layout::PEERS))?,
             versions: Arc::default(),
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),

@@ -2,5 +2,6 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod disk;
+pub(crate) mod layout;
 pub(crate) mod versions;
 pub(crate) mod vote_promise;

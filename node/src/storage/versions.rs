@@ -51,7 +51,7 @@ impl ConnectedVersions {
 
 /// Beside the log: what the cluster had agreed on when this member applied it. The log tells it too, but an older program would
 /// get there only after it had answered others, who would count on it.
-const FILE: &str = "cluster-version";
+const FILE: &str = super::layout::CLUSTER_VERSION;
 
 /// Durable on return.
 pub(crate) fn keep(dir: &Path, agreed: ClusterVersion) -> io::Result<()> {

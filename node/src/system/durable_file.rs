@@ -6,8 +6,21 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// All that a member makes in its data directory.
-const OWN_NAMES: [&str; 10] =
-    ["log", "snap", "peers", "promise", "activated", "halted", "cluster-version", "registers", "has-registers", ROOM];
+const OWN_NAMES: [&str; 13] = [
+    "log",
+    "snap",
+    "peers",
+    "promise",
+    "activated",
+    "halted",
+    "cluster-version",
+    "registers",
+    "has-registers",
+    "forced",
+    "restore",
+    "before-recovery",
+    ROOM,
+];
 const GROUP_AND_OTHERS: u32 = 0o077;
 /// A file that only takes room, for small files on the day the volume is full.
 const ROOM: &str = "room";

@@ -118,6 +118,14 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     if hello.cluster_id != own.cluster_id {
         return Err(format!("cluster {:x} is not {:x}", hello.cluster_id, own.cluster_id).into());
     }
+    if hello.incarnation < own.incarnation {
+        // Old members that return together could otherwise elect a leader and continue the abandoned history.
+        let why = format!(
+            "the cluster was recovered without this member (incarnation {} replaced {}): add it again with an empty data directory",
+            own.incarnation, hello.incarnation
+        );
+        return Err(Refused { why, halts: true });
+    }
     if hello.incarnation != own.incarnation {
         return Err(format!("incarnation {} is not {}", hello.incarnation, own.incarnation).into());
     }

@@ -37,6 +37,8 @@ pub enum Table {
     LeaseRemainders = 9,
     /// The incarnation that the latest restore began.
     History = 10,
+    /// Parts of a backup that is being uploaded.
+    RestoreParts = 11,
 }
 
 /// All entries at one applied index. A clone is O(1).

@@ -115,6 +115,10 @@ impl Command {
                 put_u64(out, *follows);
                 put_bytes(out, epoch);
             }
+            Command::Restore(command) => {
+                out.put_u8(40);
+                command.put(out);
+            }
             Command::BumpRevision { revision } => {
                 out.put_u8(28);
                 put_i64(out, *revision);
@@ -147,7 +151,6 @@ impl Command {
             kind @ 1..=3 => get_write(input, kind)?,
             4 => Command::Compact { revision: get_i64(input, "compact revision")? },
             5 => Command::ClusterVersion(ClusterVersion::new(get_u16(input, "major")?, get_u16(input, "minor")?)),
-            // What follows is not known to the release before this one.
             6 => {
                 let member = get_u64(input, "alarm member")?;
                 let [is_raised] = get_flags(input, "alarm flags")?;
@@ -165,6 +168,7 @@ impl Command {
             27 => {
                 Command::RegisterEpoch { follows: get_u64(input, "epoch before")?, epoch: get_bytes(input, "epoch")? }
             }
+            40 => Command::Restore(crate::RestoreCommand::get(input)?),
             28 => Command::BumpRevision { revision: get_i64(input, "revision to go on from")? },
             11 => {
                 let guard = get_guard(input)?;

@@ -30,6 +30,8 @@ pub enum Command {
     BumpRevision {
         revision: i64,
     },
+    /// A step of a restore.
+    Restore(crate::RestoreCommand),
     /// Every member understands this version. A lower one than agreed on before changes nothing.
     ClusterVersion(ClusterVersion),
     /// Raises or lowers, by a person's word, the alarm that `member` is out of space. While one is up nothing may grow.
@@ -96,6 +98,7 @@ impl Command {
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_) => false,
             Command::KeepWrite(pending) => pending.write.grows(),
+            Command::Restore(command) => command.growth() > 0,
             Command::Txn(txn) => txn.puts(),
             Command::Transaction(command) => command.grows(),
             Command::Guarded { write, .. } => write.grows(),
@@ -122,6 +125,7 @@ impl Command {
             | Command::LeaseExpire { .. }
             | Command::LeaseRemainders(_) => 0,
             Command::KeepWrite(pending) => pending.growth(),
+            Command::Restore(command) => command.growth(),
             Command::LeaseGrant { .. } => LEASE_BYTES,
             Command::Txn(txn) => txn.growth(value_bytes),
             Command::Transaction(command) => command.growth(value_bytes),

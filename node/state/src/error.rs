@@ -14,6 +14,9 @@ pub enum StateError {
     /// The revision of a store can be chosen before its first write only, and only upwards.
     #[error("etcdserver: the revision can be raised before the first write only: restore into a new cluster")]
     AlreadyWritten,
+    /// A backup was not installed.
+    #[error("{}", .0.message())]
+    Restore(crate::RestoreRefusal),
     /// A key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
@@ -132,6 +135,7 @@ impl StateError {
             StateError::AlreadyWritten => {
                 "etcdserver: the revision can be raised before the first write only: restore into a new cluster"
             }
+            StateError::Restore(refusal) => refusal.message(),
             StateError::EmptyKey => "etcdserver: key is not provided",
             StateError::KeyNotFound => "etcdserver: key not found",
             StateError::ValueProvided => "etcdserver: value is provided",

@@ -201,6 +201,7 @@ impl<S: Store> State<S> {
     pub fn forget_lease(&mut self, id: i64) {
         self.close_session(id);
         self.forget_remainder(id);
+        self.discard_upload(id);
         let lease = self.leases.remove(id).expect("the lease was looked up");
         self.hash = self.hash.wrapping_sub(lease.hash(id));
         self.size_bytes -= LEASE_BYTES;
@@ -299,7 +300,7 @@ impl<S: Store> Machine<S> {
             Some(command) => execute(state, command),
         };
         state.forget_some();
-        let is_bump = matches!(command, Some(Command::BumpRevision { .. }));
+        let is_bump = matches!(command, Some(Command::BumpRevision { .. } | Command::Restore(_)));
         let revision = revision_before + i64::from(!events.is_empty());
         assert!(is_bump || state.revision == revision, "changes make one revision");
         Applied { index, outcome, events, revision: state.revision }
@@ -383,6 +384,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
     }
     match command {
         Command::Compact { revision } => return (state.compact(*revision), Vec::new()),
+        Command::Restore(command) => return (state.restore(command), Vec::new()),
         Command::BumpRevision { revision } => return (state.bump(*revision), Vec::new()),
         Command::ClusterVersion(version) => {
             state.cluster_version = state.cluster_version.max(*version);
@@ -418,6 +420,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
         Command::LeaseRevoke { id } | Command::LeaseExpire { id, .. } => writer.end_lease(*id),
         Command::Compact { .. }
         | Command::BumpRevision { .. }
+        | Command::Restore(_)
         | Command::ClusterVersion(_)
         | Command::Alarm { .. }
         | Command::Configure(_)

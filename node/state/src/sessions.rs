@@ -114,7 +114,7 @@ impl Command {
 impl<S: Store> State<S> {
     /// The session of a lease, which may have made no request yet.
     pub(crate) fn session(&self, lease: i64) -> Result<ClientSession, StateError> {
-        if self.leases.get(lease).is_none() {
+        if self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
             return Err(StateError::SessionNotFound);
         }
         match self.catalog.get(Table::Sessions, &lease.to_be_bytes()) {

@@ -50,6 +50,7 @@ impl Command {
             Command::LeaseGrant { ttl, .. } if *ttl > TTL_MAX => Err(StateError::LeaseTtlTooLarge),
             Command::Compact { .. }
             | Command::BumpRevision { .. }
+            | Command::Restore(_)
             | Command::ClusterVersion(_)
             | Command::Alarm { .. }
             | Command::DecideWrite(_)

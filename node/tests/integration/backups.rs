@@ -17,7 +17,7 @@ const TRANSACTIONS: usize = 60;
 const KEYS_EACH: usize = 100;
 const LEASE: i64 = 77;
 
-async fn backup(cluster: &Cluster, members: &[usize], words: &[&str]) -> Output {
+pub async fn backup(cluster: &Cluster, members: &[usize], words: &[&str]) -> Output {
     let endpoints: Vec<String> = members.iter().map(|at| cluster.members[*at].client_address().to_string()).collect();
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-backup"));
     command.args(["--endpoints", &endpoints.join(",")]).args(words).stdin(Stdio::null());
@@ -25,7 +25,7 @@ async fn backup(cluster: &Cluster, members: &[usize], words: &[&str]) -> Output 
 }
 
 /// What it printed, if it ended well.
-async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> String {
+pub async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> String {
     let output = backup(cluster, members, words).await;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{words:?}: {said}{}", String::from_utf8_lossy(&output.stderr));
@@ -33,13 +33,13 @@ async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> Strin
 }
 
 /// The words from the number of keys to the checksum, without the revision between them.
-fn content(said: &str) -> (String, String) {
+pub fn content(said: &str) -> (String, String) {
     let keys = said.split_whitespace().zip(said.split_whitespace().skip(1)).find(|(_, next)| *next == "keys");
     let checksum = said.split("checksum ").nth(1).and_then(|rest| rest.split(' ').next());
     (keys.expect("it says how many").0.to_owned(), checksum.expect("it has one").to_owned())
 }
 
-async fn fill(cluster: &Cluster) {
+pub async fn fill(cluster: &Cluster) {
     let member = &cluster.members[cluster.leader().await];
     let channel = Endpoint::from_shared(format!("http://{}", member.client_address())).unwrap().connect_lazy();
     LeaseClient::new(channel).lease_grant(LeaseGrantRequest { id: LEASE, ttl: 900 }).await.unwrap();
@@ -60,7 +60,7 @@ async fn fill(cluster: &Cluster) {
     member.kv().delete_range(gone).await.unwrap();
 }
 
-fn in_directory(path: &Path) -> Vec<String> {
+pub fn in_directory(path: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(path).unwrap();
     entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
 }

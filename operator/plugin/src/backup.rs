@@ -26,6 +26,7 @@ pub async fn save(
     let path = file.map_or_else(named, Path::to_owned);
     let channel = reach(connection, cluster, member, BEGINS_WITHIN).await?;
     let contents = quorate_backup::save(channel, &path, consistency).await?;
+    warn(&contents.warnings);
     Ok(print(&format!("{}: {contents}\n", path.display()))?)
 }
 
@@ -39,7 +40,12 @@ pub async fn restore(
 ) -> Result<()> {
     let backup = BackupFile::open(file, skip_hash_check).with_context(|| file.display().to_string())?;
     let channel = reach(connection, cluster, None, BEGINS_WITHIN).await?;
-    let tell = |written, all| note(&format!("{written} of {all} keys are written"));
+    let tell = |written, all| note(&format!("{written} of {all} keys are sent"));
     let restored = quorate_backup::restore(channel, &backup, options, tell).await?;
+    warn(&restored.warnings);
     Ok(print(&format!("{cluster}: {} keys are restored, at revision {}\n", restored.keys, restored.revision))?)
+}
+
+fn warn(warnings: &[String]) {
+    warnings.iter().for_each(|warning| note(&format!("warning: {warning}")));
 }

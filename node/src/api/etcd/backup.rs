@@ -1,22 +1,21 @@
-//! `Maintenance.Snapshot`: a backup, made while it is sent. And `quorate.v1.Restore`.
+//! `Maintenance.Snapshot`: a backup, made while it is sent.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_backup::{Backup, STORAGE_VERSION};
+use quorate_backup::{Backup, BackupExtension, STORAGE_VERSION};
+use quorate_member::salvage::Salvaged;
 use quorate_proto::etcdserverpb::SnapshotResponse;
-use quorate_proto::quorate::v1::restore_server::Restore;
-use quorate_proto::quorate::v1::{BumpRevisionRequest, BumpRevisionResponse};
-use quorate_state::{Command, Feature, View};
+use quorate_state::{Command, Feature, RestoreCommand, View};
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
 
 use crate::api::request::headers::CONSISTENCY;
-use crate::api::request::status;
 use crate::api::{Api, ForLearner};
+use crate::recovery::survivor;
 
 /// As etcd sends them.
 const PIECE_BYTES: usize = 32 << 10;
@@ -29,34 +28,70 @@ const PACE_BYTES: u64 = 256 << 10;
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl Api {
-    /// One that has everything acknowledged before the call, unless `quorate-consistency` asks for less. A client of etcd that says nothing
-    /// gets what this member has where nobody leads, as from etcd: whoever lost the others needs it most.
-    pub(crate) async fn view_to_save(&self, metadata: &MetadataMap) -> Result<Arc<View>, Status> {
+    /// A backup with everything that was acknowledged before the call. Without a quorum it has what this member's log
+    /// holds, unless `quorate-consistency` rules that out: etcd's clients cannot send the header.
+    pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Backup, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
-        let refused = match self.view_for(metadata, false).await {
-            Ok(view) => return Ok(view),
-            Err(refused) => refused,
-        };
-        if metadata.contains_key(CONSISTENCY) || self.handle().status().raft.leader.is_some() {
-            return Err(refused);
+        self.seen_by(metadata)?;
+        let has_leader = || self.handle().status().raft.leader.is_some();
+        let requested = self.view_for(metadata, false).await.map(drop);
+        if metadata.contains_key(CONSISTENCY) || has_leader() {
+            requested?;
         }
-        let view = self.handle().view();
-        let revision = view.revision();
-        tracing::warn!(
-            revision,
-            "nobody leads, so a backup is made of this member alone: the newest writes may be missing"
-        );
-        Ok(view)
+        let confirmed = if has_leader() { self.confirmed_view().await } else { None };
+        let (view, registers, mut warnings) = match confirmed {
+            Some(view) => match self.registers().export().await {
+                Ok(registers) => (view, Ok(registers), Vec::new()),
+                Err(why) => {
+                    let warning = format!("the registers are one member's copy and may be stale: {why}");
+                    (view, self.registers().export_local().await, vec![warning])
+                }
+            },
+            None => {
+                let salvaged = self.salvage().await?;
+                let warnings = survivor::warnings(&salvaged);
+                (Arc::new(salvaged.view), self.registers().export_local().await, warnings)
+            }
+        };
+        let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
+        warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
+        let cluster_id = self.handle().identity().cluster_id;
+        blocking(move || {
+            Backup::of(&view, BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings))
+        })
+        .await
+    }
+
+    /// A linearizable view. The first backup gives the cluster its dataset ID, by which retention recognizes its files.
+    async fn confirmed_view(&self) -> Option<Arc<View>> {
+        let overview = self.handle().linearizable_overview().await.ok()?;
+        if overview.catalog().dataset_id().is_none()
+            && overview.require(Feature::Restore).is_ok()
+            && let Ok(dataset_id) = crate::random()
+            && let Err(error) = self.propose(&Command::Restore(RestoreCommand::Identify { dataset_id })).await
+        {
+            tracing::warn!("backup: retention may not recognize this file: {}", error.message());
+        }
+        Some(self.handle().view())
+    }
+
+    /// The applied state alone is not enough: after a restart without a quorum it is only the last checkpoint.
+    async fn salvage(&self) -> Result<Salvaged, Status> {
+        let (data_dir, applied) = (self.options().data_dir.clone(), self.handle().view());
+        blocking(move || survivor::salvage_running(&data_dir, &applied)).await?.map_err(|why| {
+            Status::unavailable(format!("there is no quorum, and this member's log cannot be backed up: {why:#}"))
+        })
     }
 }
 
-pub fn stream(view: Arc<View>) -> Pieces {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
+}
+
+pub fn stream(backup: Backup) -> Pieces {
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let runtime = Runtime::current();
     tokio::task::spawn_blocking(move || {
-        let backup = Backup::of(&view);
-        // The versions are all that is needed of it.
-        drop(view);
         let (began, whole_bytes) = (Instant::now(), backup.size_bytes());
         let mut remaining_bytes = whole_bytes;
         tracing::info!(bytes = remaining_bytes, "sending a backup");
@@ -73,23 +108,4 @@ pub fn stream(view: Arc<View>) -> Pieces {
         }
     });
     ReceiverStream::new(receiver)
-}
-
-#[tonic::async_trait]
-impl Restore for Api {
-    async fn bump_revision(
-        &self,
-        request: Request<BumpRevisionRequest>,
-    ) -> Result<Response<BumpRevisionResponse>, Status> {
-        self.admit(request.metadata(), ForLearner::Refused)?;
-        let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let feature = Feature::RevisionBumps;
-        overview
-            .require(feature)
-            .map_err(|_| status::not_all_members_can("raising the revision", feature, overview.cluster_version()))?;
-        let command = Command::BumpRevision { revision: request.get_ref().revision };
-        let applied = self.handle().propose(&command).await.map_err(status::of_call)?;
-        let response = applied.outcome.map_err(status::of_state)?;
-        Ok(Response::new(BumpRevisionResponse { revision: response.revision() }))
-    }
 }

@@ -64,7 +64,7 @@ const METHODS: [(&str, &[&str], &str); 19] = [
     ("quorate.v1.Transactions", &["Watch"], FROM_SERVER),
     ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate"], UNARY),
     ("quorate.v1.Register", &["Read", "Write"], UNARY),
-    ("quorate.v1.Restore", &["BumpRevision"], UNARY),
+    ("quorate.v1.Restore", &["BumpRevision", "Stage", "Install"], UNARY),
     ("grpc.health.v1.Health", &["Check"], UNARY),
     ("grpc.health.v1.Health", &["Watch"], FROM_SERVER),
 ];

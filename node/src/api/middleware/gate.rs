@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, code_in};
 use crate::api::middleware::gateway;
 use crate::api::request::headers;
-use crate::replica::handle::{Identity, Shared};
+use crate::replica::handle::Shared;
 use crate::tls::CallRights;
 
 /// Services whose answers tell what their caller has seen. Whoever gets a lock must see what its last holder wrote.
@@ -82,8 +82,9 @@ pub(crate) struct Gated {
 
 /// All that an answer given now can hold: the state is published before anybody is answered from them.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
-    let (Identity { cluster_id, incarnation, .. }, index) = (&shared.identity, shared.state.overview().applied_index());
-    let token = SessionToken { cluster_id: *cluster_id, incarnation: *incarnation, index };
+    let overview = shared.state.overview();
+    let (incarnation, index) = (shared.incarnation_of(&overview), overview.applied_index());
+    let token = SessionToken { cluster_id: shared.identity.cluster_id, incarnation, index };
     let token = sent.map_or(token, |sent| token.at_least(sent));
     let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
     // Hardly any comes twice: the compression of headers is not to remember it in place of what does.

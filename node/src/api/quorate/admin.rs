@@ -138,7 +138,7 @@ impl Admin for Api {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id.0,
             name: identity.name.clone(),
-            incarnation: identity.incarnation,
+            incarnation: self.handle().incarnation(),
             generation: identity.generation,
             version: VERSION.to_owned(),
             role: role(&status).to_owned(),

@@ -3,4 +3,5 @@
 pub(crate) mod admin;
 pub(crate) mod fault_admin;
 pub(crate) mod register;
+mod restore;
 pub(crate) mod transactions;

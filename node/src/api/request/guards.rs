@@ -18,7 +18,7 @@ impl Api {
     pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
         // The answer will hold all that the client has seen, if it comes from the same history.
         self.seen_by(metadata)?;
-        let own = self.handle().identity().incarnation;
+        let own = self.handle().incarnation();
         let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
         let request = headers::text(metadata, REQUEST_ID)?.map(parse_request_id).transpose();
         let guard = Guard {
@@ -41,7 +41,7 @@ impl Api {
     /// The answer to whoever has got a lock, with the fence for its writes.
     pub(crate) fn with_fence<T>(&self, answer: T, fence: &Fence) -> Response<T> {
         let mut response = Response::new(answer);
-        let text = fence_text(fence, self.handle().identity().incarnation);
+        let text = fence_text(fence, self.handle().incarnation());
         if text.len() <= FENCE_BYTES_MAX
             && let Ok(value) = text.parse()
         {

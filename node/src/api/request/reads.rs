@@ -61,6 +61,8 @@ impl Api {
         let is_local = is_serializable || !matches!(level, ReadLevel::Latest(_));
         self.admit(metadata, if is_local { ForLearner::Allowed } else { ForLearner::Refused })?;
         let view = self.handle().view_at(level).await.map_err(status::of_call)?;
+        // A restore may have been applied during the wait.
+        self.seen_by(metadata)?;
         let may_be_stale = matches!(level, ReadLevel::From { from: 0 });
         let writers = if may_be_stale { BTreeSet::new() } else { writers(view.catalog()) };
         if writers.is_empty() {
@@ -92,7 +94,8 @@ impl Api {
     pub(crate) fn seen_by(&self, metadata: &MetadataMap) -> Result<Option<Index>, Status> {
         let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
         let own = self.handle().identity();
-        let seen = text.parse().and_then(|token: SessionToken| token.index_in(own.cluster_id, own.incarnation));
+        let seen =
+            text.parse().and_then(|token: SessionToken| token.index_in(own.cluster_id, self.handle().incarnation()));
         seen.map(Some).map_err(|why| status::of_carried(SESSION, &why))
     }
 }

@@ -186,6 +186,7 @@ pub(crate) fn of_state(error: StateError) -> Status {
         | StateError::RequestForgotten
         | StateError::ClientIdUsed
         | StateError::AlreadyWritten
+        | StateError::Restore(_)
         | StateError::ClientIdForgotten => Code::FailedPrecondition,
         StateError::LeaderChanged
         | StateError::KeyLocked(_)

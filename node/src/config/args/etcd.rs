@@ -188,10 +188,6 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("bootstrap-defrag-threshold-megabytes", "0", "there is nothing to defragment"),
     switch(moot("stop-grpc-service-on-defrag", "true|false", "there is nothing to defragment")),
     same("max-learners", ""),
-    switch(refused(
-        "force-new-cluster",
-        "false",
-        "a cluster that lost its quorum cannot be made anew from one member yet",
-    )),
+    switch(same("force-new-cluster", "begins a new incarnation, acts once, and is refused while a quorum answers")),
     switch(moot("unsafe-no-fsync", "false", "what is acknowledged is on disk, always")),
 ];

@@ -96,6 +96,17 @@ pub struct Args {
     /// member is enough. Features of later versions are unavailable until it is removed. It never lowers the cluster version
     #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]
     pub max_cluster_version: Option<ClusterVersion>,
+    /// Start a new cluster of one member from a backup, a snapshot of etcd, a directory of backups, or the data directory
+    /// of a stopped member. It has no effect once --data-dir has data
+    #[arg(long, value_name = "PATH")]
+    pub restore_from: Option<PathBuf>,
+    /// Exit after --restore-from has written the data directory
+    #[arg(long, requires = "restore_from")]
+    pub restore_only: bool,
+    /// Recover from a lost quorum: continue as a cluster of one member with everything in this member's log. Writes that
+    /// did not reach this member are lost
+    #[arg(long, conflicts_with = "restore_from")]
+    pub force_new_cluster: bool,
     /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
     #[arg(long, default_value_t = 50)]
     pub heartbeat_interval: u64,

@@ -12,6 +12,7 @@ use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, Reply};
 use tokio::sync::oneshot;
 
 use super::RegisterCallError;
+use crate::storage::layout::{HAS_REGISTERS, REGISTERS};
 use crate::system::durable_file::write_durably;
 
 /// Questions that share a flush, and their bytes.
@@ -33,7 +34,7 @@ pub(crate) struct DeskFiles {
 
 impl DeskFiles {
     pub(crate) fn of(data_dir: &Path) -> DeskFiles {
-        DeskFiles { dir: data_dir.join("registers"), mark: data_dir.join("has-registers") }
+        DeskFiles { dir: data_dir.join(REGISTERS), mark: data_dir.join(HAS_REGISTERS) }
     }
 
     fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<Keeper<RealDisk>> {

@@ -29,7 +29,7 @@ const CARRIED_AT_ONCE: usize = 16;
 const CHANGE_POLL: Duration = Duration::from_millis(20);
 
 /// As the log has it, as far as it is applied here.
-fn epoch_of(overview: &Overview) -> Epoch {
+pub(super) fn epoch_of(overview: &Overview) -> Epoch {
     let Some((number, bytes)) = overview.catalog().register_epoch() else { return Epoch::default() };
     epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
         // A later release may say it otherwise; then it agreed on a version that ends this program.

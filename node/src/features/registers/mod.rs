@@ -5,6 +5,7 @@
 
 mod desk;
 mod epochs;
+mod export;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -54,8 +54,8 @@ const PATIENCE: ReadPatience = ReadPatience { tries: 5, pause: Duration::from_mi
 pub(crate) struct Checkpoint {
     pub meta: SnapshotMeta,
     pub view: View,
-    /// Index of the checkpoint or snapshot before it.
-    pub since: Index,
+    /// Index of the checkpoint or snapshot before it. `None` if a restore replaced the keys since.
+    pub since: Option<Index>,
     /// All that changed since.
     pub changes: Vec<Arc<KeyValue>>,
 }
@@ -246,7 +246,7 @@ impl Snapshots {
         let bytes = checkpoint.changes.iter().map(|change| (change.key.len() + change.value.len()) as u64).sum();
         // Behind something that could not be read a new chain begins, which takes the place of all others.
         let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
-        let is_fit = |chain: &Chain| may_extend && chain.meta.index == checkpoint.since && chain.has_room(bytes);
+        let is_fit = |chain: &Chain| may_extend && Some(chain.meta.index) == checkpoint.since && chain.has_room(bytes);
         let before = self.newest().filter(is_fit);
         let written = match before {
             Some(chain) => self.extend(&chain, checkpoint),

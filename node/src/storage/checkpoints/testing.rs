@@ -88,7 +88,7 @@ impl Member {
         let meta = self.meta();
         let since = std::mem::replace(&mut self.since, meta.index);
         let changes = std::mem::take(&mut self.changes);
-        self.snapshots.write(Checkpoint { meta, view: self.machine.view(), since, changes })
+        self.snapshots.write(Checkpoint { meta, view: self.machine.view(), since: Some(since), changes })
     }
 
     /// The next checkpoint must be whole.

@@ -4,6 +4,7 @@ mod audited;
 mod codec;
 mod common;
 mod model;
+mod restore;
 mod scripts;
 mod sessions;
 mod snapshot;

@@ -168,6 +168,7 @@ impl Model {
                 self.compact_revision = *revision;
                 Ok(Response::Compact { revision: self.revision })
             }
+            Command::Restore(_) => unreachable!("restores have tests of their own"),
             Command::BumpRevision { .. } if self.cluster_version < ClusterVersion::new(0, 1) => {
                 Err(StateError::NotAllMembersCan)
             }

@@ -1,0 +1,172 @@
+//! A directory of backups named by time. Several clusters may write to one, so each file's origin is checked before it
+//! is chosen for a restore or removed.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use time::OffsetDateTime;
+
+use crate::extension::BackupOrigin;
+use crate::file::BackupFile;
+use crate::save::{PIECE_WITHIN, UNFINISHED, file_name, reserve};
+
+const PREFIX: &str = "quorate";
+
+/// The names that [`reserve_next`] produces, newest first.
+fn newest_first(names: impl Iterator<Item = String>) -> Vec<String> {
+    let is_backup = |name: &String| {
+        let time = name.strip_prefix(PREFIX).and_then(|name| name.strip_prefix('-')?.strip_suffix(".db"));
+        time.is_some_and(|time| time.len() == 16 && time.starts_with(|first: char| first.is_ascii_digit()))
+    };
+    let mut names: Vec<_> = names.filter(is_backup).collect();
+    names.sort_unstable_by(|a, b| b.cmp(a));
+    names
+}
+
+fn list(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).with_context(|| directory.display().to_string())?;
+    let names = newest_first(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()));
+    Ok(names.into_iter().map(|name| directory.join(name)).collect())
+}
+
+/// If the file does not record its origin, only the revision is set.
+fn origin_of(path: &Path) -> Result<BackupOrigin> {
+    let file = BackupFile::open(path, true)?;
+    match &file.extension().origin {
+        Some(origin) => Ok(origin.clone()),
+        None => Ok(BackupOrigin { revision: file.living()?.revision(), ..BackupOrigin::default() }),
+    }
+}
+
+/// Whether `newer` may continue the data of `older`, possibly across restores.
+fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
+    let is_restored = newer.incarnation > older.incarnation.max(1);
+    let is_related = match older.dataset_id {
+        0 => is_restored || [0, newer.cluster_id].contains(&older.cluster_id),
+        dataset_id => dataset_id == newer.dataset_id,
+    };
+    is_related && (is_restored || newer.revision >= older.revision)
+}
+
+/// Whether `newer` is a later state of the very history that `older` was taken from.
+fn supersedes(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
+    let history = |origin: &BackupOrigin| (origin.cluster_id, origin.incarnation, origin.dataset_id);
+    history(newer) == history(older) && newer.revision >= older.revision
+}
+
+/// `path` if it is a file, or the newest backup in it.
+///
+/// # Errors
+/// The directory has no backups, or has backups of unrelated clusters.
+pub fn resolve(path: &Path) -> Result<PathBuf> {
+    if !path.is_dir() {
+        return Ok(path.to_owned());
+    }
+    let files = list(path)?;
+    let Some((newest, others)) = files.split_first() else {
+        bail!("{}: it has no file named {PREFIX}-TIME.db: give the path of a backup file", path.display());
+    };
+    let origin = origin_of(newest).with_context(|| newest.display().to_string())?;
+    if let Some(other) = others.iter().find(|other| origin_of(other).is_ok_and(|older| !may_descend(&origin, &older))) {
+        bail!(
+            "{} and {} are backups of different clusters: give the path of the file you want",
+            newest.display(),
+            other.display()
+        );
+    }
+    Ok(newest.clone())
+}
+
+/// Reserves a name for a new backup. If another save has the current second, it waits for the next.
+///
+/// # Errors
+/// The directory is not writable.
+pub async fn reserve_next(directory: &Path) -> Result<PathBuf> {
+    loop {
+        let path = directory.join(file_name(PREFIX, OffsetDateTime::now_utc()));
+        if reserve(&path).with_context(|| format!("cannot create {}", path.display()))? {
+            return Ok(path);
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+    }
+}
+
+/// Removes the partial files of saves that were killed. A running save writes more often than this allows for.
+///
+/// # Errors
+/// The directory cannot be read or changed.
+pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_partial = name.starts_with(PREFIX) && name.ends_with(UNFINISHED);
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if is_partial && age().is_some_and(|age| age > 2 * PIECE_WITHIN) {
+            fs::remove_file(entry.path())?;
+            report(format!("{}: removed, as it was never finished", entry.path().display()));
+        }
+    }
+    Ok(())
+}
+
+/// Removes all but the newest `keep` backups of the history that `saved` belongs to.
+///
+/// # Errors
+/// A backup of that history is dated after `saved`, or a file cannot be removed.
+pub fn prune(directory: &Path, saved: &Path, keep: usize, mut report: impl FnMut(String)) -> Result<()> {
+    let (mut newer, mut count) = (origin_of(saved)?, 1);
+    for path in list(directory)?.into_iter().filter(|path| path != saved) {
+        let shown = path.display();
+        let Some(origin) = origin_of(&path).ok().filter(|origin| supersedes(&newer, origin)) else {
+            report(format!("{shown}: kept, as it is not known to be an earlier backup of this cluster's history"));
+            continue;
+        };
+        ensure!(
+            path.as_path() < saved,
+            "--keep {keep}: nothing was removed, as {shown} is dated later than this backup: check its name and the system clock"
+        );
+        (newer, count) = (origin, count + 1);
+        if count > keep {
+            fs::remove_file(&path).with_context(|| format!("--keep {keep}: cannot remove {shown}"))?;
+            report(format!("{shown}: removed, as {keep} newer ones are there"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_sort_by_time_and_other_files_are_ignored() {
+        let noon = OffsetDateTime::from_unix_timestamp(1_766_577_600).unwrap();
+        assert_eq!(file_name(PREFIX, noon), "quorate-20251224T120000Z.db");
+        let names = ["quorate-20251223T120000Z.db", "quorate-old.db", "a.db", "quorate-20251224T120000Z.db"];
+        let found = newest_first(names.iter().map(|&name| name.to_owned()));
+        assert_eq!(found, ["quorate-20251224T120000Z.db", "quorate-20251223T120000Z.db"]);
+    }
+
+    #[test]
+    fn a_restored_cluster_descends_from_its_source_but_does_not_supersede_it() {
+        let origin = |(cluster_id, incarnation, dataset_id, revision)| BackupOrigin {
+            cluster_id,
+            incarnation,
+            dataset_id,
+            revision,
+            ..BackupOrigin::default()
+        };
+        for (what, newer, older, expected) in [
+            ("later", (1, 1, 7, 20), (1, 1, 7, 10), (true, true)),
+            ("recreated with the same flags", (1, 1, 8, 20), (1, 1, 7, 10), (false, false)),
+            ("restored", (2, 99, 7, 99), (1, 1, 7, 10), (true, false)),
+            ("upgraded from 0.1", (1, 1, 7, 20), (0, 0, 0, 10), (true, false)),
+            ("recreated after 0.1", (1, 1, 7, 2), (0, 0, 0, 10), (false, false)),
+            ("another cluster held at 0.1", (2, 1, 0, 20), (1, 1, 0, 10), (false, false)),
+        ] {
+            let (newer, older) = (origin(newer), origin(older));
+            assert_eq!((may_descend(&newer, &older), supersedes(&newer, &older)), expected, "{what}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! The bucket `quorate`: what a backup holds beyond etcd's format. etcd ignores it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_state::transaction::describe_transactions;
+use quorate_state::{ClusterVersion, View};
+
+use crate::file::BackupError;
+
+pub const BUCKET: &str = "quorate";
+const FORMAT: u32 = 1;
+
+const ORIGIN: &[u8] = b"origin";
+const REGISTER: &[u8] = b"register/";
+const SETTING: &[u8] = b"setting/";
+const TRANSACTIONS: &[u8] = b"transactions";
+
+/// Where a backup was taken.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct BackupOrigin {
+    #[prost(uint32, tag = "1")]
+    pub format: u32,
+    #[prost(uint32, tag = "2")]
+    pub major: u32,
+    #[prost(uint32, tag = "3")]
+    pub minor: u32,
+    #[prost(uint64, tag = "4")]
+    pub cluster_id: u64,
+    #[prost(uint64, tag = "5")]
+    pub incarnation: u64,
+    /// See [`quorate_state::Catalog::dataset_id`]. 0 if the cluster had none.
+    #[prost(uint64, tag = "6")]
+    pub dataset_id: u64,
+    #[prost(int64, tag = "7")]
+    pub revision: i64,
+    /// What may be missing from the backup.
+    #[prost(string, repeated, tag = "8")]
+    pub warnings: Vec<String>,
+}
+
+/// Empty for snapshots of etcd and backups of release 0.1.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct BackupExtension {
+    pub origin: Option<BackupOrigin>,
+    pub registers: BTreeMap<Bytes, Bytes>,
+    pub settings: BTreeMap<Bytes, Bytes>,
+    pub transactions: Bytes,
+}
+
+impl BackupExtension {
+    pub fn new(
+        view: &View,
+        cluster_id: u64,
+        registers: BTreeMap<Bytes, Bytes>,
+        warnings: Vec<String>,
+    ) -> BackupExtension {
+        let (source, image, version) = (view.image_source(), view.catalog_image(cluster_id), view.cluster_version());
+        let origin = Some(BackupOrigin {
+            format: FORMAT,
+            major: version.major.into(),
+            minor: version.minor.into(),
+            cluster_id,
+            incarnation: source.incarnation,
+            dataset_id: source.dataset_id,
+            revision: source.revision,
+            warnings,
+        });
+        BackupExtension { origin, registers, settings: image.settings, transactions: image.transactions.into() }
+    }
+
+    /// The origin's warnings, and one for each open transaction.
+    pub fn warnings(&self) -> Vec<String> {
+        let open = describe_transactions(&self.transactions).unwrap_or_default().into_iter().map(|transaction| {
+            format!(
+                "a cross-cluster transaction is open; after a restore, check it with `quorate-tx list`: {transaction}"
+            )
+        });
+        self.origin.iter().flat_map(|origin| origin.warnings.clone()).chain(open).collect()
+    }
+
+    pub(crate) fn into_entries(self) -> Vec<(Vec<u8>, Bytes)> {
+        let origin = self.origin.map(|origin| (ORIGIN.to_vec(), origin.encode_to_vec().into()));
+        let tables = [(REGISTER, self.registers), (SETTING, self.settings)].into_iter();
+        let rows = tables.flat_map(|(prefix, rows)| rows.into_iter().map(move |(k, v)| ([prefix, &k].concat(), v)));
+        origin.into_iter().chain(rows).chain([(TRANSACTIONS.to_vec(), self.transactions)]).collect()
+    }
+
+    pub(crate) fn read_entry(&mut self, page: u64, key: &Bytes, value: Bytes) -> Result<(), BackupError> {
+        let damaged = |what| BackupError::Damaged { page, what };
+        if key == ORIGIN {
+            let origin = BackupOrigin::decode(value).map_err(|_| damaged("the origin cannot be decoded"))?;
+            let ClusterVersion { major, minor } = ClusterVersion::SPOKEN;
+            if origin.format > FORMAT || (origin.major, origin.minor) > (major.into(), minor.into()) {
+                let (version, format) = (format!("{}.{}", origin.major, origin.minor), origin.format);
+                return Err(BackupError::Newer(format!("cluster version {version}, format {format}")));
+            }
+            self.origin = Some(origin);
+        } else if key == TRANSACTIONS {
+            describe_transactions(&value).map_err(|_| damaged("the transactions cannot be decoded"))?;
+            self.transactions = value;
+        } else if key.starts_with(REGISTER) {
+            self.registers.insert(key.slice(REGISTER.len()..), value);
+        } else if key.starts_with(SETTING) {
+            self.settings.insert(key.slice(SETTING.len()..), value);
+        } else {
+            return Err(BackupError::Newer(format!("unknown entry {:?}", String::from_utf8_lossy(key))));
+        }
+        Ok(())
+    }
+}

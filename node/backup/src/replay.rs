@@ -1,0 +1,167 @@
+//! Restores by writing each key again. This is the fallback for etcd and for clusters below version 0.2.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response as AnswerOf;
+use quorate_proto::quorate::v1::BumpRevisionRequest;
+use quorate_proto::quorate::v1::restore_client::RestoreClient;
+use quorate_state::KeyValue;
+use tonic::transport::Channel;
+
+use crate::file::Living;
+use crate::restore::{RestoreOptions, batches, count_keys};
+use crate::retry::{UNDER_WAY, patiently};
+
+pub const WARNING: &str = "the target is etcd or below cluster version 0.2, so the keys were written again: their revisions \
+    and versions are new, the incarnation is unchanged, and settings, registers and transactions were not restored";
+
+/// The default limit of operations in one transaction.
+const OPERATIONS_MAX: usize = 128;
+/// The distance that etcd's documentation recommends.
+const BUMP_REVISION: u64 = 1_000_000_000;
+/// What etcd answers who brings a lease that is there: an earlier attempt did.
+const LEASE_EXISTS: &str = "lease already exists";
+/// What it answers for a lease that ended meanwhile: they live for some seconds only, and nobody renews them here.
+const LEASE_ENDED: &str = "requested lease not found";
+
+/// Returns the revision after the last write.
+pub async fn replay(
+    channel: &Channel,
+    living: &Living<'_>,
+    options: RestoreOptions,
+    mut sent: impl FnMut(usize),
+) -> Result<i64> {
+    let distance = options.bump_revision.unwrap_or(BUMP_REVISION);
+    if distance > 0 {
+        bump(channel, living.revision().saturating_add_unsigned(distance)).await?;
+    }
+    let (leases, mut leased, mut revision) = (&living.leases(), Vec::new(), 0);
+    let unleased = living.keys().filter_map(|kv| match kv {
+        Ok(kv) if kv.lease != 0 => {
+            leased.push(kv);
+            None
+        }
+        other => Some(other.map(put)),
+    });
+    let mut writes = stream::iter(batches(unleased, OPERATIONS_MAX, size_of_put))
+        .map(|batch| async {
+            let batch = batch?;
+            anyhow::Ok((batch.len(), write(channel, leases, options.overwrite, batch).await?))
+        })
+        .buffer_unordered(UNDER_WAY);
+    while let Some((keys, written)) = writes.try_next().await? {
+        revision = revision.max(written);
+        sent(keys);
+    }
+    drop(writes);
+    // Locks and elections order contenders by create revision, so these get a revision each, in their old order.
+    leased.sort_by_key(|kv| kv.create_revision);
+    for kv in leased {
+        revision = write(channel, leases, options.overwrite, vec![put(kv)]).await?;
+        sent(1);
+    }
+    Ok(revision)
+}
+
+fn put(kv: KeyValue) -> pb::PutRequest {
+    pb::PutRequest { key: kv.key, value: kv.value, lease: kv.lease, ..Default::default() }
+}
+
+async fn bump(channel: &Channel, revision: i64) -> Result<()> {
+    // An interrupted restore has raised it already.
+    if count_keys(channel).await?.header.is_some_and(|header| header.revision >= revision) {
+        return Ok(());
+    }
+    let client = RestoreClient::new(channel.clone());
+    let bumped = patiently(async || client.clone().bump_revision(BumpRevisionRequest { revision }).await).await;
+    bumped.map(drop).context("cannot raise the revision; with --bump-revision 0, all clients must be restarted instead")
+}
+
+async fn grant(channel: Channel, id: i64, ttl: i64) -> Result<()> {
+    let (client, request) = (LeaseClient::new(channel), pb::LeaseGrantRequest { id, ttl });
+    patiently(async || match client.clone().lease_grant(request).await {
+        Err(refused) if refused.message().contains(LEASE_EXISTS) => Ok(tonic::Response::new(Default::default())),
+        other => other,
+    })
+    .await
+    .map(drop)
+    .with_context(|| format!("lease {id:x}"))
+}
+
+/// The key is compared, put, and read where that fails.
+fn size_of_put(put: &pb::PutRequest) -> usize {
+    3 * put.key.len() + put.value.len()
+}
+
+/// Writes these keys, and nothing else than these keys: unless it is to overwrite, none may be there. Gives the revision afterwards.
+async fn write(
+    channel: &Channel,
+    leases: &BTreeMap<i64, i64>,
+    overwrite: bool,
+    batch: Vec<pb::PutRequest>,
+) -> Result<i64> {
+    let first = String::from_utf8_lossy(&batch[0].key).into_owned();
+    let what = || format!("writing {first:?} and what follows it");
+    let compares = if overwrite { Vec::new() } else { batch.iter().map(|put| is_missing(put.key.clone())).collect() };
+    let operation = |request| pb::RequestOp { request: Some(request) };
+    let txn = pb::TxnRequest {
+        compare: compares,
+        success: batch.iter().cloned().map(|put| operation(Request::RequestPut(put))).collect(),
+        failure: batch.iter().map(|put| operation(Request::RequestRange(only(put.key.clone())))).collect(),
+    };
+    let kv = KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
+    loop {
+        let renewed = patiently(async || match kv.clone().txn(txn.clone()).await {
+            Ok(response) => Ok(tonic::Response::new(Some(response.into_inner()))),
+            Err(refused) if refused.message().contains(LEASE_ENDED) => Ok(tonic::Response::new(None)),
+            Err(refused) => Err(refused),
+        });
+        if let Some(response) = renewed.await.with_context(what)? {
+            check_written(&batch, &response)?;
+            return Ok(response.header.map_or(0, |header| header.revision));
+        }
+        for (id, ttl) in leases.iter().filter(|(id, _)| batch.iter().any(|put| put.lease == **id)) {
+            grant(channel.clone(), *id, *ttl).await?;
+        }
+    }
+}
+
+fn only(key: Bytes) -> pb::RangeRequest {
+    pb::RangeRequest { key, ..Default::default() }
+}
+
+fn is_missing(key: Bytes) -> pb::Compare {
+    pb::Compare {
+        key,
+        target: CompareTarget::Create.into(),
+        result: CompareResult::Equal.into(),
+        target_union: Some(TargetUnion::CreateRevision(0)),
+        ..Default::default()
+    }
+}
+
+/// Keys that all have what they should have were written by an attempt whose answer was lost.
+fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result<()> {
+    let mut others = Vec::new();
+    for (put, found) in batch.iter().zip(&response.responses) {
+        if let Some(AnswerOf::ResponseRange(range)) = &found.response {
+            let is_written = range.kvs.first().map(|kv| kv.value == put.value);
+            others.extend((is_written != Some(true)).then_some((is_written.is_none(), &put.key)));
+        }
+    }
+    // One that is there, rather than one that is missing for its sake.
+    let Some((_, key)) = others.iter().min() else { return Ok(()) };
+    bail!(
+        "{:?} or a key beside it was written by somebody else meanwhile: keep clients away until the cluster is restored, or write over \
+         their keys by --overwrite",
+        String::from_utf8_lossy(key)
+    )
+}

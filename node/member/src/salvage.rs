@@ -1,0 +1,78 @@
+//! The most complete state that one member's checkpoint and log can yield when its peers are lost.
+//!
+//! A member does not know how much of its log was committed, nor what was decided about pending writes. Any of them may
+//! have been acknowledged, so all are applied. The result can include writes whose clients saw an error.
+
+use bytes::Bytes;
+use quorate_raft::types::{Entry, Index, Payload, Recovered, Term};
+use quorate_state::{ClusterVersion, Command, Machine, View, WriteDecision};
+
+use crate::proposal::decode_proposal;
+
+#[derive(Debug)]
+pub struct Salvaged {
+    pub view: View,
+    /// The last entry that the member had. Among the members of a cluster, the highest pair is the most complete.
+    pub last_term: Term,
+    pub last_index: Index,
+    /// How many undecided pending writes were executed.
+    pub pending_writes: usize,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SalvageError {
+    #[error("the member has not received any data: use another member or a backup")]
+    Empty,
+    #[error(
+        "the log begins after entry {log}, but the newest readable checkpoint ends at entry {checkpoint}: use another member or a backup"
+    )]
+    Gap { checkpoint: Index, log: Index },
+    #[error("log entry {0} is unknown to this release: use the release that wrote it")]
+    UnknownEntry(Index),
+    #[error("the data has cluster version {0}: use release {0} or later")]
+    Newer(ClusterVersion),
+}
+
+/// Applies the rest of `log`, and then every pending write, to a state that the same member had applied.
+///
+/// # Errors
+/// See [`SalvageError`].
+pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, SalvageError> {
+    if machine.applied_index() < log.snapshot.index {
+        return Err(SalvageError::Gap { checkpoint: machine.applied_index(), log: log.snapshot.index });
+    }
+    check_version(&machine)?;
+    for entry in tail(log, machine.applied_index(), machine.overview().applied_term()) {
+        let command = match &entry.payload {
+            Payload::Noop | Payload::Config(_) => None,
+            Payload::Data(data) => {
+                Some(decode_proposal(data.clone()).ok_or(SalvageError::UnknownEntry(entry.index))?.command)
+            }
+        };
+        machine.apply(entry.index, entry.term, command.as_ref());
+        check_version(&machine)?;
+    }
+    let logged = machine.overview();
+    let (last_term, last_index) = (logged.applied_term(), logged.applied_index());
+    if last_index == 0 {
+        return Err(SalvageError::Empty);
+    }
+    let mut pending_writes = 0;
+    for (index, _) in logged.catalog().pending_writes(0) {
+        let decision = Command::DecideWrite(WriteDecision { index, is_executed: true, report: Bytes::new() });
+        machine.apply(machine.applied_index() + 1, last_term, Some(&decision));
+        pending_writes += 1;
+    }
+    Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes })
+}
+
+/// The entries after a state. There are none if the state is a snapshot that superseded the log.
+fn tail(log: &Recovered, index: Index, term: Term) -> &[Entry] {
+    let (covered, rest) = log.entries.split_at(log.entries.partition_point(|entry| entry.index <= index));
+    if covered.last().map_or(log.snapshot.term, |entry| entry.term) == term { rest } else { &[] }
+}
+
+fn check_version(machine: &Machine) -> Result<(), SalvageError> {
+    let version = machine.cluster_version();
+    if version > ClusterVersion::SPOKEN { Err(SalvageError::Newer(version)) } else { Ok(()) }
+}

@@ -1,0 +1,68 @@
+//! Recovery from a single disk, with the shipped log reader, salvage and restore.
+//!
+//! The drill works on copies of the disks after a power loss, so the run itself continues undisturbed.
+
+use quorate_log::faulty::Survival;
+use quorate_log::read_log;
+use quorate_member::salvage::salvage;
+use quorate_state::{KeyRange, KeyValue, Machine, Range, RestorePlan, StateError, View};
+
+use crate::machine::Lapses;
+use crate::oracle::{BrokenPromise, hold};
+use crate::world::{SimMember, World};
+
+/// The keys as a client sees them at a revision. 0 is the newest.
+fn keys_at(view: &View, revision: i64) -> Result<Vec<KeyValue>, StateError> {
+    let found = view.range(&Range { range: KeyRange::all(), revision, ..Range::default() })?;
+    Ok(found.kvs.iter().map(|kv| KeyValue { sub_revision: 0, ..KeyValue::clone(kv) }).collect())
+}
+
+impl SimMember {
+    fn has_sound_disk(&self) -> bool {
+        !(self.is_dead || self.is_rotten || self.is_lying) && self.lost.is_none() && self.forgot.is_none()
+    }
+}
+
+impl World {
+    /// I1: every committed write that a member has acknowledged can be recovered from that member's disk alone.
+    pub(crate) fn check_recovery(&mut self) -> Result<(), BrokenPromise> {
+        for id in self.ids() {
+            let member = &self.members[&id];
+            if member.has_sound_disk() && member.durable.last_index() > 0 {
+                self.recover(member).map_err(|broken| BrokenPromise(format!("{} (recovery from {id})", broken.0)))?;
+                self.count("recoveries from one disk");
+            }
+        }
+        Ok(())
+    }
+
+    fn recover(&self, member: &SimMember) -> Result<(), BrokenPromise> {
+        let failed = |error: &dyn std::fmt::Display| BrokenPromise(format!("I1 a sound disk is refused: {error}"));
+        let mut disk = member.storage.disk.fork(self.now);
+        disk.power_loss(Survival::Subset);
+        let (owner, log) = read_log(&mut disk).map_err(|error| failed(&error))?;
+        let mut expected = member.storage.engine.1.clone();
+        let salvaged = salvage(expected.view().to_machine(), &log).map_err(|error| failed(&error))?;
+
+        let checkpoint = expected.applied();
+        let later = self.oracle.committed.iter().skip_while(|entry| entry.index <= checkpoint);
+        for entry in later.take_while(|entry| member.holds(entry.index, entry.term)) {
+            expected.apply(entry, Lapses::default());
+        }
+        let (held, view) = (expected.applied(), &salvaged.view);
+        hold!(salvaged.last_index >= held, "I1 entries up to {held} were held, {} recovered", salvaged.last_index);
+        hold!(view.catalog().pending_writes(0).next().is_none(), "I1 a pending write was left out");
+        let recovered = keys_at(view, expected.revision());
+        let is_intact = recovered == Err(StateError::Compacted) || recovered == keys_at(&expected.view(), 0);
+        hold!(is_intact, "I1 the recovered keys differ from those committed up to {held}");
+
+        let plan = RestorePlan { source: view.image_source(), ..RestorePlan::default() };
+        let restored = Machine::restored(view.image(owner.cluster_id), &plan, salvaged.last_term + 1);
+        let restored = restored.map_err(|error| failed(&error))?.view();
+        hold!(keys_at(&restored, 0) == keys_at(view, 0), "I1 the restore changed keys or their revisions");
+        let is_new =
+            restored.compact_revision() > view.revision() && restored.catalog().incarnation() > owner.incarnation;
+        hold!(is_new, "I1 the restore continues the old history");
+        Ok(())
+    }
+}

@@ -1,0 +1,18 @@
+//! Restore and recovery on disk, while no member runs on the data directory.
+//!
+//! [`survivor`] reads a data directory without changing it, [`seed`] writes the first member of a new incarnation, and
+//! [`swap`] puts that in place atomically. What is carried over is decided in [`quorate_member::salvage`] and
+//! [`quorate_state::restore`].
+
+pub(crate) mod seed;
+pub mod survivor;
+pub(crate) mod swap;
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_state::RestoreStamp;
+
+pub(crate) fn stamp() -> anyhow::Result<RestoreStamp> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Ok(RestoreStamp { unix_us: u64::try_from(now.as_micros())?, nonce: crate::random()? })
+}

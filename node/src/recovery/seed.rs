@@ -1,0 +1,115 @@
+//! Writes the data directory of the first member of a restored cluster.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use bytes::{Bytes, BytesMut};
+use quorate_backup::{BackupFile, directory, lease_warning};
+use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
+use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta, Term};
+use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
+use quorate_state::{Command, ImageSource, Machine, RestoreImage, RestorePlan};
+
+use super::survivor::Survivor;
+use crate::storage::checkpoints::{Checkpoint, Snapshots};
+use crate::storage::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
+use crate::storage::versions;
+use crate::system::durable_file::write_durably;
+
+/// Keeps a batch of the largest values within the register file's limit.
+const REGISTERS_PER_FLUSH: usize = 32;
+
+/// The only member of the new cluster.
+#[derive(Debug)]
+pub(crate) struct SeedMember {
+    pub cluster_id: u64,
+    pub id: MemberId,
+    pub info: MemberInfo,
+}
+
+/// The first state of a new incarnation, validated and in memory.
+#[derive(Debug)]
+pub(crate) struct SeedState {
+    pub machine: Machine,
+    pub warnings: Vec<String>,
+    registers: BTreeMap<Bytes, Bytes>,
+}
+
+impl SeedState {
+    /// Reads a backup file, a directory of backups, or a stopped member's data directory.
+    pub(crate) fn read(path: &Path) -> Result<SeedState> {
+        if Survivor::is_at(path) {
+            return SeedState::of_survivor(&Survivor::read(path)?);
+        }
+        let file = BackupFile::open(&directory::resolve(path)?, false)?;
+        let living = file.living()?;
+        ensure!(!living.is_empty(), "there is no key in the file: choose another backup");
+        SeedState::new(living.image()?, living.source(), file.term(), &file.extension().registers, file.warnings())
+    }
+
+    pub(crate) fn of_survivor(survivor: &Survivor) -> Result<SeedState> {
+        let (view, extension) = (&survivor.salvaged.view, &survivor.extension);
+        let image = view.image(survivor.owner.cluster_id);
+        SeedState::new(image, view.image_source(), view.applied_term(), &extension.registers, extension.warnings())
+    }
+
+    fn new(
+        image: RestoreImage,
+        source: ImageSource,
+        last_term: Term,
+        registers: &BTreeMap<Bytes, Bytes>,
+        mut warnings: Vec<String>,
+    ) -> Result<SeedState> {
+        for (key, value) in registers {
+            quorate_register::check_key(key).map_err(|why| anyhow!("a register is invalid: {why}"))?;
+            ensure!(value.len() <= quorate_register::VALUE_BYTES_MAX, "the register {key:?} is too large");
+        }
+        warnings.extend(lease_warning(image.leases.len()));
+        let plan = RestorePlan { source, stamp: super::stamp()?, bump: None, overwrite: false };
+        // Some clients take a lower term for a sign of a stale member.
+        let machine = Machine::restored(image, &plan, last_term.min(u32::MAX.into()) + 1)?;
+        Ok(SeedState { machine, warnings, registers: registers.clone() })
+    }
+
+    /// Writes the member's files into an empty directory. They are durable on return.
+    pub(crate) fn write(mut self, dir: &Path, member: SeedMember, options: Options) -> Result<()> {
+        let SeedMember { cluster_id, id, info } = member;
+        let config = Membership { voters: [id].into(), members: [(id, info)].into(), ..Membership::default() };
+        let overview = self.machine.overview();
+        let (term, incarnation) = (overview.applied_term(), overview.catalog().incarnation());
+
+        // The first epoch names this member alone, so the registers are handed over when others join.
+        let mut epoch = BytesMut::new();
+        Epoch { old: [id].into(), new: [id].into(), ..Epoch::default() }.encode(&mut epoch);
+        let (index, begin) =
+            (overview.applied_index() + 1, Command::RegisterEpoch { follows: 0, epoch: epoch.freeze() });
+        self.machine.apply(index, term, Some(&begin)).outcome?;
+        let owner = RegisterOwner { cluster_id, member_id: id.0, salt: crate::random()? };
+        write_registers(dir, owner, self.registers, incarnation).context("cannot write the registers")?;
+
+        let first = SnapshotMeta { index: 0, term: 0, config, config_at: ConfigId { incarnation, term: 0, index: 0 } };
+        let meta = SnapshotMeta { index, term, ..first.clone() };
+        let checkpoint = Checkpoint { meta: meta.clone(), view: self.machine.view(), since: None, changes: Vec::new() };
+        Snapshots::open(dir.join(CHECKPOINTS))?.snapshots.write(checkpoint)?;
+        let owner = DirectoryOwner { cluster_id, member_id: id.0, incarnation };
+        let mut log = Log::create(RealDisk::open_dir(&dir.join(LOG))?, options, owner, first)?;
+        // With this mark, a member whose checkpoint is lost stops instead of starting empty.
+        log.adopt_checkpoint(&mut Recovered::default(), &meta)?;
+        Ok(versions::keep(dir, self.machine.cluster_version())?)
+    }
+}
+
+/// Tags continue from the incarnation, which is above every tag of the old history.
+fn write_registers(dir: &Path, owner: RegisterOwner, registers: BTreeMap<Bytes, Bytes>, counter: u64) -> Result<()> {
+    let mut keeper = Keeper::open(RealDisk::open_dir(&dir.join(REGISTERS))?, owner, u64::MAX, true)?;
+    let (epoch, tag) = (Arc::new(Epoch::default()), Tag { counter, nonce: 0 });
+    let questions =
+        registers.into_iter().map(|(key, value)| RegisterQuestion::Store { key, stamped: Stamped { tag, value } });
+    let stores: Vec<_> = questions.map(|question| Asked { epoch: epoch.clone(), question }).collect();
+    for batch in stores.chunks(REGISTERS_PER_FLUSH) {
+        ensure!(keeper.answer(batch)?.iter().all(|reply| *reply == Reply::Done), "the volume is full");
+    }
+    Ok(write_durably(&dir.join(HAS_REGISTERS), b"yes\n")?)
+}

@@ -1,0 +1,120 @@
+//! `--restore-from` and `--force-new-cluster`: they rewrite the data directory before the member opens it.
+
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use futures::future::join_all;
+use quorate_raft::types::{MemberId, MemberInfo};
+use tokio::task::block_in_place;
+
+use super::bootstrap;
+use crate::config::args::{Args, ClusterState};
+use crate::recovery::seed::{SeedMember, SeedState};
+use crate::recovery::survivor::Survivor;
+use crate::recovery::swap;
+use crate::storage::layout::{FORCED, has_log};
+use crate::system::durable_file::write_durably;
+use crate::tls::Plane;
+use crate::transport::{self, ConnectionPurpose, Frame, Hello};
+
+/// How long the other members have to show that they still form a quorum.
+const QUORUM_PROBE: Duration = Duration::from_secs(3);
+
+/// Completes an interrupted recovery, and excludes other members from the directory until the result is dropped.
+pub(super) fn lock_and_resume(args: &Args) -> Result<File> {
+    let lock = File::open(&args.data_dir)?;
+    // On a file system that cannot lock a directory, the log's own lock still excludes a second member.
+    if let Err(TryLockError::WouldBlock) = lock.try_lock() {
+        bail!(
+            "cannot use {}: another process holds it: stop it, or choose another --data-dir",
+            args.data_dir.display()
+        );
+    }
+    swap::resume(&args.data_dir)?;
+    Ok(lock)
+}
+
+/// Carries out `--restore-from`, if it is set and the member has no data yet.
+pub(super) fn restore(args: &Args) -> Result<()> {
+    let Some(source) = &args.restore_from else { return Ok(()) };
+    if has_log(&args.data_dir)? {
+        tracing::warn!("--restore-from has no effect, as {} has data already", args.data_dir.display());
+        return Ok(());
+    }
+    block_in_place(|| restore_from(args, source)).with_context(|| format!("--restore-from {}", source.display()))
+}
+
+fn restore_from(args: &Args, source: &Path) -> Result<()> {
+    let (id, cluster_id, config) = bootstrap::founded(args)?;
+    ensure!(
+        args.initial_cluster_state == ClusterState::New && config.voters.len() == 1,
+        "a restore begins with one member: list only this member in --initial-cluster, set --initial-cluster-state new, and \
+         add the others with `etcdctl member add`; or start all members empty and run `quorate-backup restore`"
+    );
+    install(args, SeedState::read(source)?, cluster_id, id)
+}
+
+/// Carries out `--force-new-cluster`. The flag acts once: left in a unit file, it must not split the cluster later.
+pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> {
+    let marker = args.data_dir.join(FORCED);
+    if !args.force_new_cluster {
+        return match fs::remove_file(&marker) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error).context(marker.display().to_string()),
+            Ok(()) | Err(_) => Ok(()),
+        };
+    }
+    if marker.try_exists()? {
+        tracing::warn!(
+            "--force-new-cluster has no effect, as an earlier start carried it out: remove the flag; to recover again, delete {}",
+            marker.display()
+        );
+        return Ok(());
+    }
+    let survivor = block_in_place(|| Survivor::read(&args.data_dir)).context("--force-new-cluster")?;
+    refuse_live_quorum(args, plane, &survivor).await?;
+    let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
+    block_in_place(|| install(args, SeedState::of_survivor(&survivor)?, cluster_id, id)).context("--force-new-cluster")
+}
+
+/// A member reports the configuration only after a quorum has confirmed it.
+async fn refuse_live_quorum(args: &Args, plane: &Plane, survivor: &Survivor) -> Result<()> {
+    let hello = &Hello::of_nobody(ConnectionPurpose::Members, bootstrap::token_hash(args));
+    let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);
+    let probes = others.map(|(_, info)| async move {
+        let answer = tokio::time::timeout(QUORUM_PROBE, transport::ask_members(&info.peer_urls, plane, hello)).await;
+        matches!(answer, Ok(Ok(Frame::Members { cluster_id, .. })) if cluster_id == survivor.owner.cluster_id)
+            .then_some(&info.name)
+    });
+    match join_all(probes).await.into_iter().flatten().next() {
+        Some(name) => bail!(
+            "--force-new-cluster: member {name:?} still has a quorum, so nothing was changed: start without the flag, or stop \
+             the other members first; to copy a cluster, use --restore-from"
+        ),
+        None => Ok(()),
+    }
+}
+
+fn install(args: &Args, state: SeedState, cluster_id: u64, id: MemberId) -> Result<()> {
+    let overview = state.machine.overview();
+    if let Some(held) = args.max_cluster_version.filter(|held| *held < overview.cluster_version()) {
+        bail!("a restore needs cluster version {}: remove --max-cluster-version {held}", overview.cluster_version());
+    }
+    state.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    let info = MemberInfo {
+        name: args.name.clone(),
+        peer_urls: args.initial_advertise_peer_urls.clone(),
+        client_urls: args.advertise_client_urls.clone(),
+    };
+    swap::replace(&args.data_dir, |staging| {
+        if args.force_new_cluster {
+            write_durably(&staging.join(FORCED), b"yes\n")?;
+        }
+        state.write(staging, SeedMember { cluster_id, id, info }, args.log_options(crate::random()?))
+    })?;
+    let (incarnation, revision) = (overview.catalog().incarnation(), overview.revision());
+    tracing::info!(incarnation, revision, "restored the data as a cluster of one member");
+    Ok(())
+}

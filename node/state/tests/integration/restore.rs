@@ -1,0 +1,140 @@
+//! Installing a backup through the log.
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
+
+use std::sync::Arc;
+
+use quorate_state::{
+    ClusterVersion, Command, Fence, Guard, KeyValue, Machine, Put, RequestId, RestoreCommand, RestoreImage,
+    RestorePlan, RestoreRefusal, RestoreStamp, SettingChange, StateError,
+};
+
+const UPLOAD: i64 = 1_000;
+/// 2027-01-15.
+const NOW_US: u64 = 1_800_000_000_000_000;
+
+/// Every command passes through its encoding.
+fn apply(machine: &mut Machine, command: Command) -> Result<(), StateError> {
+    let mut bytes = bytes::BytesMut::new();
+    command.encode(&mut bytes);
+    assert_eq!(Command::decode(bytes.freeze()).as_ref(), Ok(&command));
+    machine.apply(machine.applied_index() + 1, 1, Some(&command)).outcome.map(drop)
+}
+
+fn put(key: &'static str, lease: i64) -> Command {
+    Put { key: key.into(), value: "v".into(), lease, ..Put::default() }.into()
+}
+
+fn cluster(keys: &[(&'static str, i64)]) -> Machine {
+    let mut machine = Machine::new();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::SPOKEN)).unwrap();
+    for &(key, lease) in keys {
+        if lease != 0 {
+            apply(&mut machine, Command::LeaseGrant { id: lease, ttl: 60 }).unwrap();
+        }
+        apply(&mut machine, put(key, lease)).unwrap();
+    }
+    machine
+}
+
+fn plan(source: &Machine, unix_us: u64, nonce: u64) -> RestorePlan {
+    RestorePlan { source: source.view().image_source(), stamp: RestoreStamp { unix_us, nonce }, ..Default::default() }
+}
+
+/// Returns the command that installs the staged image.
+fn stage(target: &mut Machine, image: &RestoreImage, plan: RestorePlan) -> Command {
+    apply(target, Command::LeaseGrant { id: UPLOAD, ttl: 60 }).unwrap();
+    apply(target, Command::Restore(RestoreCommand::Stage { upload: UPLOAD, number: 0, part: image.encode() })).unwrap();
+    Command::Restore(RestoreCommand::Install { upload: UPLOAD, parts: 1, keys: image.keys.len() as u64, plan })
+}
+
+#[test]
+fn an_install_keeps_revisions_survives_a_checkpoint_and_happens_once() {
+    let (mut source, mut target) = (cluster(&[("b", 0), ("a", 7), ("b", 0)]), cluster(&[]));
+    let settings = ["synchronous", "failure-domain/1"].map(|name| SettingChange::new(name, Some("ALL")));
+    apply(&mut source, Command::Configure(settings.into())).unwrap();
+    let install = stage(&mut target, &source.view().image(1), plan(&source, NOW_US, 0));
+    assert_eq!((target.view().get(b"b"), target.revision()), (None, 1));
+    apply(&mut target, install.clone()).unwrap();
+    let restored = target.view().get(b"b").unwrap();
+    assert_eq!((restored.create_revision, restored.mod_revision, restored.version), (2, 4, 2));
+    assert_eq!(target.view().catalog().settings("").collect::<Vec<_>>(), [("synchronous", "ALL")]);
+
+    let guard = Guard { fence: None, request: Some(RequestId { session: 7, number: 1 }) };
+    let retried = Command::Guarded { guard, write: Box::new(put("c", 0)) };
+    assert_eq!(apply(&mut target, retried), Err(StateError::SessionNotFound));
+    let compact = Command::Compact { revision: target.revision() + 2 };
+    for command in [put("b", 0), Command::LeaseRevoke { id: 7 }, compact, install] {
+        apply(&mut target, command).unwrap();
+        let reloaded = Machine::restore(target.view().snapshot_chunks(b"")).unwrap().machine;
+        assert_eq!(reloaded.state_hash(), target.state_hash());
+    }
+    assert_eq!((target.view().get(b"a"), target.view().get(b"b").unwrap().version), (None, 3));
+}
+
+#[test]
+fn every_restore_is_above_the_earlier_ones() {
+    let restore = |source: &Machine, unix_us, nonce| {
+        Machine::restored(source.view().image(1), &plan(source, unix_us, nonce), 1).unwrap()
+    };
+    let is_above = |new: &Machine, old: &Machine| {
+        new.revision() > old.revision() + 100_000
+            && new.view().catalog().incarnation() > old.view().catalog().incarnation()
+    };
+    let original = cluster(&[("a", 0)]);
+    let first = restore(&original, NOW_US, 9);
+    let chained = restore(&first, NOW_US + 1_000_000, 5);
+    assert!(is_above(&first, &original) && is_above(&chained, &first));
+    assert!(is_above(&restore(&original, NOW_US + 2_000_000, 1), &chained), "an older file after a newer one");
+    assert!(is_above(&restore(&first, NOW_US - 60_000_000, 1), &first), "the clock is behind");
+    let [one, two] = [1, 2].map(|nonce| restore(&original, 0, nonce).view().catalog().incarnation());
+    assert_ne!(one, two, "the clock is not set");
+}
+
+#[test]
+fn a_lock_has_one_holder_after_an_overwrite() {
+    let (source, mut target) = (cluster(&[("l/9", 9)]), cluster(&[("l/5", 5), ("own", 0)]));
+    let plan = RestorePlan { overwrite: true, ..plan(&source, NOW_US, 0) };
+    let install = stage(&mut target, &source.view().image(1), plan);
+    apply(&mut target, install).unwrap();
+    assert_eq!(target.view().get(b"own").unwrap().mod_revision, 3);
+    let outcomes = ["l/9", "l/5"].map(|key| {
+        let fence = Fence { lock_key: key.into(), token: target.view().get(key.as_bytes()).unwrap().create_revision };
+        let guard = Guard { fence: Some(fence), request: None };
+        apply(&mut target, Command::Guarded { guard, write: Box::new(put("k", 0)) })
+    });
+    assert_eq!(outcomes, [Ok(()), Err(StateError::LockNotHeld)]);
+}
+
+#[test]
+fn a_refused_or_abandoned_restore_changes_nothing() {
+    let source = cluster(&[("a", 0), ("b", 0)]);
+    let damages: [fn(&mut KeyValue); 5] = [
+        |kv| kv.key = "b".into(),
+        |kv| kv.lease = 3,
+        |kv| kv.mod_revision = 99,
+        |kv| kv.version = 0,
+        |kv| kv.key.clear(),
+    ];
+    let invalid = damages.map(|damage| {
+        let mut image = source.view().image(1);
+        damage(Arc::make_mut(&mut image.keys[0]));
+        (cluster(&[]), image, RestoreRefusal::Invalid)
+    });
+    let occupied = (cluster(&[("own", 0)]), source.view().image(1), RestoreRefusal::NotEmpty);
+    for (mut target, image, refusal) in invalid.into_iter().chain([occupied]) {
+        let before = (target.state_hash(), target.size_bytes());
+        let install = stage(&mut target, &image, plan(&source, NOW_US, 0));
+        assert_eq!(apply(&mut target, install.clone()), Err(refusal.into()));
+        apply(&mut target, Command::LeaseRevoke { id: UPLOAD }).unwrap();
+        assert_eq!(apply(&mut target, install), Err(RestoreRefusal::Incomplete.into()));
+        assert_eq!((target.state_hash(), target.size_bytes()), before);
+    }
+}
+
+#[test]
+fn restore_commands_need_cluster_version_0_2() {
+    let mut machine = Machine::new();
+    apply(&mut machine, Command::ClusterVersion(ClusterVersion::new(0, 1))).unwrap();
+    let identify = Command::Restore(RestoreCommand::Identify { dataset_id: 1 });
+    assert_eq!(apply(&mut machine, identify), Err(StateError::NotAllMembersCan));
+}
