@@ -67,13 +67,15 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     let Some((newest, others)) = files.split_first() else {
         bail!("{}: it has no file named {PREFIX}-TIME.db: give the path of a backup file", path.display());
     };
-    let origin = origin_of(newest).with_context(|| newest.display().to_string())?;
-    if let Some(other) = others.iter().find(|other| origin_of(other).is_ok_and(|older| !may_descend(&origin, &older))) {
-        bail!(
+    let mut newer = (newest, origin_of(newest).with_context(|| newest.display().to_string())?);
+    for older in others.iter().filter_map(|other| Some((other, origin_of(other).ok()?))) {
+        ensure!(
+            may_descend(&newer.1, &older.1),
             "{} and {} are backups of different clusters: give the path of the file you want",
-            newest.display(),
-            other.display()
+            newer.0.display(),
+            older.0.display()
         );
+        newer = older;
     }
     Ok(newest.clone())
 }
@@ -116,6 +118,10 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
 /// A backup of that history is dated after `saved`, or a file cannot be removed.
 pub fn prune(directory: &Path, saved: &Path, keep: usize, mut report: impl FnMut(String)) -> Result<()> {
     let (mut newer, mut count) = (origin_of(saved)?, 1);
+    if !newer.warnings.is_empty() {
+        report("nothing is removed, as this backup may be incomplete".to_owned());
+        return Ok(());
+    }
     for path in list(directory)?.into_iter().filter(|path| path != saved) {
         let shown = path.display();
         let Some(origin) = origin_of(&path).ok().filter(|origin| supersedes(&newer, origin)) else {

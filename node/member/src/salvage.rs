@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, Payload, Recovered, Term};
-use quorate_state::{ClusterVersion, Command, Machine, View, WriteDecision};
+use quorate_state::{ClusterVersion, Command, Machine, Response, View, WriteDecision};
 
 use crate::proposal::decode_proposal;
 
@@ -17,6 +17,8 @@ pub struct Salvaged {
     pub last_index: Index,
     /// How many undecided pending writes were executed.
     pub pending_writes: usize,
+    /// How many of those failed. One may have succeeded in the lost cluster, if an earlier one was rolled back there.
+    pub failed_writes: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -57,13 +59,14 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
     if last_index == 0 {
         return Err(SalvageError::Empty);
     }
-    let mut pending_writes = 0;
+    let (mut pending_writes, mut failed_writes) = (0, 0);
     for (index, _) in logged.catalog().pending_writes(0) {
         let decision = Command::DecideWrite(WriteDecision { index, is_executed: true, report: Bytes::new() });
-        machine.apply(machine.applied_index() + 1, last_term, Some(&decision));
+        let applied = machine.apply(machine.applied_index() + 1, last_term, Some(&decision));
         pending_writes += 1;
+        failed_writes += usize::from(!applied.outcome.as_ref().is_ok_and(succeeded));
     }
-    Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes })
+    Ok(Salvaged { view: machine.view(), last_term, last_index, pending_writes, failed_writes })
 }
 
 /// The entries after a state. There are none if the state is a snapshot that superseded the log.
@@ -75,4 +78,12 @@ fn tail(log: &Recovered, index: Index, term: Term) -> &[Entry] {
 fn check_version(machine: &Machine) -> Result<(), SalvageError> {
     let version = machine.cluster_version();
     if version > ClusterVersion::SPOKEN { Err(SalvageError::Newer(version)) } else { Ok(()) }
+}
+
+fn succeeded(response: &Response) -> bool {
+    match response {
+        Response::Decided(decided) => decided.outcome.as_ref().is_ok_and(succeeded),
+        Response::Txn(txn) => txn.succeeded,
+        _ => true,
+    }
 }

@@ -51,7 +51,7 @@ impl Survivor {
             }
             other => other?,
         }
-        let (owner, log) = read_log(&mut disk).context("cannot read the log")?;
+        let (owner, log) = read_log(&mut disk).context("cannot read the log; use another member or a backup")?;
         let checkpoints = data_dir.join(CHECKPOINTS);
         let loaded = if checkpoints.try_exists()? { Snapshots::open(checkpoints)?.loaded } else { None };
         let (meta, machine) = loaded.unwrap_or_else(|| (log.snapshot.clone(), Machine::new()));
@@ -77,7 +77,7 @@ impl Survivor {
 
     /// The output of `quorate-backup inspect --json`, which the operator reads to choose a survivor.
     pub fn summary(&self) -> serde_json::Value {
-        let Salvaged { view, last_term, last_index, pending_writes } = &self.salvaged;
+        let Salvaged { view, last_term, last_index, pending_writes, .. } = &self.salvaged;
         let name = |id: &MemberId| self.config.members.get(id).map_or("", |info| info.name.as_str());
         let all = Range { range: KeyRange::all(), count_only: true, ..Range::default() };
         serde_json::json!({
@@ -85,7 +85,8 @@ impl Survivor {
             "member_id": format!("{:x}", self.owner.member_id),
             "name": name(&MemberId(self.owner.member_id)),
             "cluster_version": view.cluster_version().to_string(),
-            "incarnation": view.catalog().incarnation(),
+            // That of the log: a restore in the log's tail may never have been committed.
+            "incarnation": self.owner.incarnation,
             "last_term": last_term,
             "last_index": last_index,
             "revision": view.revision(),
@@ -123,6 +124,12 @@ pub(crate) fn warnings(salvaged: &Salvaged) -> Vec<String> {
     if *pending_writes > 0 {
         warnings.push(format!(
             "{pending_writes} writes that were waiting for replicas are included, although some may have been rolled back"
+        ));
+    }
+    if salvaged.failed_writes > 0 {
+        warnings.push(format!(
+            "{} of them failed a comparison or were refused, and may have had another outcome in the lost cluster",
+            salvaged.failed_writes
         ));
     }
     warnings

@@ -48,13 +48,14 @@ pub(super) fn restore(args: &Args) -> Result<()> {
 }
 
 fn restore_from(args: &Args, source: &Path) -> Result<()> {
-    let (id, cluster_id, config) = bootstrap::founded(args)?;
+    let (id, _, config) = bootstrap::founded(args)?;
     ensure!(
         args.initial_cluster_state == ClusterState::New && config.voters.len() == 1,
         "a restore begins with one member: list only this member in --initial-cluster, set --initial-cluster-state new, and \
          add the others with `etcdctl member add`; or start all members empty and run `quorate-backup restore`"
     );
-    install(args, SeedState::read(source)?, cluster_id, id)
+    // With an ID derived from the flags, a leftover flag and a replaced disk would supersede the living cluster.
+    install(args, SeedState::read(source)?, crate::random()?.max(1), id)
 }
 
 /// Carries out `--force-new-cluster`. The flag acts once: left in a unit file, it must not split the cluster later.

@@ -87,7 +87,9 @@ pub(crate) fn get_guard(input: &mut Bytes) -> Result<Guard, DecodeError> {
 impl<S: Store> State<S> {
     pub(crate) fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
         let line = fence.line().ok_or(StateError::NotALockKey)?;
-        if self.living(&fence.lock_key).is_none_or(|kv| kv.create_revision != fence.token) {
+        if self.living(&fence.lock_key).is_none_or(|kv| kv.create_revision != fence.token)
+            || self.catalog.predates_restore(fence.token)
+        {
             return Err(StateError::LockLost);
         }
         // Whoever only waits has a key as well.

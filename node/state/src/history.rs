@@ -26,6 +26,7 @@ const FALLBACK_DISTANCE: u64 = 1_000_000_000;
 pub(crate) const INCARNATION: &[u8] = b"incarnation";
 pub(crate) const DATASET_ID: &[u8] = b"dataset_id";
 pub(crate) const RESTORED_INDEX: &[u8] = b"index";
+pub(crate) const RESTORED_REVISION: &[u8] = b"revision";
 pub(crate) const RESTORED_UPLOAD: &[u8] = b"upload";
 
 /// The time and the random number from which a restore derives its incarnation and revision.
@@ -62,6 +63,12 @@ impl Catalog {
     /// owner may rely on a lock or a write that the restore lost.
     pub fn is_inherited(&self, lease: Lease) -> bool {
         self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)
+    }
+
+    /// Whether a revision belongs to an earlier incarnation. A lock key created then grants nothing any more: the lock
+    /// may have changed hands after the backup.
+    pub fn predates_restore(&self, revision: i64) -> bool {
+        self.history_number(RESTORED_REVISION).is_some_and(|restored| revision <= restored.cast_signed())
     }
 
     /// Whether the latest restore installed this upload.

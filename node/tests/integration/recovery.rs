@@ -81,6 +81,8 @@ impl OldHistory {
             let refused = put_with(member, "stale", &[header]).await.unwrap_err();
             assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{header:?}: {refused}");
         }
+        let relock = LockClient::new(channel(member)).lock(LockRequest { name: "l".into(), lease: LEASE }).await;
+        assert!(relock.unwrap_err().message().contains("session is expired"));
         let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id: LEASE });
         let mut renewed = LeaseClient::new(channel(member)).lease_keep_alive(renewal).await.unwrap().into_inner();
         assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 0);
@@ -297,4 +299,22 @@ async fn an_empty_replacement_does_not_displace_the_backups_of_the_lost_cluster(
     assert!(good.exists() && in_directory(dir.path()).len() == 2);
     let refused = backup(&cluster, &[0], &["restore", path, "--overwrite"]).await;
     assert!(String::from_utf8_lossy(&refused.stderr).contains("different clusters"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_is_refused_while_a_voter_could_return_with_its_old_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_str().unwrap();
+    let mut cluster = Cluster::start(3, &[SMALL]);
+    cluster.members[0].put_surely("k", "v").await;
+    succeeds(&cluster, &[0], &["save", path]).await;
+    cluster.members.iter_mut().for_each(Member::kill);
+    for at in [0, 1] {
+        fs::remove_dir_all(cluster.data_dir(at)).unwrap();
+        cluster.run(at, "new");
+    }
+    cluster.leader().await;
+    let refused = backup(&cluster, &[0], &["restore", path]).await;
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("\"m2\" has never started"));
+    assert_eq!(all_keys(&cluster.members[0]).await, []);
 }

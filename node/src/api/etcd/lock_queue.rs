@@ -190,6 +190,9 @@ impl Api {
             // One view tells both that nobody stands before this key and that the key is still there: a contender whose lease has
             // ended never gets the turn.
             let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+            if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
+                return Err(status::session_expired());
+            }
             let Some(own) = view.get(&contender.key).filter(|own| own.create_revision == contender.revision) else {
                 let may_enter_again = place.written.is_none() && view.leases().get(contender.lease).is_some();
                 return if may_enter_again { Ok(None) } else { Err(status::session_expired()) };

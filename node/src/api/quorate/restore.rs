@@ -1,6 +1,7 @@
 //! `quorate.v1.Restore`: installs a backup in a running cluster. See [`quorate_state::restore`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::restore_server::Restore;
@@ -29,6 +30,22 @@ impl Api {
             return Err(Status::unimplemented(refused.message()));
         }
         Ok(overview)
+    }
+
+    /// A cluster that is bootstrapped again with its old flags has its old member IDs. A voter that has not started in it
+    /// could return with the lost cluster's log, and nothing would tell the two logs apart.
+    fn check_voters_started(&self) -> Result<(), Status> {
+        let raft = &self.handle().status().raft;
+        let config = &raft.committed_config.config;
+        let is_unheard = |id| self.handle().traffic().of(id).received_bytes.load(Ordering::Relaxed) == 0;
+        let mut others = config.members.iter().filter(|(id, _)| **id != raft.id && config.voters.contains(id));
+        match others.find(|(id, info)| info.client_urls.is_empty() && is_unheard(**id)) {
+            Some((_, info)) => Err(Status::failed_precondition(format!(
+                "restore: member {:?} has never started in this cluster: start it with an empty data directory, or remove it",
+                info.name
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Applies a command to a copy of the state, and returns the resulting revision and incarnation.
@@ -96,6 +113,10 @@ impl Restore for Api {
         let source = ImageSource { revision, incarnation, dataset_id };
         let plan = RestorePlan { source, stamp, bump: bump_revision, overwrite };
         let command = Command::Restore(RestoreCommand::Install { upload, parts, keys, plan });
+        self.check_voters_started()?;
+        if overview.size_bytes().saturating_add(command.growth(&|_| 0)) > self.handle().memory().quota_bytes() {
+            return Err(status::no_space());
+        }
         if dry_run {
             return self.rehearse(command).await.map(Response::new);
         }

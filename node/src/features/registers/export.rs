@@ -6,9 +6,9 @@ use std::sync::Arc;
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quorate_register::{Asked, Done, RegisterQuestion, Reply, Tag, Task};
+use quorate_register::{Asked, Done, RegisterQuestion, Reply, Tag, Task, Unreached};
 
-use super::Registers;
+use super::{RegisterCallError, Registers};
 
 const READS_AT_ONCE: usize = 8;
 
@@ -18,8 +18,12 @@ impl Registers {
         self.desk().learn(&Arc::new(super::epochs::epoch_of(&self.0.handle.overview())));
         let mut registers = BTreeMap::new();
         let mut page = (self.desk().epoch().number > 0).then(Bytes::new);
-        while let Some(after) = page {
-            let (surveyed, _) = self.call(Task::Survey { after, lost: Arc::default() }).await?;
+        while let Some(after) = &page {
+            let (surveyed, _) = match self.call(Task::Survey { after: after.clone(), lost: Arc::default() }).await {
+                // The call has learned the new epoch.
+                Err(RegisterCallError::Unreached(Unreached::Moved(_))) => continue,
+                other => other?,
+            };
             let Done::Surveyed { keys, next } = surveyed else { bail!("the registers could not be listed") };
             let mut reads = stream::iter(keys)
                 .map(|key| async move { self.call(Task::Read { key: key.clone() }).await.map(|(done, _)| (key, done)) })

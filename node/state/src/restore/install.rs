@@ -9,7 +9,7 @@ use crate::cluster_version::ClusterVersion;
 use crate::command::KeyRange;
 use crate::error::StateError;
 use crate::hash;
-use crate::history::{DATASET_ID, INCARNATION, RESTORED_INDEX};
+use crate::history::{DATASET_ID, INCARNATION, RESTORED_INDEX, RESTORED_REVISION};
 use crate::lease::{LEASE_BYTES, Lease, Leases};
 use crate::machine::{BUMPED_REVISION_MAX, Machine, State};
 use crate::store::Store;
@@ -69,6 +69,7 @@ impl<S: Store> State<S> {
         }
         self.set_history_number(INCARNATION, incarnation);
         self.set_history_number(RESTORED_INDEX, self.applied_index);
+        self.set_history_number(RESTORED_REVISION, revision.cast_unsigned());
         if plan.source.dataset_id != 0 {
             self.set_history_number(DATASET_ID, plan.source.dataset_id);
         }

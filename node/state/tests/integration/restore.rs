@@ -91,7 +91,7 @@ fn every_restore_is_above_the_earlier_ones() {
 }
 
 #[test]
-fn a_lock_has_one_holder_after_an_overwrite() {
+fn no_old_fence_passes_after_an_overwrite() {
     let (source, mut target) = (cluster(&[("l/9", 9)]), cluster(&[("l/5", 5), ("own", 0)]));
     let plan = RestorePlan { overwrite: true, ..plan(&source, NOW_US, 0) };
     let install = stage(&mut target, &source.view().image(1), plan);
@@ -102,7 +102,9 @@ fn a_lock_has_one_holder_after_an_overwrite() {
         let guard = Guard { fence: Some(fence), request: None };
         apply(&mut target, Command::Guarded { guard, write: Box::new(put("k", 0)) })
     });
-    assert_eq!(outcomes, [Ok(()), Err(StateError::LockNotHeld)]);
+    assert_eq!(outcomes, [Err(StateError::LockLost); 2]);
+    let [saved, own] = [b"l/9", b"l/5"].map(|key| target.view().get(key).unwrap().create_revision);
+    assert!(saved < own, "contenders never tie");
 }
 
 #[test]
