@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
 use crate::replica::shared::Shared;
-use crate::replica::transaction_news::{TransactionNews, transaction_news};
+use crate::replica::transaction_news::TransactionNews;
 use crate::storage::checkpoints::{Checkpoint, Staged, beside};
 use crate::storage::versions;
 
@@ -201,7 +201,12 @@ impl Applier {
                     self.changes.extend(events.iter().map(|event| event.kv.clone()));
                     owed.batches.push(EventBatch::new(applied.revision, events));
                 }
-                owed.transactions.extend(transaction_news(index, &command, &applied));
+                let changed = turn.machine().changed_transaction(&command, &applied);
+                owed.transactions.extend(changed.map(|(number, state)| TransactionNews::Changed {
+                    at: index,
+                    number,
+                    state,
+                }));
                 if origin == self.shared.identity.member_id {
                     owed.answers.push((token, applied));
                 }

@@ -62,7 +62,7 @@ const METHODS: [(&str, &[&str], &str); 19] = [
     ("v3electionpb.Election", &["Observe"], FROM_SERVER),
     ("quorate.v1.Transactions", &["Execute", "Get", "List", "Resolve"], UNARY),
     ("quorate.v1.Transactions", &["Watch"], FROM_SERVER),
-    ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate"], UNARY),
+    ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate", "Inspect"], UNARY),
     ("quorate.v1.Register", &["Read", "Write"], UNARY),
     ("quorate.v1.Restore", &["BumpRevision", "Stage", "Install"], UNARY),
     ("grpc.health.v1.Health", &["Check"], UNARY),
