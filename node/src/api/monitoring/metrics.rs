@@ -201,6 +201,7 @@ pub(crate) fn text(api: &Api) -> String {
     ] {
         page.gauges(name, "Identity of this member, in the form that etcd reports.").add(&[(label, &value)], 1);
     }
+    client_memory(&mut page, api);
     tls(&mut page, api);
     process(&mut page);
     page.encode()
@@ -267,6 +268,19 @@ fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
     let family = page.histograms(name, "Round-trip time of this leader's heartbeats.", 6);
     for (id, peer) in traffic {
         family.add_sample(&[("To", &format!("{:x}", id.0))], peer.round_trips.sample());
+    }
+}
+
+fn client_memory(page: &mut Page, api: &Api) {
+    let usage = api.handle().memory().budgets().usage();
+    let family = page.gauges("quorate_client_memory_bytes", "Memory reserved for clients, by budget.");
+    for (budget, bytes, _) in usage {
+        family.add(&[("budget", budget)], bytes);
+    }
+    let family =
+        page.counters("quorate_client_memory_refusals_total", "Requests refused because a budget was exhausted.");
+    for (budget, _, refusals) in usage {
+        family.add(&[("budget", budget)], refusals);
     }
 }
 
