@@ -52,7 +52,7 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     let old = node(&args.previous, &[AUDIT_INTERVAL, LOG_LEVEL]);
     let new = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL]);
     let held = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL, "--max-cluster-version", PREVIOUS_VERSION]);
-    report.scenario("mixed_members_bootstrap_a_cluster", bootstrap(args, "mixed", [&old, &new, &held], &old)).await?;
+    report.scenario("mixed_members_bootstrap_a_cluster", bootstrap(args, "mixed", [&old, &new, &new], &old)).await?;
     report.scenario("cluster_created_under_hold_rolls_back", bootstrap(args, "held", [&held; 3], &old)).await?;
 
     let cluster = MixedCluster::launch(args.work.join("upgraded"), 0, &[&old; 3]).await?;

@@ -56,14 +56,11 @@ impl PeerVersions {
 
     /// The first version of a cluster, chosen by the connected members. `None` if they are not a majority of the voters.
     ///
-    /// An absent member that has published client URLs has run before and must be able to return, so it counts as the first
-    /// release. Any other absent member is treated like one added later: if its build is too old, it exits with an error.
+    /// An absent member may run any release or hold the version back, so it counts as the first release.
     pub fn for_new_cluster(&self, own: MemberId, config: &Membership) -> Option<ClusterVersion> {
         let of = |id: MemberId| if id == own { Some(ClusterVersion::SPOKEN) } else { self.of(id) };
         let connected = config.voters.iter().filter_map(|id| of(*id)).count();
-        let members = config.members.iter();
-        let versions =
-            members.filter_map(|(id, info)| of(*id).or((!info.client_urls.is_empty()).then_some(FIRST_RELEASE)));
+        let versions = config.members.keys().map(|id| of(*id).unwrap_or(FIRST_RELEASE));
         versions.min().filter(|_| 2 * connected > config.voters.len())
     }
 }
@@ -113,18 +110,15 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_ignores_only_members_that_never_started() {
+    fn a_new_cluster_counts_absent_members_as_the_first_release() {
         let members = ALL.map(|id| (id, Default::default())).into();
-        let mut config = Membership { voters: ALL.into(), members, ..Membership::default() };
+        let config = Membership { voters: ALL.into(), members, ..Membership::default() };
         let mut versions = PeerVersions::default();
         assert_eq!(versions.for_new_cluster(OWN, &config), None, "a minority does not choose");
         versions.connected(ALL[1], ClusterVersion::SPOKEN);
-        assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SPOKEN));
-        let third = versions.connected(ALL[2], FIRST_RELEASE);
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE));
-        versions.disconnected(third);
-        config.members.get_mut(&ALL[2]).expect("a member").client_urls.push("http://c:2379".to_owned());
-        assert_eq!(versions.for_new_cluster(OWN, &config), Some(FIRST_RELEASE), "it may return with an older build");
+        versions.connected(ALL[2], ClusterVersion::SPOKEN);
+        assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SPOKEN));
     }
 
     /// A dial that was given up can be welcomed after the one that took its place.

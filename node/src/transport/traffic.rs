@@ -18,7 +18,7 @@ use crate::system::durations::Durations;
 pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<PeerTraffic>>>);
 
 impl Traffic {
-    pub(crate) fn of(&self, member: MemberId) -> Arc<PeerTraffic> {
+    pub(super) fn of(&self, member: MemberId) -> Arc<PeerTraffic> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(member).or_default().clone()
     }
 

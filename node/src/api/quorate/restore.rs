@@ -1,7 +1,6 @@
 //! `quorate.v1.Restore`: installs a backup in a running cluster. See [`quorate_state::restore`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::restore_server::Restore;
@@ -10,6 +9,7 @@ use quorate_proto::quorate::v1::{
 };
 use quorate_state::restore::is_portable_setting;
 use quorate_state::{Command, Feature, ImageSource, KeyValue, Overview, RestoreCommand, RestoreImage, RestorePlan};
+use tokio::time::{Duration, Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -19,17 +19,27 @@ use crate::config::settings;
 use crate::features::leases::LeaseQuestion;
 use crate::recovery;
 
+/// The cluster version rises shortly after the last member starts. A restore waits for that instead of falling back.
+const VERSION_WAIT: Duration = Duration::from_secs(2);
+const VERSION_POLL: Duration = Duration::from_millis(100);
+
 impl Api {
     /// A cluster below version 0.2 answers UNIMPLEMENTED, as its older members do.
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         self.admit(metadata, ForLearner::Refused)?;
-        let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        if overview.require(Feature::Restore).is_err() {
-            let refused =
-                status::not_all_members_can("installing a backup", Feature::Restore, overview.cluster_version());
-            return Err(Status::unimplemented(refused.message()));
+        let deadline = Instant::now() + VERSION_WAIT;
+        loop {
+            let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
+            if overview.require(Feature::Restore).is_ok() {
+                return Ok(overview);
+            }
+            if Instant::now() >= deadline {
+                self.check_voters_started()?;
+                let refused = status::not_all_members_can("a restore", Feature::Restore, overview.cluster_version());
+                return Err(Status::unimplemented(refused.message()));
+            }
+            sleep(VERSION_POLL).await;
         }
-        Ok(overview)
     }
 
     /// A cluster that is bootstrapped again with its old flags has its old member IDs. A voter that has not started in it
@@ -37,9 +47,8 @@ impl Api {
     fn check_voters_started(&self) -> Result<(), Status> {
         let raft = &self.handle().status().raft;
         let config = &raft.committed_config.config;
-        let is_unheard = |id| self.handle().traffic().of(id).received_bytes.load(Ordering::Relaxed) == 0;
         let mut others = config.members.iter().filter(|(id, _)| **id != raft.id && config.voters.contains(id));
-        match others.find(|(id, info)| info.client_urls.is_empty() && is_unheard(**id)) {
+        match others.find(|(_, info)| info.client_urls.is_empty()) {
             Some((_, info)) => Err(Status::failed_precondition(format!(
                 "restore: member {:?} has never started in this cluster: start it with an empty data directory, or remove it",
                 info.name
@@ -113,7 +122,6 @@ impl Restore for Api {
         let source = ImageSource { revision, incarnation, dataset_id };
         let plan = RestorePlan { source, stamp, bump: bump_revision, overwrite };
         let command = Command::Restore(RestoreCommand::Install { upload, parts, keys, plan });
-        self.check_voters_started()?;
         if overview.size_bytes().saturating_add(command.growth(&|_| 0)) > self.handle().memory().quota_bytes() {
             return Err(status::no_space());
         }
