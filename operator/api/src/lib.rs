@@ -30,8 +30,8 @@ pub use requests::{Requests, Transfer};
 pub use spec::{
     Approval, AutoCompactionMode, CertManager, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, Disruption,
     FailureDomainKey, ImagePullPolicy, IssuerRef, LogFormat, LogLevel, OperatorIssued, Options, PodAntiAffinity,
-    PodDisruptionBudget, ReclaimPolicy, Repair, ResourceAmounts, Resources, SecretRef, Storage, Timing, TimingProfile,
-    Tls, TlsListener, TlsMode, Topology,
+    PodDisruptionBudget, PrivateKeyAlgorithm, ReclaimPolicy, Repair, ResourceAmounts, Resources, SecretRef, Storage,
+    Timing, TimingProfile, Tls, TlsListener, TlsMode, Topology,
 };
 pub use status::{
     Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, LeaderStatus, MemberStatus, MembershipStatus,

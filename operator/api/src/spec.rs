@@ -586,6 +586,17 @@ pub struct OperatorIssued {}
 #[serde(rename_all = "camelCase")]
 pub struct CertManager {
     pub issuer_ref: IssuerRef,
+    /// Algorithm of the private keys, for issuers that accept only one, such as a Vault role. Defaults to ECDSA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub private_key_algorithm: Option<PrivateKeyAlgorithm>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum PrivateKeyAlgorithm {
+    #[default]
+    Ecdsa,
+    Rsa,
 }
 
 /// The cert-manager issuer that signs the certificates. It must copy the requested URI names, by which members tell roles apart.

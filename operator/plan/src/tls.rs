@@ -1,6 +1,6 @@
 //! Validates `spec.tls`, and changes TLS modes in steps that all running members support.
 
-use quorate_api::{IssuerRef, TlsListener, TlsMode};
+use quorate_api::{IssuerRef, PrivateKeyAlgorithm, TlsListener, TlsMode};
 
 use crate::certificates::mode_now;
 use crate::defaults::Defaults;
@@ -23,6 +23,8 @@ pub struct ListenerIntent {
     /// What a member that is started now gets: a step on the way.
     pub mode: TlsMode,
     pub source: CertificateSource,
+    /// Requested from cert-manager.
+    pub key_algorithm: PrivateKeyAlgorithm,
     /// What members' certificates are good for besides their own names.
     pub extra_names: Vec<String>,
 }
@@ -113,7 +115,8 @@ impl ListenerIntent {
         let asked = *mode;
         // Until the defaults are known, only what the spec says is.
         let known = asked.unwrap_or_default();
-        ListenerIntent { asked, goal: known, mode: known, source, extra_names: extra_names.clone() }
+        let key_algorithm = cert_manager.as_ref().and_then(|source| source.private_key_algorithm).unwrap_or_default();
+        ListenerIntent { asked, key_algorithm, goal: known, mode: known, source, extra_names: extra_names.clone() }
     }
 }
 

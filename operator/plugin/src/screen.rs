@@ -124,7 +124,10 @@ fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
 fn leader(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let why = status.condition("LeaderServing");
     match &status.leader {
-        Some(leader) => format!("{}, term {}, index {}", leader.name, leader.term, index(status)),
+        Some(leader) => {
+            let version = status.cluster_version.as_ref().map(|version| format!(", cluster version {version}"));
+            format!("{}, term {}, index {}{}", leader.name, leader.term, index(status), version.unwrap_or_default())
+        }
         None if is_asleep(status) => "none, as it should be".to_owned(),
         None => format!("{}: {}", colors.tone(Tone::Bad, "none"), message(why)),
     }

@@ -4,7 +4,7 @@
 use kube::api::{ApiResource, Object, Patch, PatchParams, TypeMeta};
 use kube::core::GroupVersionKind;
 use kube::{Api, Client, ResourceExt};
-use quorate_api::{IssuerRef, names};
+use quorate_api::{IssuerRef, PrivateKeyAlgorithm, names};
 use quorate_plan::certificates::CertificateHolder;
 use quorate_plan::{CertificateSource, ClusterIdentity, TlsIntent};
 use serde::{Deserialize, Serialize};
@@ -76,20 +76,30 @@ pub fn wanted(identity: &ClusterIdentity, tls: &TlsIntent, records: &[String]) -
         let usages = &["digital signature", "server auth", "client auth"];
         all.extend(records.iter().map(|record| {
             let holder = CertificateHolder::Member(record.clone());
-            let asked = one(identity, issuer, names::peer_certificate(record), &holder, "peer", usages);
+            let asked =
+                one(identity, issuer, tls.peer.key_algorithm, names::peer_certificate(record), &holder, "peer", usages);
             good_for(asked, &tls.peer.extra_names)
         }));
     }
     if let CertificateSource::CertManager(issuer) = &tls.client.source {
         all.extend(records.iter().map(|record| {
             let (name, holder) = (names::server_certificate(record), CertificateHolder::Member(record.clone()));
-            let asked = one(identity, issuer, name, &holder, "server", &["digital signature", "server auth"]);
+            let asked = one(
+                identity,
+                issuer,
+                tls.client.key_algorithm,
+                name,
+                &holder,
+                "server",
+                &["digital signature", "server auth"],
+            );
             good_for(asked, &tls.client.extra_names)
         }));
         let name = names::client_secret(&identity.name);
         all.push(one(
             identity,
             issuer,
+            tls.client.key_algorithm,
             name,
             &CertificateHolder::Client,
             "client",
@@ -114,6 +124,7 @@ fn good_for(mut wanted: RequestedCertificate, extra: &[String]) -> RequestedCert
 fn one(
     identity: &ClusterIdentity,
     issuer: &IssuerRef,
+    algorithm: PrivateKeyAlgorithm,
     name: String,
     holder: &CertificateHolder,
     role: &str,
@@ -135,7 +146,7 @@ fn one(
         uris: vec![objects::role_uri(identity, role)],
         usages: usages.iter().map(|usage| (*usage).to_owned()).collect(),
         private_key: PrivateKey {
-            algorithm: "ECDSA".to_owned(),
+            algorithm: objects::as_written(&algorithm),
             encoding: "PKCS8".to_owned(),
             rotation_policy: "Always".to_owned(),
         },
@@ -287,6 +298,8 @@ mod tests {
         );
         assert_eq!(sent["metadata"]["ownerReferences"][0]["uid"], "uid-1", "it goes with its record");
         assert!(asked.spec.common_name.len() <= 64);
+        tls.peer.key_algorithm = PrivateKeyAlgorithm::Rsa;
+        assert_eq!(wanted(&identity(), &tls, &["orders-b7xk2".to_owned()])[0].spec.private_key.algorithm, "RSA");
     }
 
     #[test]

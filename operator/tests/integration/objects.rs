@@ -323,7 +323,7 @@ fn a_member_by_tls_and_what_cert_manager_is_asked_for() {
     wanted.metadata.namespace = Some("shop".into());
     wanted.metadata.uid = Some("2f1c".into());
     let issuer = IssuerRef { name: "house".into(), kind: "Issuer".into(), group: "cert-manager.io".into() };
-    wanted.spec.tls.peer.cert_manager = Some(CertManager { issuer_ref: issuer });
+    wanted.spec.tls.peer.cert_manager = Some(CertManager { private_key_algorithm: None, issuer_ref: issuer });
     let Intent::Run(cluster) = Intent::of(&wanted).with_defaults(&Observation::default()) else {
         panic!("it is valid")
     };

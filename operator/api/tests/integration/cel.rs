@@ -152,7 +152,7 @@ fn pausing_and_scaling_are_always_editable() {
 #[test]
 fn tls_has_one_source_and_moves_one_step() {
     let issuer = IssuerRef { name: "house".into(), kind: "Issuer".into(), group: "cert-manager.io".into() };
-    let by = |issuer: &IssuerRef| Some(CertManager { issuer_ref: issuer.clone() });
+    let by = |issuer: &IssuerRef| Some(CertManager { private_key_algorithm: None, issuer_ref: issuer.clone() });
     accepted(&cluster("orders", |spec| spec.tls.peer.cert_manager = by(&issuer)));
     let two = cluster("orders", |spec| {
         spec.tls.peer.cert_manager = by(&issuer);

@@ -230,7 +230,7 @@ impl RebuildAttempt<'_> {
             Ok(chosen) => chosen,
             Err(why) => {
                 return blocked(format!(
-                    "{why}. Name a usable backup with `kubectl quorate recover --backup-claim CLAIM`"
+                    "{why}. Repair it and repeat the recovery with a new request, or name a backup (`kubectl quorate recover --backup-claim CLAIM`)"
                 ));
             }
         };

@@ -76,7 +76,11 @@ impl Stage {
             }
             ["orphaned"] => self.inventory().records.iter_mut().for_each(|found| found.owner = ObjectOwner::Absent),
             ["bootstrap-from", claim] => self.spec.bootstrap = Some(ClusterBootstrap { restore: Some(backup(claim)) }),
-            ["bootstrapped"] => self.observed.objects.bootstrapped = Some(ClusterId(0xc2)),
+            ["bootstrapped"] => {
+                self.observed.objects.bootstrapped = Some(ClusterId(0xc2));
+                let seed = self.observed.records.first_mut()?;
+                (seed.start, seed.running) = (Some(StartAs::Seed), Running::Started);
+            }
             ["all-objects-lost"] => {
                 (self.observed.objects.bootstrapped, self.observed.records, self.observed.volumes) =
                     (None, Vec::new(), Vec::new())
