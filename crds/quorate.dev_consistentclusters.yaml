@@ -1665,6 +1665,14 @@ spec:
                             required:
                             - name
                             type: object
+                          privateKeyAlgorithm:
+                            description: Algorithm of the private keys, for issuers that accept only one, such as a Vault role. Defaults to ECDSA.
+                            enum:
+                            - ECDSA
+                            - RSA
+                            - null
+                            nullable: true
+                            type: string
                         required:
                         - issuerRef
                         type: object
@@ -1742,6 +1750,14 @@ spec:
                             required:
                             - name
                             type: object
+                          privateKeyAlgorithm:
+                            description: Algorithm of the private keys, for issuers that accept only one, such as a Vault role. Defaults to ECDSA.
+                            enum:
+                            - ECDSA
+                            - RSA
+                            - null
+                            nullable: true
+                            type: string
                         required:
                         - issuerRef
                         type: object

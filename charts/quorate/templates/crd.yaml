@@ -1669,6 +1669,14 @@ spec:
                             required:
                             - name
                             type: object
+                          privateKeyAlgorithm:
+                            description: Algorithm of the private keys, for issuers that accept only one, such as a Vault role. Defaults to ECDSA.
+                            enum:
+                            - ECDSA
+                            - RSA
+                            - null
+                            nullable: true
+                            type: string
                         required:
                         - issuerRef
                         type: object
@@ -1746,6 +1754,14 @@ spec:
                             required:
                             - name
                             type: object
+                          privateKeyAlgorithm:
+                            description: Algorithm of the private keys, for issuers that accept only one, such as a Vault role. Defaults to ECDSA.
+                            enum:
+                            - ECDSA
+                            - RSA
+                            - null
+                            nullable: true
+                            type: string
                         required:
                         - issuerRef
                         type: object

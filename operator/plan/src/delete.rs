@@ -24,7 +24,10 @@ impl DeletionPolicy {
     pub fn orphans(&self, observed: &Observation) -> bool {
         let group = self.identity.group();
         let mut records = observed.inventory.iter().flat_map(|inventory| &inventory.records);
-        self.is_orphaning || records.any(|found| found.group == group && found.owner == ObjectOwner::Absent)
+        let mut shared = observed.inventory.iter().flat_map(|inventory| &inventory.shared);
+        self.is_orphaning
+            || shared.any(|found| found.is_service && found.group == group && found.owner == ObjectOwner::Absent)
+            || records.any(|found| found.group == group && found.owner == ObjectOwner::Absent)
     }
 }
 

@@ -214,9 +214,15 @@ impl Intent {
         let (meta, identity) = (&cluster.metadata, ClusterIdentity::of(cluster));
         if let Some(since) = &meta.deletion_timestamp {
             let since_ms = u64::try_from(since.0.as_millisecond()).unwrap_or_default();
+            // Volumes that this resource found but never used are not its to delete.
+            let volumes = if identity.origin == DataOrigin::Copies {
+                ReclaimPolicy::Retain
+            } else {
+                cluster.spec.storage.on_cluster_delete
+            };
             return Intent::Delete(DeletionPolicy {
                 identity,
-                volumes: cluster.spec.storage.on_cluster_delete,
+                volumes,
                 since_ms,
                 is_orphaning: meta.finalizers.iter().flatten().any(|finalizer| finalizer == "orphan"),
             });

@@ -27,7 +27,7 @@ pub(crate) fn adopt(pass: &mut Pass<'_>) -> Next {
         let mut ours = inventory.records.iter().filter(|found| found.group == group && found.deletion == Deletion::No);
         act(RecoveryStep::AdoptRecord(ours.find(|found| found.owner == ObjectOwner::Absent)?.record.clone()))
     });
-    let unused = inventory.surviving_claims().filter(|claim| claim.group.lineage != group.lineage).count();
+    let unused = inventory.surviving_claims().filter(|claim| claim.group != group).count();
     if decision.is_some() {
         pass.operate(Operation::Recover, None);
     } else if unused > 0 {
@@ -41,7 +41,10 @@ pub(crate) fn adopt(pass: &mut Pass<'_>) -> Next {
 fn settle_identity(cluster: &ValidatedCluster, observed: &Observation) -> Next {
     let inventory = observed.inventory.as_ref()?;
     if let Some(group) = forgotten_group(cluster, inventory) {
-        return set_identity(cluster, group.clone(), DataOrigin::Volumes);
+        let claims = || inventory.claims.iter().filter(|claim| claim.group == *group);
+        let can_resume = claims().any(|claim| claim.provenance == ClaimProvenance::Original)
+            && claims().all(|claim| claim.provenance != ClaimProvenance::Copy || inventory.is_in_use(claim));
+        return set_identity(cluster, group.clone(), if can_resume { DataOrigin::Volumes } else { DataOrigin::Copies });
     }
     if !is_new(cluster, observed) || cluster.adopt.as_deref() == Some(ADOPT_NONE) {
         return None;
@@ -104,10 +107,11 @@ fn adopt_volumes(cluster: &ValidatedCluster, inventory: &NamespaceInventory, cla
     }
     let group = newest_group(cluster, inventory, lineage);
     let has = |provenance| claims.iter().any(|claim| claim.provenance == provenance);
-    let can_resume = has(ClaimProvenance::Original)
+    let are_orphaned = claims.iter().all(|claim| inventory.is_in_use(claim));
+    let are_retained = has(ClaimProvenance::Original) && claims.len() >= quorum(cluster.replicas);
+    let can_resume = (are_orphaned || are_retained)
         && !has(ClaimProvenance::Copy)
-        && claims.iter().all(|claim| claim.group == group)
-        && claims.len() >= quorum(cluster.replicas);
+        && claims.iter().all(|claim| claim.group == group);
     set_identity(cluster, group, if can_resume { DataOrigin::Volumes } else { DataOrigin::Copies })
 }
 

@@ -57,11 +57,16 @@ pub(super) fn choose(ranked: &[CandidateCopy], are_copies: bool) -> Result<Chose
         let newer = usable().find(|(_, c)| c.revision > revision);
         loss.extend(newer.map(|(member, c)| format!("the volume of {member} is newer (revision {})", c.revision)));
     } else {
+        loss.extend(usable().filter(|(_, c)| c.cluster_id != best.cluster_id).map(|(member, c)| {
+format!("{member} holds another history ({} keys), which is not used unless the other members are declared lost", c.keys)
+}));
         loss.extend(are_copies.then(|| "if the volumes are copies, writes made after copying are lost".to_owned()));
         loss.extend(has_registers.then(|| "quorum registers revert to the values on this one volume".to_owned()));
     }
     loss.extend(best.warnings.iter().cloned());
-    let is_complete = voters > 0 && read == voters && (voters == 1 || !has_registers);
+    let is_same_cluster = |copy: &CandidateCopy| copy.contents.as_ref().is_ok_and(|c| c.cluster_id == best.cluster_id);
+    let is_complete =
+        voters > 0 && read == voters && ranked.iter().all(is_same_cluster) && (voters == 1 || !has_registers);
     Ok(ChosenCopy { source, possible_loss: loss.join("; "), is_complete })
 }
 

@@ -79,6 +79,7 @@ pub enum ClaimProvenance {
 pub struct FoundShared {
     pub group: ObjectGroup,
     pub owner: ObjectOwner,
+    pub is_service: bool,
     pub is_bootstrapped: bool,
 }
 
@@ -119,6 +120,11 @@ pub struct CopyContents {
 }
 
 impl NamespaceInventory {
+    /// Whether the StatefulSet that the claim was assigned to still exists. A restored StatefulSet has another UID.
+    pub(crate) fn is_in_use(&self, claim: &FoundClaim) -> bool {
+        self.records.iter().any(|found| found.record.uid == claim.volume.record_uid)
+    }
+
     /// Claims that may hold data and can still be mounted.
     pub(crate) fn surviving_claims(&self) -> impl Iterator<Item = &FoundClaim> {
         self.claims

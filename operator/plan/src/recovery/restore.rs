@@ -99,12 +99,14 @@ pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
     pass.view.observed.objects.bootstrapped?;
     let identity = &pass.cluster.identity;
+    // Only a rebuild has examined the older volumes. Otherwise they appeared late, and remain available for adoption.
+    let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
+    let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
+    if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {
+        return act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) });
+    }
     if pass.cluster.seed_source().is_some() {
         return act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Volumes, ..identity.stored() }));
     }
-    let mut claims = inventory.claims.iter().filter(|claim| claim.group.lineage == identity.lineage);
-    match claims.find(|claim| claim.group.incarnation < identity.incarnation) {
-        Some(claim) => act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) }),
-        None => delete_tasks(inventory, |_| true),
-    }
+    delete_tasks(inventory, |_| true)
 }

@@ -71,10 +71,20 @@ impl Stage {
                 self.inventory().shared.push(FoundShared {
                     group: group(of),
                     owner,
+                    is_service: kind != "retained-ca",
                     is_bootstrapped: kind != "retained-ca",
                 });
             }
             ["orphaned"] => self.inventory().records.iter_mut().for_each(|found| found.owner = ObjectOwner::Absent),
+            ["reapplied-after-0.1"] => {
+                let inventory = self.inventory();
+                inventory.records.iter_mut().for_each(|found| found.group = group("old/1"));
+                inventory
+                    .claims
+                    .iter_mut()
+                    .for_each(|claim| (claim.group, claim.provenance) = (group("old/1"), ClaimProvenance::Unknown));
+                self.change_recovery(&["all-objects-lost"])?;
+            }
             ["bootstrap-from", claim] => self.spec.bootstrap = Some(ClusterBootstrap { restore: Some(backup(claim)) }),
             ["bootstrapped"] => {
                 self.observed.objects.bootstrapped = Some(ClusterId(0xc2));
@@ -107,6 +117,7 @@ impl Stage {
                 let contents = json!({
                     "last_term": number("term"), "last_index": number("index"), "revision": number("index"),
                     "voters": (["b", "c", "d"].map(full)), "path": value(rest, "path"),
+                    "cluster_id": value(rest, "cluster").unwrap_or("c1"),
                 });
                 let task = self.inventory().tasks.iter_mut().find(|task| task.uid.starts_with(&full(source)))?;
                 task.state = value(rest, "error").map_or(VolumeTaskState::Succeeded(contents.to_string()), |error| {
