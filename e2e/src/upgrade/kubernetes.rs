@@ -56,8 +56,6 @@ pub async fn run(args: InstallArgs) -> Result<()> {
 
 impl InstallSuite {
     async fn scenarios(&self, report: &mut ScenarioReport) -> Result<()> {
-        let namespace = self.cluster.args.namespace.as_str();
-        self.kubectl(&["create", "namespace", namespace]).await?;
         report.scenario("install_yaml_gives_a_ready_cluster", self.install_yaml()).await?;
         report.scenario("packaged_chart_gives_a_ready_cluster", self.packaged_chart()).await?;
         report.scenario("previous_chart_runs_under_a_writer", self.previous_chart()).await?;
@@ -69,8 +67,7 @@ impl InstallSuite {
         report
             .scenario("nothing_acknowledged_is_lost", async { self.cluster.stop_writer(WRITER).await?.check() })
             .await?;
-        self.uninstall_chart().await?;
-        self.kubectl(&["delete", "namespace", namespace]).await.map(drop)
+        self.uninstall_chart().await
     }
 
     async fn install_yaml(&self) -> Result<String> {
@@ -83,7 +80,7 @@ impl InstallSuite {
         let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", &old_crds];
         expect_denial(self.kubectl(&forced).await)?;
         self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
-        self.cluster.mine(&["delete", "qcc", NAME]).await?;
+        self.delete_cluster().await?;
         self.kubectl(&["delete", "-f", &self.args.install_yaml]).await?;
         Ok("applying the previous CRD is denied".into())
     }
@@ -185,13 +182,20 @@ impl InstallSuite {
     }
 
     async fn uninstall_chart(&self) -> Result<()> {
-        self.cluster.mine(&["delete", "qcc", NAME]).await?;
+        self.delete_cluster().await?;
         self.helm(&["uninstall", "quorate"]).await?;
         self.kubectl(&["delete", "mutatingadmissionpolicy,mutatingadmissionpolicybinding", POLICY]).await?;
         self.kubectl(&["delete", "--ignore-not-found", "-f", &self.args.install_yaml]).await.map(drop)
     }
 
+    /// Deletes the namespace too: garbage collection cannot finish once the owner's CRD is gone.
+    async fn delete_cluster(&self) -> Result<()> {
+        self.cluster.mine(&["delete", "qcc", NAME]).await?;
+        self.kubectl(&["delete", "namespace", &self.cluster.args.namespace]).await.map(drop)
+    }
+
     async fn create_cluster(&self) -> Result<()> {
+        self.kubectl(&["create", "namespace", &self.cluster.args.namespace]).await?;
         let manifest = self.cluster.args.manifest.display().to_string();
         until("the CRD to be served", LIMIT, POLL, async || self.cluster.mine(&["apply", "-f", &manifest]).await)
             .await?;
