@@ -134,17 +134,17 @@ pub fn test(fast: bool) -> Result<()> {
         parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs));
         if !fast {
             parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs));
-            release_parts(&mut parts, &programs);
+            release_parts(&mut parts, &programs, false);
             parts.part("end to end, kind", || kubernetes_suite(&programs, &E2eArgs::on_kind()));
         }
     }
     parts.finish()
 }
 
-fn release_parts(parts: &mut Parts, programs: &Programs) {
+fn release_parts(parts: &mut Parts, programs: &Programs, all: bool) {
     parts.part("workflows", release::check::workflows);
     parts.part("chart values", release::check::chart);
-    parts.part("release files and chart upgrade, kind", || release::check::on_kind(programs));
+    parts.part("release files and chart upgrade, kind", || release::check::on_kind(programs, all));
 }
 
 pub fn e2e(args: &E2eArgs) -> Result<()> {
@@ -166,7 +166,7 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         }
         Which::Upgrade => parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs)),
         Which::Release => {
-            release_parts(&mut parts, &programs);
+            release_parts(&mut parts, &programs, args.all);
             take_down(args);
         }
     }

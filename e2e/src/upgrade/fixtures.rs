@@ -167,8 +167,12 @@ async fn idempotent_put(channel: &Channel, (stage, lease): (&str, i64)) -> Resul
 }
 
 async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
-    let range = pb::RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..Default::default() };
-    Ok(KvClient::new(channel.clone()).range(range).await?.into_inner().kvs)
+    // A linearizable range would wait for the keys in doubt. Catch up by reading one other key, then read locally.
+    let mut kv = KvClient::new(channel.clone());
+    let one = pb::RangeRequest { key: "\0".into(), ..Default::default() };
+    kv.range(one.clone()).await?;
+    let range = pb::RangeRequest { range_end: "\0".into(), revision, serializable: true, ..one };
+    Ok(kv.range(range).await?.into_inner().kvs)
 }
 
 fn describe(kv: &KeyValue) -> String {

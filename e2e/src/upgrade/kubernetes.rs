@@ -35,6 +35,9 @@ pub struct InstallArgs {
     /// Source tree of the previous release
     #[arg(long)]
     baseline_source: String,
+    /// Also test a fresh chart, a denied rollback, the hold and a refused image
+    #[arg(long)]
+    extended: bool,
 }
 
 struct InstallSuite {
@@ -57,13 +60,19 @@ pub async fn run(args: InstallArgs) -> Result<()> {
 impl InstallSuite {
     async fn scenarios(&self, report: &mut ScenarioReport) -> Result<()> {
         report.scenario("install_yaml_gives_a_ready_cluster", self.install_yaml()).await?;
-        report.scenario("packaged_chart_gives_a_ready_cluster", self.packaged_chart()).await?;
+        if self.args.extended {
+            report.scenario("packaged_chart_gives_a_ready_cluster", self.packaged_chart()).await?;
+        }
         report.scenario("previous_chart_runs_under_a_writer", self.previous_chart()).await?;
         report.scenario("operator_upgrade_restarts_no_member", self.upgrade_operator()).await?;
         report.scenario("helm_rollback_keeps_crds_and_fields", self.roll_back_chart()).await?;
-        report.scenario("members_upgrade_under_hold", self.roll(Some(PREVIOUS_VERSION))).await?;
-        report.scenario("releasing_the_hold_raises_the_version", self.roll(None)).await?;
-        report.scenario("old_image_stops_at_the_first_member", self.refuse_old_image()).await?;
+        if self.args.extended {
+            report.scenario("members_upgrade_under_hold", self.roll(Some(PREVIOUS_VERSION))).await?;
+        }
+        report.scenario("upgraded_members_raise_the_version", self.roll(None)).await?;
+        if self.args.extended {
+            report.scenario("old_image_stops_at_the_first_member", self.refuse_old_image()).await?;
+        }
         report
             .scenario("nothing_acknowledged_is_lost", async { self.cluster.stop_writer(WRITER).await?.check() })
             .await?;
@@ -126,6 +135,9 @@ impl InstallSuite {
         self.expect_operator(&self.args.baseline_image).await?;
         check("11m").await?;
         self.upgrade_chart().await?;
+        if !self.args.extended {
+            return Ok(String::new());
+        }
 
         // Kubernetes before 1.36 has only the validating policy.
         self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;

@@ -50,7 +50,7 @@ pub fn chart() -> Result<()> {
 }
 
 /// Packages a release outside the checkout, then installs, upgrades and rolls back on kind from those files.
-pub fn on_kind(programs: &Programs) -> Result<()> {
+pub fn on_kind(programs: &Programs, all: bool) -> Result<()> {
     let work = tempfile::tempdir()?;
     let dir = work.path();
     super::package(
@@ -81,5 +81,5 @@ pub fn on_kind(programs: &Programs) -> Result<()> {
         .arg(format!("--release-image={REPOSITORY}:{VERSION}"))
         .arg(format!("--baseline-image={REPOSITORY}:{old_tag}"));
     command.arg("--manifest").arg(source.join("examples/orders.yaml")).arg("--baseline-source").arg(source);
-    cmd::run(&mut command)
+    cmd::run(command.args(all.then_some("--extended")))
 }
