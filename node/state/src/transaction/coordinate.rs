@@ -41,6 +41,8 @@ pub(super) const LINEAGE: u8 = 5;
 const FENCE: u8 = 6;
 /// The highest number of a transaction that was committed without one of its participants.
 const ABANDONED: u8 = 7;
+/// Outcomes that the state replaced by a restore knew of transactions that are open in the backup.
+pub(super) const REPLACED_OUTCOME: u8 = 8;
 
 fn client_key(id: u128) -> Vec<u8> {
     [&[CLIENT_ID][..], &id.to_be_bytes()].concat()

@@ -9,7 +9,8 @@ use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
 use quorate_patterns::{ClusterHistory, Fate, ParticipantState, TransactionId, TransactionRecord};
 
 use super::codec::{get_history, get_list, put_history, put_list, read};
-use super::coordinate::LINEAGE;
+use super::coordinate::{LINEAGE, REPLACED_OUTCOME};
+use super::participate::id_key;
 use crate::catalog::{Catalog, Table};
 use crate::codec::{DecodeError, get_u64, put_u64};
 use crate::view::View;
@@ -87,10 +88,11 @@ impl Catalog {
             None if is_forgotten => (ShareStatus::Ended, None),
             Some(ParticipantState::Active) | None => (ShareStatus::Absent, None),
         };
+        let replaced = self.get(Table::Transactions, &id_key(REPLACED_OUTCOME, id)).map(|value| value[..] == [1]);
         TransactionEvidence {
             history: self.own_history(cluster),
             predecessors: self.lineage().iter().map(|past| past.history).collect(),
-            decision: ended.or_else(|| self.transaction_by_id(cluster, id)?.decision()),
+            decision: ended.or_else(|| self.transaction_by_id(cluster, id)?.decision()).or(replaced),
             share,
             accepted: noted.and_then(|noted| noted.acceptor?.accepted),
         }

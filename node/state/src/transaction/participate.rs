@@ -39,7 +39,7 @@ const COORDINATOR: u8 = 3;
 const WAITING: u8 = 4;
 const SILENT: u8 = 5;
 
-fn id_key(kind: u8, id: TransactionId) -> Vec<u8> {
+pub(super) fn id_key(kind: u8, id: TransactionId) -> Vec<u8> {
     table_key(kind, [id.coordinator.cluster, id.coordinator.incarnation, id.number])
 }
 

@@ -15,8 +15,9 @@ use super::codec::{
     get_history, get_holder, get_participation, get_record, put_history, put_holder, put_participation, put_record,
     write,
 };
-use super::coordinate::LINEAGE;
+use super::coordinate::{LINEAGE, REPLACED_OUTCOME};
 use super::lineage::{PastHistory, get_lineage, issuer, put_lineage};
+use super::participate::id_key;
 use super::{PARTICIPANTS_MAX, share_keys};
 use crate::catalog::{Catalog, Table};
 use crate::codec::{DecodeError, TXN_DEPTH_MAX, get_bytes, get_txn, get_u8, get_u64, put_bytes, put_u64};
@@ -109,6 +110,16 @@ impl ExportedTransactions {
         Ok(exported)
     }
 
+    fn open_records(&self) -> impl Iterator<Item = (TransactionId, &TransactionRecord)> {
+        self.records.iter().filter(|(_, (record, _))| !record.state.is_over()).map(|(&number, (record, _))| {
+            (TransactionId { coordinator: issuer(&self.lineage, number).unwrap_or_default(), number }, record)
+        })
+    }
+
+    fn prepared(&self) -> impl Iterator<Item = (&TransactionId, &Participation)> {
+        self.shares.iter().filter(|(_, share)| share.state == ParticipantState::Prepared)
+    }
+
     fn check_records(&self) -> Result<(), DecodeError> {
         let last = self.lineage.last().map_or(u64::MAX, |past| past.last_number);
         ensure(last <= NUMBER_MAX && self.lineage.is_sorted_by_key(|past| past.last_number), "histories")?;
@@ -166,12 +177,11 @@ impl Catalog {
 pub fn describe_transactions(exported: &Bytes) -> Result<Vec<String>, DecodeError> {
     let exported = get_whole(exported.clone(), ExportedTransactions::get)?;
     let mut open = BTreeMap::<TransactionId, Vec<String>>::new();
-    for (&number, (record, _)) in exported.records.iter().filter(|(_, (record, _))| !record.state.is_over()) {
-        let id = TransactionId { coordinator: issuer(&exported.lineage, number).unwrap_or_default(), number };
+    for (id, record) in exported.open_records() {
         let names: Vec<_> = record.participants.iter().map(|one| one.name.escape_debug().to_string()).collect();
         open.entry(id).or_default().push(format!("{} as coordinator of {}", record.state.name(), names.join(", ")));
     }
-    for (id, share) in exported.shares.iter().filter(|(_, share)| share.state == ParticipantState::Prepared) {
+    for (id, share) in exported.prepared() {
         let keys: Vec<_> = share.keys.iter().map(|key| key.escape_ascii().to_string()).collect();
         open.entry(*id).or_default().push(format!("PREPARED and in doubt, keys locked: {}", keys.join(" ")));
     }
@@ -179,6 +189,22 @@ pub fn describe_transactions(exported: &Bytes) -> Result<Vec<String>, DecodeErro
 }
 
 impl<S: Store> State<S> {
+    /// A cluster that is overwritten with its own backup may be the only one that knows how the open transactions ended.
+    fn keep_replaced_outcomes(&mut self, exported: &ExportedTransactions, replaced: &Catalog) {
+        let records = exported.open_records().map(|(id, record)| (id, record.began_ms));
+        for (id, began_ms) in records.chain(exported.prepared().map(|(id, share)| (*id, share.began_ms))) {
+            // The replaced history's ID is not known here, so a record is matched by its number and start time.
+            let record = replaced.transaction(id.number).filter(|(record, _)| record.began_ms == began_ms);
+            let decision = match replaced.participation(id).map(|share| share.state) {
+                Some(ParticipantState::Committed) => Some(true),
+                Some(ParticipantState::Aborted) => Some(false),
+                _ => record.and_then(|(record, _)| record.decision()),
+            };
+            let value = decision.map(|commits| Bytes::from(vec![u8::from(commits)]));
+            self.set_entry(Table::Transactions, &id_key(REPLACED_OUTCOME, id), value);
+        }
+    }
+
     /// Replaces all transaction state. Bytes that [`describe_transactions`] rejects change nothing.
     pub(crate) fn import_transactions(&mut self, exported: &Bytes) {
         let Ok(exported) = get_whole(exported.clone(), ExportedTransactions::get) else { return };
@@ -191,6 +217,7 @@ impl<S: Store> State<S> {
         }
         self.set_entry(Table::Transactions, &[LINEAGE], Some(write(|out| put_lineage(out, &exported.lineage))));
         self.expire_client_ids(exported.forgotten_ms);
+        self.keep_replaced_outcomes(&exported, &replaced);
         for (number, (record, request_hash)) in exported.records {
             self.insert_record(number, &record, write(|out| put_record(out, &record, request_hash)));
         }

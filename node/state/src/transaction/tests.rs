@@ -181,6 +181,19 @@ fn a_cluster_that_awaits_its_restore_presumes_no_abort() {
 }
 
 #[test]
+fn overwriting_a_cluster_with_its_backup_keeps_later_outcomes() {
+    let mut cluster = TestCoordinator::new(2);
+    let ids = [(); 2].map(|()| cluster.start(TransactionCommand::Begin(begin(None))));
+    assert!(cluster.votes_yes(ids[0], vec![TxnOp::Put(put("x"))]));
+    let exported = cluster.export();
+    cluster.transact(TransactionCommand::Commit(Addressed { id: ids[0], to: OLD, own: OLD })).unwrap();
+    cluster.step(ids[1], abort());
+    cluster.0.set_entry(Table::History, INCARNATION, Some(50_u64.to_le_bytes().to_vec().into()));
+    cluster.0.import_transactions(&exported);
+    assert_eq!(ids.map(|id| cluster.0.catalog.evidence(OLD.cluster, id).decision), [Some(true), Some(false)]);
+}
+
+#[test]
 fn a_damaged_export_is_rejected_or_usable() {
     let (exported, _) = backup();
     assert!((1..exported.len()).all(|len| describe_transactions(&exported.slice(..len)).is_err()));
