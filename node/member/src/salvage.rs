@@ -2,9 +2,11 @@
 //!
 //! A member does not know how much of its log was committed, nor what was decided about pending writes. Any of them may
 //! have been acknowledged, so all are applied. The result can include writes whose clients saw an error.
+//! The exception is a decision to commit a transaction across clusters: see [`unconfirmed_decisions`].
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, Index, Payload, Recovered, Term};
+use quorate_state::transaction::unconfirmed_decisions;
 use quorate_state::{ClusterVersion, Command, Machine, Response, View, WriteDecision};
 
 use crate::proposal::decode_proposal;
@@ -44,9 +46,15 @@ pub fn salvage(mut machine: Machine, log: &Recovered) -> Result<Salvaged, Salvag
         return Err(SalvageError::Gap { checkpoint: machine.applied_index(), log: log.snapshot.index });
     }
     check_version(&machine)?;
-    for entry in tail(log, machine.applied_index(), machine.overview().applied_term()) {
+    let tail = tail(log, machine.applied_index(), machine.overview().applied_term());
+    let unconfirmed = unconfirmed_decisions(tail.iter().filter_map(|entry| match &entry.payload {
+        Payload::Data(data) => Some((entry.index, decode_proposal(data.clone())?.command)),
+        Payload::Noop | Payload::Config(_) => None,
+    }));
+    for entry in tail {
         let command = match &entry.payload {
             Payload::Noop | Payload::Config(_) => None,
+            Payload::Data(_) if unconfirmed.contains(&entry.index) => None,
             Payload::Data(data) => {
                 Some(decode_proposal(data.clone()).ok_or(SalvageError::UnknownEntry(entry.index))?.command)
             }

@@ -6,6 +6,7 @@
 mod codec;
 mod coordinate;
 mod lineage;
+mod log_tail;
 mod participate;
 mod restore;
 #[cfg(test)]
@@ -33,6 +34,7 @@ use crate::version::KeyValue;
 
 pub(crate) use codec::{get_command, put_command};
 pub use coordinate::made_ms;
+pub use log_tail::unconfirmed_decisions;
 pub use participate::share_keys;
 pub use restore::describe_transactions;
 

@@ -194,6 +194,13 @@ fn overwriting_a_cluster_with_its_backup_keeps_later_outcomes() {
 }
 
 #[test]
+fn a_decision_in_a_log_tail_counts_only_if_a_later_step_confirms_it() {
+    let steps = [(7, decide()), (8, decide()), (9, abort()), (8, abort()), (7, CoordinatorStep::Commit)];
+    let commands = steps.map(|(number, step)| Command::Transaction(TransactionCommand::Step { number, step }));
+    assert_eq!(unconfirmed_decisions((1..).zip(commands)), [2, 4].into());
+}
+
+#[test]
 fn a_damaged_export_is_rejected_or_usable() {
     let (exported, _) = backup();
     assert!((1..exported.len()).all(|len| describe_transactions(&exported.slice(..len)).is_err()));
