@@ -132,7 +132,7 @@ pub async fn quorum_lost(cluster: &Cluster, name: &'static str, megabytes: u32) 
     if megabytes > 0 {
         let (total, keys) = (format!("--total={}", megabytes * 10), format!("--key-space-size={}", megabytes * 10));
         let tls = ["--cacert=/tls/ca.crt", "--cert=/tls/tls.crt", "--key=/tls/tls.key"];
-        let put = ["/benchmark", "put", "--sequential-keys", "--val-size=100000", &total, &keys];
+        let put = ["/etcd-benchmark", "put", "--sequential-keys", "--val-size=100000", &total, &keys];
         poll::until("the data to be written", LIMIT, POLL, async || {
             let output = drill.client(&[&put[..], &tls].concat()).await?;
             ensure!(!output.contains("Error distribution"), "{output}");
