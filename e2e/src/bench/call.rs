@@ -38,7 +38,7 @@ enum BenchOperation {
 /// What is called, and what is said along with it.
 #[derive(Args, Clone, Debug)]
 pub struct CallArgs {
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, default_value = "put")]
     operation: BenchOperation,
     /// NAME=VALUE, sent with each call as gRPC metadata
     #[arg(long = "header", value_parser = header)]

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::call::{CallArgs, KEYS, LoadClient};
+use super::workloads::ControlPlaneArgs;
 use crate::chaos::members::{channel, status};
 
 /// Clients that share one connection, as a pooled client library would.
@@ -20,7 +21,9 @@ pub struct LoadArgs {
     endpoints: Vec<String>,
     #[command(flatten)]
     call: CallArgs,
-    #[arg(long)]
+    #[command(flatten)]
+    workload: ControlPlaneArgs,
+    #[arg(long, default_value_t = 1)]
     clients: usize,
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
@@ -37,6 +40,10 @@ struct Worked {
 
 pub async fn run(args: LoadArgs) -> Result<()> {
     let endpoints = leader_first(args.endpoints).await;
+    if let Some(time) = args.workload.run(&endpoints[0]).await? {
+        println!("{}", time.as_secs_f64() * 1e3);
+        return Ok(());
+    }
     let connections = args.clients.div_ceil(CLIENTS_PER_CONNECTION);
     let written = match &args.call.after_write_to {
         Some(url) => Some(channel(url, CONNECT_LIMIT).await?),

@@ -4,3 +4,4 @@ mod call;
 pub mod load;
 pub mod prepare;
 pub mod relay;
+mod workloads;

@@ -2,10 +2,11 @@
 
 mod beside;
 mod cluster;
+mod control_plane;
 mod costs;
 mod load;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -45,20 +46,28 @@ pub struct BenchArgs {
 enum Subject {
     /// How long nothing can be written when a leader is killed, moved or stopped, beside etcd; needs root
     Failover(chaos::FailoverArgs),
+    /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
+    ControlPlane(control_plane::ControlPlaneOptions),
 }
 
 impl BenchArgs {
     fn programs(&self) -> Result<cmd::Programs> {
-        match &self.programs {
-            Some(dir) => Ok(cmd::Programs { dir: dir.clone() }),
-            None => cmd::build_programs(&PROGRAMS),
-        }
+        programs_in(self.programs.as_deref())
+    }
+}
+
+fn programs_in(dir: Option<&Path>) -> Result<cmd::Programs> {
+    match dir {
+        Some(dir) => Ok(cmd::Programs { dir: dir.to_owned() }),
+        None => cmd::build_programs(&PROGRAMS),
     }
 }
 
 pub fn bench(args: &BenchArgs) -> Result<()> {
-    if let Some(Subject::Failover(args)) = &args.what {
-        return chaos::failover(args);
+    match &args.what {
+        Some(Subject::Failover(args)) => return chaos::failover(args),
+        Some(Subject::ControlPlane(options)) => return control_plane::run(options),
+        None => {}
     }
     if args.costs.redraw {
         return costs::redraw();

@@ -1,0 +1,130 @@
+//! `cargo xtask bench control-plane`: large lists, sorted scans and many watchers, paired with etcd or another build.
+//!
+//! Each round starts new clusters, one at a time and in alternating order, so that neither pays for the other's background work.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+
+use super::cluster::{BenchCluster, BenchSetup};
+use super::load::{median, wait_for};
+use crate::{cmd, tools};
+
+/// The workloads of `quorate-e2e load`, in the order in which they run, and [`MEMORY`].
+const ROWS: [&str; 10] = [
+    "sorted-scan",
+    "unpaged-list",
+    "paged-list",
+    "fan-out",
+    "catch-up",
+    "puts",
+    "idle-watchers",
+    "compare-and-swap",
+    "delete-all",
+    MEMORY,
+];
+const MEMORY: &str = "memory";
+const MEMBERS: u8 = 3;
+const BASE_PORT: u16 = 22_790;
+/// Time for checkpoints to finish and for freed memory to return to the kernel.
+const SETTLING: Duration = Duration::from_secs(5);
+
+#[derive(Args, Debug)]
+pub struct ControlPlaneOptions {
+    /// Number of keys with 1 KiB values
+    #[arg(long, default_value = "100000")]
+    keys: NonZeroUsize,
+    /// Rows to measure [default: all except memory]
+    #[arg(long, value_delimiter = ',', value_parser = ROWS)]
+    rows: Vec<String>,
+    /// Number of keys with 256-byte values in the memory row
+    #[arg(long, default_value = "1000000")]
+    memory_keys: NonZeroUsize,
+    /// Number of paired rounds; the table shows medians
+    #[arg(long, default_value = "3")]
+    rounds: NonZeroUsize,
+    /// Compare with this build of quorate-node instead of etcd
+    #[arg(long, value_name = "PROGRAM")]
+    against: Option<PathBuf>,
+    /// Use quorate-node and quorate-e2e from this directory instead of building them
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+/// The result of one row, and the CPU milliseconds that all members used for it, including its setup.
+type RowSample = [f64; 2];
+
+pub fn run(options: &ControlPlaneOptions) -> Result<()> {
+    let other = options.against.clone().map_or_else(tools::etcd, Ok)?;
+    ensure!(other.is_file(), "--against {}: no such file; build quorate-node there first", other.display());
+    let programs = super::programs_in(options.programs.as_deref())?;
+    let is_selected =
+        |row: &&str| options.rows.iter().any(|name| name == row) || (options.rows.is_empty() && *row != MEMORY);
+    let rows: Vec<&str> = ROWS.into_iter().filter(is_selected).collect();
+    let (servers, mut rounds) = ([programs.node(), other], Vec::new());
+    for round in 0..options.rounds.get() {
+        let mut pair = [Vec::new(), Vec::new()];
+        for side in [round % 2, 1 - round % 2] {
+            eprintln!("round {}: {}", round + 1, servers[side].display());
+            // The memory row needs a cluster of its own.
+            for rows in rows.chunk_by(|_, next| *next != MEMORY) {
+                pair[side].extend(measure(&servers[side], &programs.e2e(), rows, options)?);
+            }
+        }
+        rounds.push(pair);
+    }
+    println!("{} keys, median of {} paired rounds against {}", options.keys, options.rounds, servers[1].display());
+    println!("{:<17}{:>10}{:>10}{:>7}{:>10}{:>10}{:>7}", "row", "ours", "other", "ratio", "CPU ours", "other", "ratio");
+    for (at, row) in rows.iter().enumerate() {
+        print!("{row:<17}");
+        for figure in 0..2 {
+            let of = |pick: fn(f64, f64) -> f64| {
+                median(rounds.iter().map(|[a, b]| pick(a[at][figure], b[at][figure])).collect())
+            };
+            print!("{:>10.1}{:>10.1}{:>7.2}", of(|ours, _| ours), of(|_, other| other), of(|ours, other| ours / other));
+        }
+        println!();
+    }
+    println!(
+        "Times are in ms, and memory is in resident MiB per member. Lower is better. CPU time includes each row's setup."
+    );
+    Ok(())
+}
+
+fn measure(program: &Path, load: &Path, rows: &[&str], options: &ControlPlaneOptions) -> Result<Vec<RowSample>> {
+    let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
+    let (names, flags) = ((0..MEMBERS).map(|n| format!("m{n}")).collect(), &["--quota-backend-bytes", "8000000000"]);
+    let cluster = BenchCluster::start(&BenchSetup {
+        program,
+        dir: dir.clone(),
+        names,
+        base_port: BASE_PORT,
+        flags,
+        distance: None,
+    })?;
+    let endpoints = cluster.endpoints.join(",");
+    wait_for(load, &cluster, &["--endpoints", &endpoints, "--operation", "put"].map(str::to_owned), "the cluster")?;
+    let (keys, value_bytes) = if rows == [MEMORY] { (options.memory_keys, "256") } else { (options.keys, "1024") };
+    let run = |workload: &str| -> Result<RowSample> {
+        let (mut command, before) = (Command::new(load), cluster.cpu_us()?);
+        command.args(["load", "--endpoints", &endpoints, "--workload", workload]);
+        command.args(["--keys", &keys.to_string(), "--value-bytes", value_bytes]);
+        let output =
+            cmd::output(&mut command).with_context(|| format!("the members' logs are in {}", dir.display()))?;
+        Ok([output.trim().parse()?, (cluster.cpu_us()? - before) / 1e3])
+    };
+    let [_, fill_cpu] = run("fill")?;
+    let samples = if rows == [MEMORY] {
+        std::thread::sleep(SETTLING);
+        vec![[cluster.rss_mib()? / f64::from(MEMBERS), fill_cpu]]
+    } else {
+        rows.iter().map(|row| run(row)).collect::<Result<_>>()?
+    };
+    drop(cluster);
+    std::fs::remove_dir_all(dir)?;
+    Ok(samples)
+}
