@@ -8,7 +8,10 @@ use bytes::Bytes;
 use quorate_state::command::KeyRange;
 use quorate_state::store::{ChangePosition, RemovedVersions, Store, TreeStore};
 use quorate_state::version::KeyValue;
-use quorate_state::{Command, DeleteRange, Event, Machine, Put, Range, SortOrder, SortTarget, Txn, TxnOp};
+use quorate_state::{
+    ClusterVersion, Command, DeleteRange, Event, Machine, Put, Range, Response, SortOrder, SortTarget, StateError, Txn,
+    TxnOp,
+};
 
 use crate::common::rng::Rng;
 
@@ -389,4 +392,36 @@ fn narrow_and_wide_ranges_replay_the_events_that_were_applied() {
             assert_eq!(read, owned(wanted), "{range:?} from {from}, limit {limit}");
         }
     }
+}
+
+#[test]
+fn puts_after_an_open_ended_delete_recreate_their_keys_from_version_0_2() {
+    let put = |key: &'static str, lease| TxnOp::Put(Put { key: key.into(), lease, ..Put::default() });
+    let delete = |end| TxnOp::DeleteRange(DeleteRange { range: KeyRange::new("b", end), prev_kv: false });
+    let txn = |ops: &[TxnOp]| Command::Txn(Txn { success: ops.to_vec(), ..Txn::default() });
+    let mut machine = Machine::new();
+    let mut apply = |command| machine.apply(machine.applied_index() + 1, 1, Some(&command));
+    apply(Command::ClusterVersion(ClusterVersion::new(0, 1)));
+    apply(Command::LeaseGrant { id: 7, ttl: 60 });
+    apply(txn(&[put("a", 0), put("b", 7), put("c", 0)]));
+    let replace = txn(&[delete("\0"), put("a", 0), put("b", 0), put("d", 0)]);
+    assert_eq!(apply(replace.clone()).outcome, Err(StateError::DuplicateKey));
+
+    apply(Command::ClusterVersion(ClusterVersion::new(0, 2)));
+    for refused in [
+        txn(&[delete("z"), put("b", 0)]),
+        txn(&[put("b", 0), delete("\0")]),
+        txn(&[delete("\0"), put("b", 0), put("b", 0)]),
+        txn(&[delete("\0"), delete("\0"), put("b", 0)]),
+    ] {
+        assert_eq!(apply(refused).outcome, Err(StateError::DuplicateKey));
+    }
+    let applied = apply(replace);
+    let Ok(Response::Txn(result)) = &applied.outcome else { panic!("{applied:?}") };
+    assert!(matches!(&result.responses[0], Response::DeleteRange(delete) if delete.deleted == 2));
+    let changes: Vec<_> = applied.events.iter().map(|event| (event.kv.key[0], event.kv.version)).collect();
+    assert_eq!(changes, [(b'c', 0), (b'a', 2), (b'b', 1), (b'd', 1)]);
+    assert_eq!(apply(Command::LeaseRevoke { id: 7 }).events, []);
+    let restored = Machine::restore(machine.view().snapshot_chunks(b"")).unwrap().machine;
+    assert_eq!(restored.state_hash(), machine.state_hash());
 }
