@@ -37,6 +37,9 @@ pub fn write(dir: &Path) {
     save("raft-values", values());
     save("frame", quorate_node::fuzzing::frame_seeds());
     save("frame-stream", quorate_node::fuzzing::frame_seeds());
+    save("json-gateway", quorate_node::fuzzing::json_gateway_seeds());
+    save("hpack-rewriter", quorate_node::fuzzing::hpack_rewriter_seeds());
+    save("backup-file", quorate_node::fuzzing::backup_file_seeds());
     save("register-records", register_records());
     save("peers-file", vec![b"00000000\n".to_vec(), b"7 3 33\n9 1 5 halted\n00000000\n".to_vec()]);
     save("carried", ["1f.1.812", "lock/%C3%A4@1.7", "1f.3"].map(|text| text.as_bytes().to_vec()).to_vec());

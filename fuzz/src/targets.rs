@@ -42,6 +42,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "snapshot-chunks", run: snapshot_chunks },
     Target { name: "snapshot-bodies", run: snapshot_bodies },
     Target { name: "checkpoint-file", run: checkpoint_file },
+    Target { name: "json-gateway", run: node::json_gateway },
+    Target { name: "hpack-rewriter", run: node::hpack_rewriter },
+    Target { name: "backup-file", run: node::backup_file },
 ];
 
 pub const ID: DirectoryOwner = DirectoryOwner { cluster_id: 0xC1, member_id: 0xA1, incarnation: 3 };

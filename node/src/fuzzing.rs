@@ -1,5 +1,6 @@
 //! The decoders of this crate, for `fuzz/` alone: what comes from a peer or a disk must never bring a member down.
 
+mod backup;
 mod clients;
 #[cfg(test)]
 mod tests;
@@ -10,6 +11,7 @@ use quorate_member::{SessionToken, fence_text, parse_fence, parse_request_id};
 use crate::config::{consistency, settings, synchronous};
 use crate::storage::checkpoints::RunReader;
 use crate::transport::{self, Frame};
+pub use backup::{backup_file, backup_file_seeds};
 pub use clients::{hpack_rewriter, hpack_rewriter_seeds, json_gateway, json_gateway_seeds};
 
 /// A frame's body: what can be read is read the same again from its own encoding.

@@ -3,9 +3,7 @@
 use super::*;
 
 fn mutate(rng: &mut fastrand::Rng, input: &mut Vec<u8>, donor: &[u8]) {
-    // Files are mostly padding, so prefer positions near data.
-    let mut positions = std::iter::repeat_with(|| rng.usize(..input.len())).take(200);
-    let at = (positions.find(|at| input[*at] != 0).unwrap_or(0) + rng.usize(..4)).min(input.len() - 1);
+    let at = rng.usize(..input.len());
     match rng.u8(..8) {
         0 => input.truncate(at + 1),
         1 => drop(input.drain(at + 1..input.len().min(at + rng.usize(1..9)))),
@@ -34,4 +32,9 @@ fn the_json_gateway_survives_mutated_requests() {
 #[test]
 fn the_hpack_rewriter_survives_mutated_frames() {
     run(hpack_rewriter, &hpack_rewriter_seeds(), 10_000);
+}
+
+#[test]
+fn the_backup_reader_survives_damaged_files() {
+    run(backup_file, &backup_file_seeds(), 10_000);
 }
