@@ -360,7 +360,7 @@ fn client_routes(api: &Api) -> Routes {
                 .accept_compressed(CompressionEncoding::Deflate)
                 .send_compressed(CompressionEncoding::Gzip)
                 .send_compressed(CompressionEncoding::Deflate);
-            Budgeted { service, message_bytes_max: decode_max }
+            Budgeted { service, api: api.clone(), message_bytes_max: decode_max }
         }};
     }
     let routes = Routes::new(server!(KvServer, api.clone()))

@@ -286,3 +286,16 @@ async fn a_revision_jump_without_events_cancels_watchers_as_compacted() {
         assert_eq!((response.canceled, response.compact_revision), (true, 1_000));
     }
 }
+
+#[tokio::test]
+async fn unread_snapshots_are_limited() {
+    let cluster = small_member().await;
+    let member = &cluster.members[0];
+    fill(member, 2, MB).await;
+    let (mut client, mut unread) = (pb::maintenance_client::MaintenanceClient::new(connect(member)), Vec::new());
+    for _ in 0..11 {
+        unread.push(client.snapshot(pb::SnapshotRequest {}).await.unwrap());
+    }
+    assert_exhausted(client.snapshot(pb::SnapshotRequest {}).await, "for responses");
+    assert_eq!(member.get("k00000").await.unwrap().unwrap().len(), MB);
+}

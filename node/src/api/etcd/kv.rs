@@ -54,8 +54,13 @@ impl Api {
     ) -> Result<Response<T>, Status> {
         let revision = written.answer.revision();
         let result = std::mem::replace(&mut written.answer, StoreResult::Nothing { revision });
-        let is_brief = version_count(&result) <= BRIEF_VERSIONS_MAX;
-        let encoded = self.scan(is_brief, move |api| responder.write(api.header(revision), result)).await?;
+        let header = self.header(revision);
+        let encoded = if version_count(&result) <= BRIEF_VERSIONS_MAX {
+            responder.write(header, result)?
+        } else {
+            // Boxed to keep the future of every small write small.
+            Box::pin(self.scan(false, move |_| responder.write(header, result))).await?
+        };
         let (_, message, extensions) = encoded.into_parts();
         let mut response = written.respond(message);
         response.extensions_mut().extend(extensions);

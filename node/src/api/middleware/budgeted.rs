@@ -6,11 +6,8 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use http::{Extensions, HeaderValue, Request, Response};
-use http_body::{Body as _, Frame};
-use http_body_util::StreamBody;
+use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use http_body::Body as _;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use tonic::Status;
 use tonic::body::Body;
@@ -18,10 +15,12 @@ use tonic::codegen::Service;
 use tonic::server::NamedService;
 
 use super::compression::{ENCODING, MessageEncoding};
+use super::direct::{self, DirectMethod, ResponseFuture};
 use super::inbound::MessageReader;
-use super::outbound::{CallMemory, OverBudget, trailers};
+use super::outbound::{CallMemory, OverBudget};
 use super::schema::{TYPES, can_expand};
-use crate::api::response::{ResponseChunks, StreamedResponse};
+use crate::api::Api;
+use crate::api::response::StreamedResponse;
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::tls::CallRights;
 
@@ -29,6 +28,9 @@ use crate::tls::CallRights;
 const WAITING: [&str; 2] = ["Lock", "Campaign"];
 /// Unary methods that change nothing and that can have a large response encoded by tonic.
 const READING: [&str; 6] = ["LeaseLeases", "LeaseTimeToLive", "Leader", "Get", "List", "Read"];
+/// Methods that hold a view of the whole store and a thread. Each call takes a fixed share of the response budget.
+const WHOLE_STORE: [&str; 3] = ["Snapshot", "Hash", "HashKV"];
+const WHOLE_STORE_MEMORY_PART: usize = 64;
 
 /// The request extension that describes the client. The connection creates it, and the layers above complete it.
 #[derive(Clone, Debug)]
@@ -61,8 +63,21 @@ pub(super) fn budget_of(method: &MethodDescriptor) -> BudgetKind {
 
 struct MethodBudget {
     kind: BudgetKind,
+    reads_whole_store: bool,
     over_budget: OverBudget,
+    direct: Option<DirectMethod>,
     expanding: Option<MessageDescriptor>,
+}
+
+impl MethodBudget {
+    fn admit(&self, account: &Arc<ClientAccount>, headers: &HeaderMap) -> Result<Arc<CallMemory>, Status> {
+        if !self.reads_whole_store {
+            return CallMemory::admit(account, self.kind, headers);
+        }
+        let call = CallMemory::admit(account, BudgetKind::Responses, headers)?;
+        call.hold_request(account.budgets.memory_bytes() / WHOLE_STORE_MEMORY_PART)?;
+        Ok(call)
+    }
 }
 
 static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
@@ -70,12 +85,15 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
     for service in TYPES.services() {
         for method in service.methods() {
             let reads = method.is_server_streaming() || READING.contains(&method.name());
+            let path = format!("/{}/{}", service.full_name(), method.name());
             let budget = MethodBudget {
+                direct: direct::method(&path),
                 kind: budget_of(&method),
+                reads_whole_store: WHOLE_STORE.contains(&method.name()),
                 over_budget: if reads { OverBudget::Refuse } else { OverBudget::ReportExecuted },
                 expanding: Some(method.input()).filter(can_expand),
             };
-            methods.insert(format!("/{}/{}", service.full_name(), method.name()), budget);
+            methods.insert(path, budget);
         }
     }
     methods
@@ -84,6 +102,7 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
 #[derive(Clone, Debug)]
 pub(crate) struct Budgeted<S> {
     pub service: S,
+    pub api: Api,
     /// The largest request message, after decompression.
     pub message_bytes_max: usize,
 }
@@ -99,7 +118,7 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.service.poll_ready(context)
@@ -111,20 +130,25 @@ where
         else {
             return Box::pin(self.service.call(Request::from_parts(parts, body)));
         };
-        let call = match CallMemory::admit(&client.account, method.kind, &parts.headers) {
+        let call = match method.admit(&client.account, &parts.headers) {
             Ok(call) => call,
             Err(refused) => return Box::pin(std::future::ready(Ok(refused.into_http()))),
         };
-        client.response_encoding = MessageEncoding::of_response(&parts.headers);
+        let has_encoding = parts.headers.get(ENCODING).is_some_and(|name| name != "identity");
+        let encoding = if has_encoding { MessageEncoding::of_request(&parts.headers) } else { None };
+        client.response_encoding = encoding.filter(|encoding| encoding.is_accepted(&parts.headers));
         let (response_encoding, wants_json) = (client.response_encoding, client.wants_json);
         let reader = MessageReader {
             body,
             unread: Bytes::new(),
             call: call.clone(),
-            encoding: MessageEncoding::of_request(&parts.headers),
+            encoding,
             expanding: method.expanding.as_ref(),
             bytes_max: self.message_bytes_max,
         };
+        if let Some(serve) = method.direct.filter(|_| !has_encoding && !wants_json) {
+            return serve(self.api.clone(), parts, reader);
+        }
         let responding = self.service.call(Request::from_parts(parts, reader.into_body()));
         Box::pin(async move {
             let mut response = responding.await?;
@@ -136,18 +160,7 @@ where
             if let Some(encoding) = response_encoding {
                 response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));
             }
-            Ok(response.map(|_| call.meter(with_trailers(chunks), OverBudget::Send)))
+            Ok(response.map(|_| call.meter_chunks(chunks)))
         })
     }
-}
-
-fn with_trailers(chunks: ResponseChunks) -> Body {
-    Body::new(StreamBody::new(futures::stream::unfold(Some(chunks), |chunks| async move {
-        let mut chunks = chunks?;
-        Some(match chunks.next().await {
-            Some(Ok(chunk)) => (Ok(Frame::data(Bytes::from(chunk))), Some(chunks)),
-            Some(Err(status)) => (trailers(&status), None),
-            None => (trailers(&Status::ok("")), None),
-        })
-    })))
 }

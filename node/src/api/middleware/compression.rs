@@ -27,11 +27,9 @@ impl MessageEncoding {
         [Self::Gzip, Self::Deflate].into_iter().find(|encoding| name == encoding.name())
     }
 
-    /// The encoding of the request, if the client also accepts it.
-    pub(super) fn of_response(headers: &HeaderMap) -> Option<Self> {
-        let encoding = Self::of_request(headers)?;
-        let accepted = headers.get("grpc-accept-encoding")?.to_str().ok()?;
-        accepted.split(',').any(|name| name.trim() == encoding.name()).then_some(encoding)
+    pub(super) fn is_accepted(self, headers: &HeaderMap) -> bool {
+        let accepted = headers.get("grpc-accept-encoding").and_then(|names| names.to_str().ok()).unwrap_or_default();
+        accepted.split(',').any(|name| name.trim() == self.name())
     }
 
     /// Appends the decompressed message to `out`.

@@ -33,7 +33,7 @@ impl MessageReader {
         })))
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.fill(PREFIX_BYTES).await? {
             return Ok(None);
         }
@@ -43,7 +43,9 @@ impl MessageReader {
             return Err(Status::resource_exhausted(format!("grpc: received message larger than max ({sizes})")));
         }
         self.call.hold_request(length)?;
-        self.fill(PREFIX_BYTES + length).await?;
+        if self.unread.len() < PREFIX_BYTES + length {
+            self.fill(PREFIX_BYTES + length).await?;
+        }
         let mut message = self.unread.split_to(PREFIX_BYTES + length);
         if self.unread.is_empty() {
             // An empty slice would keep the buffer alive.
@@ -58,8 +60,7 @@ impl MessageReader {
                 plain[..PREFIX_BYTES].copy_from_slice(&prefix);
                 message = plain.into();
             }
-            // tonic reports an invalid flag.
-            _ => return Ok(Some(message)),
+            (flag, _) => return Err(Status::internal(format!("compression flag {flag} does not match grpc-encoding"))),
         }
         let payload = &message[PREFIX_BYTES..];
         let decoded = self.expanding.map_or(Ok(0), |kind| schema::decoded_bytes(kind, payload))?;

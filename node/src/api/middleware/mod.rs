@@ -4,6 +4,7 @@ pub(crate) mod authority;
 pub(crate) mod budgeted;
 pub(crate) mod calls;
 pub(crate) mod compression;
+mod direct;
 pub(crate) mod gate;
 pub(crate) mod gateway;
 mod inbound;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
@@ -10,11 +11,13 @@ use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::api::response::ResponseChunks;
 use crate::api::response::chunked::CHUNK_BYTES;
 use crate::system::memory::budget::{BudgetExhausted, BudgetKind, ClientAccount, Reservation};
 
 /// Codec buffers, task and HTTP/2 state of one call.
 const CALL_BYTES: usize = 24 << 10;
+const SMALL_MESSAGE_BYTES: usize = 4 << 10;
 /// Memory for one header in addition to its text.
 const HEADER_BYTES: usize = 96;
 /// A response lets other tasks run after this many bytes.
@@ -66,7 +69,10 @@ impl CallMemory {
     /// Buffers keep their capacity, so a call is charged for its largest message. The base charge covers small messages, which
     /// lets an open stream cancel watches while the budget is exhausted.
     pub(super) fn hold_request(&self, bytes: usize) -> Result<(), Status> {
-        Ok(self.request.grow_to(self.base_bytes + bytes.saturating_sub(4 << 10))?)
+        if bytes > SMALL_MESSAGE_BYTES {
+            self.request.grow_to(self.base_bytes + bytes)?;
+        }
+        Ok(())
     }
 
     /// Charges `data` and keeps the call's reservation until the returned bytes are dropped.
@@ -93,7 +99,12 @@ impl CallMemory {
             }
             Some((frame.map(|frame| frame.map_data(|data| call.charge(data))), (call, body, unyielded + length)))
         });
-        Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
+        Body::new(StreamBody::new(frames.fuse()))
+    }
+
+    /// The body of a gRPC response that consists of `chunks`.
+    pub(super) fn meter_chunks(self: Arc<Self>, chunks: ResponseChunks) -> Body {
+        self.meter(with_trailers(chunks), OverBudget::Send)
     }
 
     fn refusal(&self, length: usize, policy: OverBudget) -> Option<Status> {
@@ -111,8 +122,19 @@ impl CallMemory {
     }
 }
 
+fn with_trailers(chunks: ResponseChunks) -> Body {
+    Body::new(StreamBody::new(futures::stream::unfold(Some(chunks), |chunks| async move {
+        let mut chunks = chunks?;
+        Some(match chunks.next().await {
+            Some(Ok(chunk)) => (Ok(Frame::data(Bytes::from(chunk))), Some(chunks)),
+            Some(Err(status)) => (trailers(&status), None),
+            None => (trailers(&Status::ok("")), None),
+        })
+    })))
+}
+
 /// The frame that ends a gRPC response.
-pub(super) fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
+fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
     let mut headers = HeaderMap::new();
     status.add_header(&mut headers)?;
     Ok(Frame::trailers(headers))

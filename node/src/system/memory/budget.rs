@@ -171,12 +171,18 @@ impl Reservation {
 
     /// Accounts for memory that is already allocated, even beyond the budget.
     pub(crate) fn force(&self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
         for counter in self.counters() {
             counter.fetch_add(bytes, Relaxed);
         }
     }
 
     pub(crate) fn release(&self, bytes: usize) {
+        if bytes == 0 {
+            return;
+        }
         for counter in self.counters() {
             counter.fetch_sub(bytes, Relaxed);
         }

@@ -1,6 +1,7 @@
 //! Converts gRPC responses to JSON.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::stream::{self, Stream};
@@ -12,12 +13,15 @@ use tonic::{Code, Status};
 
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::response::wire::PREFIX_BYTES;
-use crate::system::memory::budget::{BudgetKind, ClientAccount};
+use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 
 /// Shorter messages are converted on the service thread, without a reservation.
 const BRIEF_BYTES: usize = 64 << 10;
 /// Memory per byte of a message while it is converted.
 const CONVERSION_FACTOR: usize = 5;
+/// How long a stream waits for that memory, and how often it checks.
+const CONVERSION_WAIT: Duration = Duration::from_secs(10);
+const CONVERSION_POLL: Duration = Duration::from_millis(20);
 
 /// What is long is written on a thread where nobody waits for it.
 pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<String, Status> {
@@ -124,8 +128,8 @@ pub(super) fn answers(
             let (mut body, mut read) = reading?;
             loop {
                 let length = message_length(&read).unwrap_or(0);
-                if let Err(exhausted) = memory.grow_to(length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR) {
-                    return Some((Err(exhausted.into()), None));
+                if let Err(exhausted) = reserve_conversion(&memory, length).await {
+                    return Some((Err(exhausted), None));
                 }
                 if let Some(message) = take_message(&mut read) {
                     return Some(match in_json(kind, message).await {
@@ -150,6 +154,15 @@ pub(super) fn answers(
             }
         }
     })
+}
+
+/// One large value can reach many watchers at once, so they take turns instead of failing.
+async fn reserve_conversion(memory: &Reservation, length: usize) -> Result<(), Status> {
+    let (bytes, started) = (length.saturating_sub(BRIEF_BYTES) * CONVERSION_FACTOR, Instant::now());
+    while memory.bytes() < bytes && !memory.has_room_for(bytes) && started.elapsed() < CONVERSION_WAIT {
+        tokio::time::sleep(CONVERSION_POLL).await;
+    }
+    Ok(memory.grow_to(bytes)?)
 }
 
 fn message_length(read: &[u8]) -> Option<usize> {
