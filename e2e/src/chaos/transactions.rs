@@ -387,7 +387,13 @@ impl Trial {
         let mut kv = KvClient::new(channel(&self.clusters[at].list[member].client_url(), CALL_LIMIT).await?);
         let mut end = NOTES.as_bytes().to_vec();
         *end.last_mut().context("the prefix is not empty")? += 1;
-        let all = RangeRequest { key: NOTES.into(), range_end: end.into(), count_only: true, ..Default::default() };
+        let all = RangeRequest {
+            key: NOTES.into(),
+            range_end: end.into(),
+            count_only: true,
+            serializable: true,
+            ..Default::default()
+        };
         Ok(kv.range(all).await?.into_inner().count)
     }
 

@@ -37,10 +37,10 @@ struct BackupArgs {
         value_delimiter = ','
     )]
     endpoints: Vec<String>,
-    /// Authorities of the members' certificates, as PEM. For https://
+    /// CA certificates in PEM format, for https:// endpoints
     #[arg(long, global = true, env = "ETCDCTL_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Certificate to show to the members, as PEM.
+    /// Client certificate in PEM format.
     #[arg(long, global = true, env = "ETCDCTL_CERT", value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
     /// Private key of --cert.

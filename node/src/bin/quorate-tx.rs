@@ -18,44 +18,44 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 
 const HELP: &str = "\
-WORDS are one of
+COMMAND is one of
   PARTICIPANT: [if KEY=VALUE] [unless KEY] [get KEY] [put KEY=VALUE] [del KEY] … [PARTICIPANT: …]
-      executes all of it, or nothing
-  list           what this cluster coordinates, and what it is in doubt about
+      execute these operations atomically
+  list           list coordinated and in-doubt transactions
   show ID        one transaction, with the operations of each participant while it is open
-  watch [ID]     each state of one transaction until it is over, or of all
-  resolve ID     aborts a transaction that is not decided, or ends one in doubt as its coordinator says
+  watch [ID]     follow the state of one transaction, or of all
+  resolve ID     abort an undecided transaction, or apply the coordinator's decision to one in doubt
   resolve ID commit|abort
-      ends one in doubt as you say, where its coordinator cannot know: compare the clusters first
+      force an outcome if the coordinator cannot know it; compare the clusters first
   --gone NAME resolve ID [commit|abort]
       at the coordinator: stops waiting for a participant that was destroyed or restored without the transaction
 Exits with 0 if the transaction is committed, 1 if it was aborted, 2 if it is undecided or the request failed.
 
 quorate-tx --endpoint http://10.0.1.1:2379 stock: if apples=5 put apples=4  billing: unless bill/7 put bill/7=apple";
 
-/// Changes keys in several clusters, or in none.
+/// Changes keys in several clusters atomically.
 #[derive(Parser, Debug)]
 #[command(name = "quorate-tx", version, after_help = HELP)]
 struct TransactionArgs {
     /// Client URL of a member of the cluster that coordinates.
     #[arg(long, env = "QUORATE_TX_ENDPOINT", default_value = "http://127.0.0.1:2379")]
     endpoint: String,
-    /// Authorities of the members' certificates, as PEM. For https://
+    /// CA certificates in PEM format, for https:// endpoints
     #[arg(long, env = "QUORATE_TX_CACERT", value_name = "FILE")]
     cacert: Option<PathBuf>,
-    /// Certificate to show to the members, as PEM.
+    /// Client certificate in PEM format.
     #[arg(long, env = "QUORATE_TX_CERT", value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
     /// Private key of --cert.
     #[arg(long, env = "QUORATE_TX_KEY", value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// Let a majority of the participants decide, so that they go on without the coordinator.
+    /// Use three-phase commit, in which a majority of the participants can decide without the coordinator.
     #[arg(long)]
     three_phase: bool,
     /// Milliseconds to wait for locks of other transactions, below 10000.
     #[arg(long, default_value_t = 0)]
     lock_wait: u64,
-    /// A UUID of version 7 for this transaction, by which it can be called again.
+    /// A version 7 UUID that makes retries of this transaction idempotent.
     #[arg(long, default_value = "")]
     client_id: String,
     /// Commit only while this lock of the coordinating cluster is held: the value of the lock's quorate-fence trailer.
@@ -67,7 +67,7 @@ struct TransactionArgs {
     /// With resolve: a participant that was destroyed for good, as the settings call it. May be given again.
     #[arg(long, value_name = "NAME")]
     gone: Vec<String>,
-    #[arg(required = true, value_name = "WORDS")]
+    #[arg(required = true, value_name = "COMMAND")]
     words: Vec<String>,
 }
 

@@ -51,7 +51,7 @@ const ENDS_SOON_SECONDS: i64 = 24 * 3600;
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     Disabled,
-    /// Both, told apart by the first bytes: a step on the way, since whoever sits between can take TLS away.
+    /// Accept both. Use only for a transition, because it allows downgrade attacks.
     Preferred,
     Required,
 }

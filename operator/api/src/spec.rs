@@ -438,7 +438,7 @@ pub struct Options {
     /// Format of the members' log lines. Defaults to text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_format: Option<LogFormat>,
-    /// Lets the leader answer linearizable reads without asking the other members, as long as its lease lasts. This is faster, but safe only
+    /// Lets the leader answer reads of level `lease` without asking the other members, as long as its lease lasts. This is faster, but safe only
     /// if the clocks of all nodes run at the same speed to within 5 % and do not stop when a machine is paused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease_reads: bool,

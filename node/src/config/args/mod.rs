@@ -114,7 +114,7 @@ pub struct Args {
     /// and twice this value. At least 3 heartbeats
     #[arg(long, default_value_t = 150)]
     pub election_timeout: u64,
-    /// Let the leader answer linearizable reads without asking the other members while its lease lasts. Set it on every member or on none.
+    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set it on every member or on none.
     /// It is safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is paused
     #[arg(long)]
     pub lease_reads: bool,
@@ -148,7 +148,7 @@ pub struct Args {
     /// Seconds between two checks of the log files for damage on disk; 0 turns the checks off
     #[arg(long, default_value_t = 3600)]
     pub scrub_interval: u64,
-    /// Time between two audits: the leader has a mark written through one member and read back through all others, and compares the
+    /// Time between two audits: the leader sends a probe write through one member, reads it through the others, and compares the
     /// members' data. 0 turns audits off
     #[arg(long, default_value = "5s", value_parser = units::duration)]
     pub audit_interval: Duration,
