@@ -63,6 +63,8 @@ pub enum DisruptionKind {
     Evict,
     /// `replicas: 0` on the record.
     Stop,
+    /// The same for a retiring member with required anti-affinity, which may free its node while it still votes.
+    Vacate,
     DeleteRecord,
     /// SpecEdit of the leader, not of the API server.
     Remove,
@@ -163,6 +165,7 @@ pub fn disruptions(requests: &[AuditedRequest]) -> Vec<MemberDisruption> {
         let what = match on {
             ("delete", "pods", "") => DisruptionKind::DeletePod,
             ("create", "pods", "eviction") => DisruptionKind::Evict,
+            ("update", "statefulsets", "") if vacates(&r.body) => DisruptionKind::Vacate,
             ("update" | "patch", "statefulsets", "") if r.body["spec"]["replicas"] == 0 => DisruptionKind::Stop,
             ("delete", "statefulsets", "") => DisruptionKind::DeleteRecord,
             _ => return None,
@@ -248,6 +251,13 @@ impl<'a> SpecHistory<'a> {
         let record = member.rsplit('/').next().unwrap_or_default();
         self.fenced.is_some_and(|names| names.contains(record))
     }
+}
+
+fn vacates(set: &Value) -> bool {
+    let rules = &set["spec"]["template"]["spec"]["affinity"]["podAntiAffinity"];
+    set["spec"]["replicas"] == 0
+        && set["metadata"]["annotations"]["quorate.dev/retiring"].is_string()
+        && rules["requiredDuringSchedulingIgnoredDuringExecution"].is_array()
 }
 
 /// Members of one cluster share all of their name but the suffix.
