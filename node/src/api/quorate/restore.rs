@@ -89,6 +89,13 @@ impl Restore for Api {
         let mut warnings = Vec::new();
         for (name, value) in settings.into_iter().filter(|(name, _)| is_portable_setting(name)) {
             settings::check(&name, &value).map_err(|why| Status::invalid_argument(format!("settings: {why}")))?;
+            // Whom the cluster trusts is decided on the admin port, never by a client.
+            if name.starts_with(settings::PARTICIPANT_TLS) {
+                if overview.catalog().setting(&name) != Some(&value) {
+                    warnings.push(format!("the setting {name} was not restored: set it through the admin port"));
+                }
+                continue;
+            }
             if let Some(own) = overview.catalog().setting(&name).filter(|own| *own != value) {
                 warnings
                     .push(format!("the setting {name} keeps this cluster's value {own:?}; the backup has {value:?}"));
