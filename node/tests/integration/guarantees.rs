@@ -267,7 +267,7 @@ async fn only_stale_reads_pass_a_prepared_write_of_unknown_outcome() {
     let send = async |(route, body, level): &(&str, Value, &str)| {
         cluster.call(route, body, &[("quorate-consistency", level), (SESSION, &written.headers[SESSION])]).await
     };
-    for reply in futures::future::join_all(blocked.iter().map(|one| send(one))).await {
+    for reply in futures::future::join_all(blocked.iter().map(send)).await {
         reply.failed_with("key is locked by transaction");
     }
     for stale in

@@ -332,6 +332,7 @@ impl ValidatedCluster {
 /// # Errors
 /// Every problem of the spec at once, each naming field, value and remedy.
 #[allow(clippy::too_many_lines, reason = "a list of checks")]
+#[allow(clippy::result_large_err, reason = "the validated cluster is larger still")]
 pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Result<ValidatedCluster, RefusedSpec> {
     // Without `..`: a new field is validated or does not compile.
     let ConsistentClusterSpec {

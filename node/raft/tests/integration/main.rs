@@ -1,4 +1,5 @@
 //! The integration tests of this crate, linked as one binary.
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 mod chaos;
 mod codec;
@@ -9,6 +10,5 @@ mod random;
 mod script;
 mod scripts;
 #[path = "../../examples/exhaustive/search.rs"]
-#[allow(dead_code, reason = "the example uses the rest")]
 mod search;
 mod smoke;

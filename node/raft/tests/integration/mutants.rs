@@ -6,7 +6,6 @@
 //! `RAFT_MUTANT=name` looks at one only, `RAFT_KILLERS=all` tries all three for each.
 
 #![cfg(feature = "mutants")]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,5 @@
 //! No random schedule breaks a promise. `RAFT_SEED=n` replays one, `RAFT_SEEDS=n` runs that many.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
-
 use std::collections::BTreeMap;
 
 use quorate_raft::io::{Effect, RaftEvent, RequestOutcome};

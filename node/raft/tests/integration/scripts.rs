@@ -1,8 +1,6 @@
 //! Every script in `tests/scripts` happens as written. `UPDATE=1` writes what happened into the scripts instead of
 //! comparing; `SCRIPT=name` runs those whose path contains the name.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
-
 #[test]
 fn every_script_happens_as_written() {
     let only = std::env::var("SCRIPT").unwrap_or_default();

@@ -1,6 +1,5 @@
 //! The machine under the auditor: what it answers to overlapping clients passes both checkers, what its history gives
 //! to watchers keeps every promise. So an alarm of the auditor in a whole system is not about the machine.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use crate::common::rng::Rng;
 use bytes::Bytes;

@@ -1,5 +1,4 @@
 //! Bytes of commands: round trips, garbage, limits.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use crate::common::commands;
 use crate::common::rng::Rng;

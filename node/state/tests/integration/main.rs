@@ -1,4 +1,5 @@
 //! The integration tests of this crate, linked as one binary.
+#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 mod audited;
 mod codec;

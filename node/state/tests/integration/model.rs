@@ -1,5 +1,4 @@
 //! The machine against the model over random commands, with snapshots and restores between.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use crate::common::commands;
 use crate::common::model::Model;

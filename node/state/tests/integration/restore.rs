@@ -1,5 +1,4 @@
 //! Installing a backup through the log.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::sync::Arc;
 

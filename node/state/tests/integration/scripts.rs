@@ -12,7 +12,6 @@
 //! `nothing N` (N entries without a command), `events RANGE from=REV [limit=N]`, `status`, `agreed`, `hash REV`,
 //! and `txn` with indented lines `if COMPARE`, `then OP`, `else OP`; a nested `txn` is indented deeper.
 //! A RANGE is `key`, `[from,end)`, `[from,)` or `prefix*`.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::fmt::Write;
 use std::path::Path;

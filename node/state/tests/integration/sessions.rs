@@ -1,5 +1,4 @@
 //! What is kept of requests with an id has bounds, and nothing beyond them is executed twice.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use bytes::Bytes;
 use quorate_state::sessions::{REQUESTS_KEPT, SESSIONS_MAX};

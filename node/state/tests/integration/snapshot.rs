@@ -1,5 +1,4 @@
 //! Snapshots: what is damaged is refused, whatever the damage; what is whole comes back.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::sync::Arc;
 

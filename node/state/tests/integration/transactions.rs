@@ -1,6 +1,5 @@
 //! Three clusters as three machines, with transfers between accounts while messages are lost, doubled and late: no money is made or
 //! lost. Any of them coordinates. Each machine is also restored from its own checkpoint now and then.
-#![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::collections::BTreeMap;
 

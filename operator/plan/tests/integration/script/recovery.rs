@@ -96,6 +96,13 @@ impl Stage {
                     (None, Vec::new(), Vec::new())
             }
             ["outdated-configuration", member] => self.report(Some(&full(member)))?.members.truncate(1),
+            _ => return self.change_request(words),
+        }
+        Some(())
+    }
+
+    fn change_request(&mut self, words: &[&str]) -> Option<()> {
+        match *words {
             ["recover", name, ref rest @ ..] => {
                 let spec = ConsistentRecoverySpec {
                     backup: value(rest, "backup").map(backup),
