@@ -442,7 +442,7 @@ spec:
                     type: string
                   leaseReads:
                     description: |-
-                      Lets the leader answer linearizable reads without asking the other members, as long as its lease lasts. This is faster, but safe only
+                      Lets the leader answer reads of level `lease` without asking the other members, as long as its lease lasts. This is faster, but safe only
                       if the clocks of all nodes run at the same speed to within 5 % and do not stop when a machine is paused.
                     type: boolean
                   logFormat:
