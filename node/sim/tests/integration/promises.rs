@@ -9,8 +9,13 @@ use quorate_sim::promises::PROMISES;
 fn every_promise_that_is_checked_has_a_name() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = 0;
-    for file in std::fs::read_dir(sources).unwrap() {
-        let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
+    let mut paths = vec![sources];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(std::fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = std::fs::read_to_string(path).unwrap();
         for violation in text.split("\"I").skip(1) {
             let digits: String = violation.chars().take_while(char::is_ascii_digit).collect();
             let short = format!("I{digits}");
