@@ -197,6 +197,11 @@ impl GoProgram {
         if self.module == PROMETHEUS_MODULE { &["-tags", "remove_all_sd"] } else { &[] }
     }
 
+    /// Shortens the build by omitting inlining and debug data. Benchmarks compare against etcd, so it keeps the defaults.
+    fn compiler_flags(&self) -> &'static [&'static str] {
+        if self.module.starts_with("go.etcd.io/") { &[] } else { &["-gcflags=all=-l -dwarf=false"] }
+    }
+
     /// Programs that report a version take it from the linker.
     fn linker_flags(&self) -> Result<String> {
         let version = self.version()?;
@@ -222,6 +227,7 @@ impl GoProgram {
         Run::new("go", format!("go build {}", self.package))
             .args(["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-ldflags", &self.linker_flags()?])
             .args(self.tags())
+            .args(self.compiler_flags())
             .arg("-o")
             .arg(&part)
             .arg(self.package)
@@ -229,6 +235,8 @@ impl GoProgram {
             // Static, so that the same file runs here, on a node and in an image made from nothing.
             .env("CGO_ENABLED", "0")
             .env("GOWORK", "off")
+            // The compiler spends much of its time in garbage collection.
+            .env("GOGC", "400")
             .limit(BUILD_LIMIT_SECONDS)
             .run()?;
         fs::rename(&part, path).with_context(|| format!("cannot move {} into place", path.display()))

@@ -1,0 +1,1 @@
+//! Real member processes for the tests of clients and tools.

@@ -1,0 +1,1 @@
+//! Archived log entries and their replay for point-in-time restore.

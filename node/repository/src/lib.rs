@@ -1,0 +1,1 @@
+//! Backup repositories in object storage or on a volume.
