@@ -20,7 +20,7 @@ impl ClusterVersion {
     }
 
     /// What this program understands. A test holds it equal to the package's version.
-    pub const SPOKEN: ClusterVersion = ClusterVersion::new(0, 2);
+    pub const SPOKEN: ClusterVersion = ClusterVersion::new(0, 3);
 }
 
 impl fmt::Display for ClusterVersion {
@@ -59,6 +59,10 @@ pub enum Feature {
     ReplacedKeys,
     /// A backup is installed as one state, which begins a new incarnation.
     Restore,
+    /// Users, roles, and commands that carry their caller.
+    Authentication,
+    /// The CORRUPT alarm.
+    CorruptAlarm,
 }
 
 impl Feature {
@@ -76,6 +80,7 @@ impl Feature {
             | Feature::LeaseRemainders
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
             Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),
+            Feature::Authentication | Feature::CorruptAlarm => ClusterVersion::new(0, 3),
         }
     }
 }

@@ -125,6 +125,6 @@ pub async fn standard_forms(cluster: &Cluster) -> Result<String> {
     let version = text(&object(cluster, name).await?, "/status/clusterVersion");
     ensure!(version == "0.1", "the cluster version is {version:?}");
     edit(cluster, name, json!({"maxClusterVersion": null})).await?;
-    cluster.mine(&["wait", "qcc/forms", "--for=jsonpath={.status.clusterVersion}=0.2", "--timeout=120s"]).await?;
+    cluster.mine(&["wait", "qcc/forms", "--for=jsonpath={.status.clusterVersion}=0.3", "--timeout=120s"]).await?;
     delete(cluster, name).await
 }
