@@ -1,1 +1,46 @@
-//! Real member processes for the tests of clients and tools.
+//! Real member processes for the tests of clients and tools. Every function panics on failure.
+
+mod certificates;
+mod cluster;
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+pub use certificates::{TestAuthority, TestIdentity};
+pub use cluster::{Testbed, TestbedMember};
+
+/// The path of a program of this workspace, from `QUORATE_PROGRAMS` or the directory of the running build.
+pub fn program(name: &str) -> PathBuf {
+    let running = std::env::current_exe().expect("the test has a path");
+    let chosen = std::env::var_os("QUORATE_PROGRAMS").map(PathBuf::from);
+    // Cargo puts test programs in a subdirectory of the one that has the other programs.
+    let directories = chosen.as_deref().into_iter().chain(running.ancestors().skip(1).take(2));
+    let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
+    found.unwrap_or_else(|| panic!("{name} is not built; run `cargo build --bin {name}` or `cargo test --workspace`"))
+}
+
+/// An unused loopback port. It is below the ephemeral range, so it stays free while its server restarts.
+pub fn free_port() -> u16 {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    loop {
+        let offset = std::process::id().wrapping_mul(397).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+        let port = 20_000 + (offset % 10_000) as u16;
+        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            return port;
+        }
+    }
+}
+
+/// Polls until `check` returns a value. The deadline only detects hangs.
+pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(90);
+    loop {
+        if let Some(value) = check() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}

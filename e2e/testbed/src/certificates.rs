@@ -1,0 +1,55 @@
+//! A temporary certificate authority.
+
+use std::path::PathBuf;
+
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+use tempfile::TempDir;
+
+#[derive(Debug)]
+pub struct TestAuthority {
+    dir: TempDir,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+/// The PEM files of one certificate. They exist until their authority is dropped.
+#[derive(Debug, Clone)]
+pub struct TestIdentity {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+impl TestAuthority {
+    pub fn generate() -> TestAuthority {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "test CA");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        let key = KeyPair::generate().expect("a key");
+        let pem = params.self_signed(&key).expect("a CA certificate").pem();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let authority = TestAuthority { dir, issuer: Issuer::new(params, key) };
+        std::fs::write(authority.ca(), pem).expect("the CA certificate is written");
+        authority
+    }
+
+    pub fn ca(&self) -> PathBuf {
+        self.dir.path().join("ca.pem")
+    }
+
+    /// Issues a client and server certificate for `localhost` and `127.0.0.1`.
+    pub fn issue(&self, common_name: &str) -> TestIdentity {
+        let mut params = CertificateParams::new(["localhost".into(), "127.0.0.1".into()]).expect("valid names");
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate().expect("a key");
+        let cert = params.signed_by(&key, &self.issuer).expect("a certificate");
+        let path = |extension| self.dir.path().join(format!("{common_name}.{extension}"));
+        let identity = TestIdentity { cert: path("crt"), key: path("key") };
+        std::fs::write(&identity.cert, cert.pem()).expect("the certificate is written");
+        std::fs::write(&identity.key, key.serialize_pem()).expect("the key is written");
+        identity
+    }
+}
