@@ -13,15 +13,13 @@ use crate::tools::run::Run;
 #[derive(Debug)]
 pub struct Baseline {
     commit: &'static str,
-    /// Cargo unifies features over the selected packages. Selecting the same ones as the current build lets
-    /// both builds share their compiled dependencies.
     packages: &'static [&'static str],
 }
 
 /// Release 0.1.
 pub const PREVIOUS_RELEASE: Baseline = Baseline {
     commit: "de912f3a59c99a65d9a64488c6340b290d706548",
-    packages: &["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-e2e", "quorate-sim", "quorate-audit"],
+    packages: &["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-audit"],
 };
 
 /// A development build from before 0.1. Its data must open, but it cannot share a cluster with a release.
@@ -61,14 +59,16 @@ impl Baseline {
     }
 
     fn build(&self, names: &[&str], bin: &Path) -> Result<()> {
-        // Cargo tells two commits with the same version apart only by modification time, so extract a new copy.
         let work = self.dir().join("build");
         self.extract(&cmd::root(), &work)?;
         eprintln!("[build] {} at {} (cached after the first time) …", names.join(", "), self.name());
         let target = work.join("target");
         let mut command = cmd::static_build(self.packages)?;
-        // Share intermediate artifacts with the current build without overwriting its programs.
-        command.current_dir(&work).env("CARGO_BUILD_BUILD_DIR", cmd::target_dir()).env("CARGO_TARGET_DIR", &target);
+        command.current_dir(&work).env("CARGO_TARGET_DIR", &target);
+        // The tests check behavior, not speed, and optimization would take most of the build time.
+        for setting in ["opt-level=0", "debug=false", "codegen-units=16", "package.crc32c.opt-level=2"] {
+            command.args(["--config", &format!("profile.release.{setting}")]);
+        }
         cmd::run(command.args(names.iter().flat_map(|name| ["--bin", name])))?;
         for name in names {
             let partial = bin.join(name).with_extension("partial");
