@@ -1,1 +1,54 @@
-//! A client for Quorate clusters.
+//! A client for Quorate.
+//!
+//! [`Client`] fails over between members, retries writes so that they take effect at most once, and reports in each
+//! [`Error`] whether the write was applied. [`Connection`] is its transport and works with any stub in [`proto`].
+//!
+//! ```no_run
+//! use quorate_client::{Client, ClientConfig};
+//! use std::time::Duration;
+//!
+//! # async fn example() -> quorate_client::Result<()> {
+//! let client = Client::connect(ClientConfig::from_secret("/var/run/secrets/orders")).await?;
+//! let lock = client.lock("orders/lock", Duration::from_secs(10)).await?;
+//! lock.put("orders/1", "paid").await?; // Fails if the lock has been lost.
+//! lock.release().await
+//! # }
+//! ```
+
+mod client;
+mod config;
+mod connection;
+mod error;
+mod kv;
+mod lease;
+mod lock;
+mod register;
+mod request_ids;
+mod retry;
+mod session;
+mod transaction;
+mod txn;
+mod watch;
+
+pub use client::{Client, OnTimeout, Replication};
+pub use config::{ClientConfig, Pem, decode_text};
+pub use connection::Connection;
+pub use error::{Error, Outcome, Reason, Result};
+pub use kv::{Keys, Written};
+pub use lease::Lease;
+pub use lock::{LeaderObserver, Leadership, Lock};
+pub use quorate_proto as proto;
+pub use quorate_proto::mvccpb::{Event, KeyValue};
+pub use session::{Consistency, SessionToken};
+pub use transaction::{Transaction, transaction_outcome};
+pub use txn::Txn;
+pub use watch::Watcher;
+
+fn bytes(data: impl AsRef<[u8]>) -> bytes::Bytes {
+    bytes::Bytes::copy_from_slice(data.as_ref())
+}
+
+/// Ignores poisoning: no critical section in this crate can leave its data inconsistent.
+fn locked<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -1,0 +1,221 @@
+//! The client and the options of its calls.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::{Response, Status};
+
+use crate::request_ids::RequestIds;
+use crate::retry::CallKind;
+use crate::{ClientConfig, Connection, Consistency, Error, Reason, Result, SessionToken, locked};
+
+pub(crate) const SESSION: &str = "quorate-session";
+pub(crate) const FENCE: &str = "quorate-fence";
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most seconds that the `grpc-timeout` header can express.
+const MAX_TIMEOUT: Duration = Duration::from_secs(99_999_999);
+
+/// A client of one cluster. Clones, including those made by the `with_` methods, share the connection and the session.
+///
+/// Calls are retried until their timeout. If the future of a write is dropped, the write may still be applied.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub(crate) connection: Connection,
+    pub(crate) request_ids: Arc<RequestIds>,
+    pub(crate) session: Arc<Mutex<Option<SessionToken>>>,
+    pub(crate) timeout: Duration,
+    pub(crate) consistency: Option<Consistency>,
+    pub(crate) replication: Replication,
+    pub(crate) fence: Option<String>,
+    pub(crate) request_id: Option<String>,
+}
+
+/// Overrides the cluster's synchronous replication settings. Unset fields keep the cluster's value.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Replication {
+    /// For example `ALL` or `ANY 2 (a, b, c)`.
+    pub policy: Option<String>,
+    pub timeout: Option<Duration>,
+    pub on_timeout: Option<OnTimeout>,
+}
+
+/// What happens to a write that misses its replication policy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OnTimeout {
+    /// It stays, and fails with [`Reason::NotReplicated`].
+    Report,
+    /// It is discarded, and fails with [`Reason::RolledBack`].
+    Rollback,
+}
+
+impl From<&str> for Replication {
+    fn from(policy: &str) -> Replication {
+        Replication { policy: Some(policy.to_owned()), ..Replication::default() }
+    }
+}
+
+impl From<Connection> for Client {
+    fn from(connection: Connection) -> Client {
+        Client {
+            connection,
+            request_ids: Arc::default(),
+            session: Arc::default(),
+            timeout: DEFAULT_TIMEOUT,
+            consistency: None,
+            replication: Replication::default(),
+            fence: None,
+            request_id: None,
+        }
+    }
+}
+
+impl Client {
+    /// Connects and logs in. If no endpoint responds, the error names the cause for each.
+    pub async fn connect(config: ClientConfig) -> Result<Client> {
+        Connection::open(config).await.map(Client::from)
+    }
+
+    /// The transport, for generated stubs.
+    pub fn connection(&self) -> Connection {
+        self.connection.clone()
+    }
+
+    /// Limits each call, including its retries. The default is 30 seconds. Waiting for a lock or an event is not limited.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        Client { timeout: timeout.min(MAX_TIMEOUT), ..self.clone() }
+    }
+
+    #[must_use]
+    pub fn with_consistency(&self, level: Consistency) -> Client {
+        Client { consistency: Some(level), ..self.clone() }
+    }
+
+    #[must_use]
+    pub fn with_replication(&self, replication: impl Into<Replication>) -> Client {
+        Client { replication: replication.into(), ..self.clone() }
+    }
+
+    /// Makes writes conditional on a lock that another process holds. See [`Lock::fence`](crate::Lock::fence).
+    #[must_use]
+    pub fn with_fence(&self, fence: impl Into<String>) -> Client {
+        Client { fence: Some(fence.into()), ..self.clone() }
+    }
+
+    /// Replaces the automatic request ID with `LEASE.NUMBER`, so that one write can be retried across processes.
+    #[must_use]
+    pub fn with_request_id(&self, id: impl Into<String>) -> Client {
+        Client { request_id: Some(id.into()), ..self.clone() }
+    }
+
+    /// Covers all keys that this client has read or written.
+    pub fn session_token(&self) -> Option<SessionToken> {
+        *locked(&self.session)
+    }
+
+    /// Makes later reads include everything that `token` covers.
+    pub fn advance_session(&self, token: SessionToken) {
+        let mut current = locked(&self.session);
+        if current.is_none_or(|current| token.supersedes(current)) {
+            *current = Some(token);
+        }
+    }
+
+    /// Revokes the idle leases behind request IDs. Otherwise they expire a minute after the process exits.
+    pub async fn close(self) {
+        self.request_ids.close().await;
+    }
+
+    /// Runs a read-only call of a generated stub with this client's retries and timeout.
+    pub async fn call_read<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_stub(CallKind::Read, call).await
+    }
+
+    /// Like [`Client::call_read`], but retries only attempts that were certainly not applied. It sends no fence.
+    pub async fn call_write<T, F>(&self, call: impl Fn(Connection) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call_stub(CallKind::Unrepeatable, call).await
+    }
+
+    async fn call_stub<T, F>(&self, kind: CallKind, call: impl Fn(Connection) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let attempt = || async { Ok(call(self.connection()).await?.into_inner()) };
+        self.connection.retry(kind, self.deadline(), attempt).await
+    }
+
+    pub(crate) fn deadline(&self) -> Instant {
+        Instant::now() + self.timeout
+    }
+
+    pub(crate) fn write_headers(&self) -> Result<MetadataMap> {
+        let Replication { policy, timeout, on_timeout } = &self.replication;
+        let on_timeout = on_timeout.map(|action| if action == OnTimeout::Report { "report" } else { "rollback" });
+        headers([
+            (FENCE, self.fence.clone()),
+            ("quorate-ack", policy.clone()),
+            ("quorate-ack-timeout", timeout.map(|timeout| format!("{}ms", timeout.as_millis()))),
+            ("quorate-on-timeout", on_timeout.map(str::to_owned)),
+            (crate::request_ids::HEADER, self.request_id.clone()),
+        ])
+    }
+
+    pub(crate) async fn call<Q, R>(
+        &self,
+        kind: CallKind,
+        path: &'static str,
+        request: &Q,
+        headers: &MetadataMap,
+        deadline: Instant,
+    ) -> Result<Response<R>>
+    where
+        Q: prost::Message + Clone + 'static,
+        R: prost::Message + Default + 'static,
+    {
+        let attempt = || {
+            let mut headers = headers.clone();
+            headers.insert("grpc-timeout", grpc_timeout(deadline.saturating_duration_since(Instant::now())));
+            self.connection.unary(path, request.clone(), headers)
+        };
+        let result = self.connection.retry(kind, deadline, attempt).await;
+        // A failed write may have been applied, so its token counts too.
+        self.record_session(result.as_ref().map_or_else(|error| error.status().metadata(), Response::metadata));
+        result
+    }
+
+    pub(crate) fn record_session(&self, trailers: &MetadataMap) {
+        if let Some(token) = trailers.get(SESSION).and_then(|token| token.to_str().ok()?.parse().ok()) {
+            self.advance_session(token);
+        }
+    }
+}
+
+/// Long timeouts are rounded up to seconds, so that the header repeats and HPACK compresses it.
+fn grpc_timeout(left: Duration) -> AsciiMetadataValue {
+    let millis = left.as_millis() + 1;
+    let text = if millis > 20_000 { format!("{}S", millis.div_ceil(1_000)) } else { format!("{millis}m") };
+    text.try_into().expect("digits and a letter are a valid header")
+}
+
+pub(crate) fn headers<const N: usize>(values: [(&'static str, Option<String>); N]) -> Result<MetadataMap> {
+    let mut headers = MetadataMap::new();
+    for (name, value) in values {
+        let Some(value) = value else { continue };
+        let invalid = |_| Error::new(Reason::InvalidArgument, format!("{name}: {value:?}: remove control characters"));
+        headers.insert(name, value.as_bytes().try_into().map_err(invalid)?);
+    }
+    Ok(headers)
+}
+
+pub(crate) fn trailer<T>(response: &Response<T>, name: &str) -> Option<String> {
+    Some(response.metadata().get(name)?.to_str().ok()?.to_owned())
+}

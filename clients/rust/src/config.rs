@@ -1,0 +1,266 @@
+//! Connection options, and the files that they refer to.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, io};
+
+use http::Uri;
+
+use crate::{Error, Result};
+
+/// How to reach a cluster. Files are read again for each new connection and each login.
+#[derive(Clone)]
+pub struct ClientConfig {
+    /// Client URLs, tried in order. `HOST:PORT` means `https` if any TLS option is set, and `http` otherwise.
+    pub endpoints: Vec<String>,
+    /// A mounted Secret with any of `endpoints`, `ca.crt`, `tls.crt`, `tls.key`, `username` and `password`.
+    /// The other fields take precedence.
+    pub secret_dir: Option<PathBuf>,
+    /// Trusted CAs. The default is the system's trust store.
+    pub ca: Option<Pem>,
+    pub cert: Option<Pem>,
+    pub key: Option<Pem>,
+    /// The name to expect in members' certificates, instead of the endpoint's host.
+    pub server_name: Option<String>,
+    /// Accepts any server certificate, which allows the connection to be intercepted.
+    pub insecure_skip_verify: bool,
+    pub username: Option<String>,
+    pub password: Option<String>,
+    pub dial_timeout: Duration,
+    /// A member that is silent for this long is pinged.
+    pub keepalive_time: Duration,
+    /// The client fails over if a ping takes longer.
+    pub keepalive_timeout: Duration,
+}
+
+/// Certificates or a private key in PEM format.
+#[derive(Clone)]
+pub enum Pem {
+    File(PathBuf),
+    Bytes(Vec<u8>),
+}
+
+impl Default for ClientConfig {
+    fn default() -> ClientConfig {
+        ClientConfig {
+            endpoints: Vec::new(),
+            secret_dir: None,
+            ca: None,
+            cert: None,
+            key: None,
+            server_name: None,
+            insecure_skip_verify: false,
+            username: None,
+            password: None,
+            dial_timeout: Duration::from_secs(5),
+            keepalive_time: Duration::from_secs(2),
+            keepalive_timeout: Duration::from_secs(3),
+        }
+    }
+}
+
+/// A configuration with its files read.
+#[derive(PartialEq, Eq)]
+pub(crate) struct LoadedConfig {
+    pub endpoints: Vec<Uri>,
+    pub ca: Option<LoadedPem>,
+    /// The certificate and its key.
+    pub identity: Option<(LoadedPem, LoadedPem)>,
+    /// The user name and password.
+    pub login: Option<(String, String)>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(crate) struct LoadedPem {
+    /// Identifies the file in error messages.
+    pub label: String,
+    pub text: String,
+}
+
+impl ClientConfig {
+    pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> ClientConfig {
+        ClientConfig { endpoints: endpoints.into_iter().map(Into::into).collect(), ..ClientConfig::default() }
+    }
+
+    pub fn from_secret(directory: impl Into<PathBuf>) -> ClientConfig {
+        ClientConfig { secret_dir: Some(directory.into()), ..ClientConfig::default() }
+    }
+
+    /// Reads `QUORATE_SECRET_DIR` and `QUORATE_ENDPOINTS`.
+    pub fn from_env() -> ClientConfig {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let secret_dir = variable("QUORATE_SECRET_DIR").map(PathBuf::from);
+        ClientConfig { secret_dir, ..ClientConfig::new(variable("QUORATE_ENDPOINTS")) }
+    }
+
+    /// The URLs that a connection would try now.
+    pub fn urls(&self) -> Result<Vec<String>> {
+        Ok(self.load()?.endpoints.iter().map(url).collect())
+    }
+
+    pub(crate) fn load(&self) -> Result<LoadedConfig> {
+        let Some(directory) = &self.secret_dir else { return self.load_files() };
+        std::fs::read_dir(directory).map_err(|error| unreadable("Secret directory", directory, &error))?;
+        // The kubelet replaces all files at once by switching this link. Do not mix two versions.
+        let version = || std::fs::read_link(directory.join("..data")).ok();
+        loop {
+            let (before, loaded) = (version(), self.load_files());
+            if version() == before {
+                return loaded;
+            }
+        }
+    }
+
+    fn load_files(&self) -> Result<LoadedConfig> {
+        let ca = self.pem("CA certificate", self.ca.as_ref(), "ca.crt")?;
+        let cert = self.pem("client certificate", self.cert.as_ref(), "tls.crt")?;
+        let identity = match (cert, self.pem("client key", self.key.as_ref(), "tls.key")?) {
+            (Some(only), None) | (None, Some(only)) => {
+                return Err(Error::configuration(format!("{}: set both the certificate and its key", only.label)));
+            }
+            (cert, key) => cert.zip(key),
+        };
+        let text = |given: Option<String>, name| given.map_or_else(|| self.secret(name), |given| Ok(Some(given)));
+        let login = match (text(self.username.clone(), "username")?, text(self.password.clone(), "password")?) {
+            (None, Some(_)) => return Err(Error::configuration("a password is set without a username; set both")),
+            (Some(name), None) if identity.is_none() || self.username.is_some() => {
+                return Err(Error::configuration(format!("username {name:?} is set without a password; set both")));
+            }
+            (name, password) => name.zip(password),
+        };
+        let list = text(Some(self.endpoints.join(",")).filter(|list| !list.is_empty()), "endpoints")?;
+        let uses_tls = ca.is_some() || identity.is_some() || self.insecure_skip_verify || self.server_name.is_some();
+        let endpoints = parse_endpoints(&list.unwrap_or_default(), uses_tls)?;
+        Ok(LoadedConfig { endpoints, ca, identity, login })
+    }
+
+    fn secret(&self, name: &str) -> Result<Option<String>> {
+        let Some(path) = self.secret_dir.as_ref().map(|directory| directory.join(name)) else { return Ok(None) };
+        match std::fs::read(&path) {
+            Ok(bytes) => {
+                Ok(Some(decode_text(&bytes).trim_end_matches(['\r', '\n']).to_owned()).filter(|text| !text.is_empty()))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(unreadable("Secret key", &path, &error)),
+        }
+    }
+
+    fn pem(&self, what: &str, given: Option<&Pem>, name: &str) -> Result<Option<LoadedPem>> {
+        let (label, text) = match (given, &self.secret_dir) {
+            (Some(Pem::Bytes(bytes)), _) => (what.to_owned(), Some(decode_text(bytes))),
+            (Some(Pem::File(path)), _) => {
+                let bytes = std::fs::read(path).map_err(|error| unreadable(what, path, &error))?;
+                (format!("{what} {}", path.display()), Some(decode_text(&bytes)))
+            }
+            (None, Some(directory)) => (format!("{what} {}", directory.join(name).display()), self.secret(name)?),
+            (None, None) => return Ok(None),
+        };
+        Ok(text.map(|text| LoadedPem { label, text: normalize_pem(&text) }))
+    }
+}
+
+fn unreadable(what: &str, path: &Path, error: &io::Error) -> Error {
+    Error::configuration(format!("{what} {} cannot be read: {error}", path.display()))
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, and removes the mark.
+#[doc(hidden)]
+pub fn decode_text(bytes: &[u8]) -> String {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
+    }
+}
+
+/// Removes indentation and separates files that were concatenated without a newline.
+fn normalize_pem(text: &str) -> String {
+    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
+    text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect()
+}
+
+pub(crate) fn url(endpoint: &Uri) -> String {
+    endpoint.to_string().trim_end_matches('/').to_owned()
+}
+
+fn parse_endpoints(list: &str, uses_tls: bool) -> Result<Vec<Uri>> {
+    let words = list.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
+    let endpoints: Vec<Uri> = words.map(|word| parse_endpoint(word, uses_tls)).collect::<Result<_>>()?;
+    if endpoints.is_empty() {
+        return Err(Error::configuration(
+            "no endpoints are configured; set them, or use a Secret with the key \"endpoints\"",
+        ));
+    }
+    Ok(endpoints)
+}
+
+fn parse_endpoint(text: &str, uses_tls: bool) -> Result<Uri> {
+    if let Some((_, host)) = text.rsplit_once('@') {
+        return Err(Error::configuration(format!("endpoint {host}: set the username and password outside the URL")));
+    }
+    let invalid = |why: &str| Error::configuration(format!("endpoint {text}: {why}"));
+    let (scheme, rest) = text.split_once("://").unwrap_or((if uses_tls { "https" } else { "http" }, text));
+    let uri: Uri = format!("{scheme}://{rest}")
+        .parse()
+        .map_err(|_| invalid("invalid URL; use http://HOST:PORT or https://HOST:PORT"))?;
+    if !matches!(uri.scheme_str(), Some("http" | "https")) {
+        Err(invalid("unsupported scheme; begin with http:// or https://"))
+    } else if uri.port_u16().is_none() {
+        Err(invalid("it has no port, or an invalid one; the default client port is 2379"))
+    } else {
+        Ok(uri)
+    }
+}
+
+impl fmt::Debug for ClientConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("ClientConfig");
+        fields.field("endpoints", &self.endpoints).field("secret_dir", &self.secret_dir).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Pem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Pem::File(path) => f.debug_tuple("File").field(path).finish(),
+            Pem::Bytes(_) => f.write_str("Bytes(..)"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_read_as_editors_save_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let utf16: Vec<u8> = "\u{feff}shop\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(dir.path().join("username"), utf16).unwrap();
+        for (name, text) in [("endpoints", "\u{feff}a:1, HTTPS://[::1]:2/,\r\n"), ("password", " p \n"), ("ca.crt", "")]
+        {
+            std::fs::write(dir.path().join(name), text).unwrap();
+        }
+        let config = ClientConfig::from_secret(dir.path());
+        assert_eq!(config.urls().unwrap(), ["http://a:1", "https://[::1]:2"]);
+        assert_eq!(config.load().unwrap().login, Some(("shop".into(), " p ".into())));
+        assert_eq!(ClientConfig { endpoints: vec!["b:3".into()], ..config }.urls().unwrap(), ["http://b:3"]);
+    }
+
+    #[test]
+    fn invalid_endpoints_name_the_cause_but_no_password() {
+        for (text, cause) in [
+            ("", "no endpoints"),
+            ("a", "no port"),
+            ("a:99999", "port"),
+            ("ftp://a:1", "scheme"),
+            ("http://u:hunter2@a:1", "outside"),
+        ] {
+            let message = parse_endpoints(text, false).unwrap_err().to_string();
+            assert!(message.contains(cause) && !message.contains("hunter2"), "{message}");
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Opens an HTTP/2 connection to the first member that responds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::{Request, Response, Uri};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsConnector;
+use tonic::body::Body;
+
+use crate::config::{LoadedConfig, url};
+use crate::{ClientConfig, Error, Outcome, Reason, Result};
+
+/// How long an endpoint may be silent before the next one is tried in parallel.
+const STAGGER: Duration = Duration::from_millis(250);
+/// Each unread watch occupies up to one stream window. The connection window is large so that other calls proceed.
+const STREAM_WINDOW: u32 = 2 << 20;
+const CONNECTION_WINDOW: u32 = 1 << 30;
+
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// A connection to one member.
+pub(super) struct MemberLink {
+    sender: http2::SendRequest<Body>,
+    endpoint: Uri,
+    pub config: Arc<LoadedConfig>,
+}
+
+impl MemberLink {
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>> {
+        let mut uri = self.endpoint.clone().into_parts();
+        uri.path_and_query = request.uri().path_and_query().cloned();
+        *request.uri_mut() = Uri::from_parts(uri).map_err(|error| Error::configuration(error.to_string()))?;
+        match self.sender.clone().try_send_request(request).await {
+            Ok(response) => Ok(response.map(Body::new)),
+            Err(mut error) => {
+                let outcome = if error.take_message().is_some() { Outcome::NotApplied } else { Outcome::Unknown };
+                let message = format!("endpoint {}: {}", url(&self.endpoint), root_cause(&error.into_error()));
+                Err(Error::new(Reason::Unavailable, message).with_outcome(outcome))
+            }
+        }
+    }
+}
+
+/// Starts at the endpoint with index `next`, and leaves `next` after the one that responded.
+pub(super) async fn any(options: &ClientConfig, next: &mut usize) -> Result<MemberLink> {
+    let config = Arc::new(options.load()?);
+    let uses_tls = config.endpoints.iter().any(is_https);
+    let tls = uses_tls.then(|| super::tls::connector(&config, options.insecure_skip_verify)).transpose()?;
+    let mut untried = *next..*next + config.endpoints.len();
+    // Advance now, so that a cancelled call does not start at the same silent endpoint again.
+    *next += 1;
+    let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
+    loop {
+        if let Some(turn) = untried.next() {
+            let (count, tls) = (config.endpoints.len(), tls.as_ref());
+            let endpoint = config.endpoints[turn % count].clone();
+            attempts.push(async move {
+                let result = timeout(options.dial_timeout, one(options, &endpoint, tls, turn / count)).await;
+                let silent = |_| Err(unavailable(format!("no response within {:?}", options.dial_timeout)));
+                (turn, endpoint, result.unwrap_or_else(silent))
+            });
+        }
+        tokio::select! {
+            finished = attempts.next() => match finished {
+                Some((turn, endpoint, Ok(sender))) => {
+                    *next = turn + 1;
+                    return Ok(MemberLink { sender, endpoint, config });
+                }
+                Some((_, endpoint, Err(error))) => failures.push((url(&endpoint), error)),
+                None => break,
+            },
+            () = sleep(STAGGER), if !untried.is_empty() => {}
+        }
+    }
+    let is_transient = failures.iter().any(|(_, error)| error.is_transient());
+    let causes: Vec<String> = failures.iter().map(|(url, error)| format!("endpoint {url}: {error}")).collect();
+    Err(Error::new(if is_transient { Reason::Unavailable } else { Reason::Configuration }, causes.join("; ")))
+}
+
+fn is_https(endpoint: &Uri) -> bool {
+    endpoint.scheme_str() == Some("https")
+}
+
+async fn one(
+    options: &ClientConfig,
+    endpoint: &Uri,
+    tls: Option<&TlsConnector>,
+    round: usize,
+) -> Result<http2::SendRequest<Body>> {
+    let tls = tls.filter(|_| is_https(endpoint));
+    let socket = open_socket(options, endpoint, tls, round).await?;
+    let cause = match handshake(options, endpoint, socket).await {
+        Ok(sender) => return Ok(sender),
+        Err(error) => root_cause(&*error),
+    };
+    if tls.is_none() {
+        return Err(unavailable(format!(
+            "no gRPC response ({cause}); check the port, and use https:// if it requires TLS"
+        )));
+    }
+    // With TLS 1.3, a rejected client certificate is reported after the handshake, and a failed write can hide the alert.
+    // Connect again and only read.
+    let mut socket = BufReader::new(open_socket(options, endpoint, tls, round).await?);
+    match timeout(Duration::from_secs(1), socket.fill_buf()).await {
+        Ok(Err(error)) => Err(tls_failure(&error)),
+        _ => Err(unavailable(format!("no gRPC response ({cause}); check the port and the client certificate"))),
+    }
+}
+
+async fn open_socket(
+    options: &ClientConfig,
+    endpoint: &Uri,
+    tls: Option<&TlsConnector>,
+    round: usize,
+) -> Result<Box<dyn Socket>> {
+    let host = endpoint.host().unwrap_or_default().trim_matches(['[', ']']);
+    let resolved = lookup_host((host, endpoint.port_u16().unwrap_or_default())).await;
+    let mut addresses: Vec<_> = resolved.map_err(unavailable)?.collect();
+    // A headless Service resolves to all members.
+    let first = round % addresses.len().max(1);
+    addresses.rotate_left(first);
+    let socket = TcpStream::connect(&addresses[..]).await.map_err(unavailable)?;
+    socket.set_nodelay(true).map_err(unavailable)?;
+    let Some(tls) = tls else { return Ok(Box::new(socket)) };
+    let name = options.server_name.as_deref().unwrap_or(host);
+    let name = ServerName::try_from(name.to_owned())
+        .map_err(|_| Error::configuration(format!("TLS server name {name:?} is not a host name or IP address")))?;
+    let mut socket = tls.connect(name, socket).await.map_err(|error| tls_failure(&error))?;
+    socket.flush().await.map_err(unavailable)?;
+    Ok(Box::new(socket))
+}
+
+async fn handshake(
+    options: &ClientConfig,
+    endpoint: &Uri,
+    socket: Box<dyn Socket>,
+) -> Result<http2::SendRequest<Body>, tower::BoxError> {
+    let (mut sender, driver) = http2::Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .keep_alive_interval(options.keepalive_time)
+        .keep_alive_timeout(options.keepalive_timeout)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .handshake(TokioIo::new(socket))
+        .await?;
+    tokio::spawn(driver);
+    // The kernel accepts connections for a frozen process, so wait for a response. Any gRPC status will do.
+    let mut uri = endpoint.clone().into_parts();
+    uri.path_and_query = Some("/grpc.health.v1.Health/Check".parse()?);
+    let probe = Request::post(uri).header("content-type", "application/grpc").header("te", "trailers");
+    let empty_message = Body::new("\0".repeat(5));
+    let response = sender.send_request(probe.body(empty_message)?).await?;
+    if response.status().is_server_error() {
+        return Err(format!("HTTP status {}", response.status()).into());
+    }
+    Ok(sender)
+}
+
+fn tls_failure(error: &std::io::Error) -> Error {
+    use rustls::Error::{AlertReceived, InvalidCertificate};
+    let remedy = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(InvalidCertificate(_)) => "check the CA certificate and the host name",
+        Some(AlertReceived(_)) => "check that a client certificate is set, is valid, and is trusted by the member",
+        Some(_) => "use http:// if this port does not serve TLS",
+        None => return unavailable(format!("TLS: {error}; use http:// if this port does not serve TLS")),
+    };
+    Error::configuration(format!("TLS: {error}; {remedy}"))
+}
+
+fn unavailable(cause: impl ToString) -> Error {
+    Error::new(Reason::Unavailable, cause.to_string())
+}
+
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+    std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string()
+}

@@ -1,0 +1,194 @@
+//! Chooses the member for each call and authenticates it.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, stream};
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use quorate_proto::etcdserverpb::AuthenticateRequest;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use tokio::sync::watch;
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::dial::{self, MemberLink};
+use crate::{ClientConfig, Error, Outcome, Reason, Result, locked};
+
+/// `None` if there is no password or authentication is disabled.
+type AuthToken = Option<HeaderValue>;
+
+pub(super) struct MemberSelector {
+    config: ClientConfig,
+    link: watch::Sender<Option<Arc<MemberLink>>>,
+    /// `None` if a login is due. A token outlives its link, because logging in needs a leader.
+    token: Mutex<Option<AuthToken>>,
+    /// The next endpoint to try. Held while connecting or logging in.
+    next: tokio::sync::Mutex<usize>,
+}
+
+impl MemberSelector {
+    pub async fn open(config: ClientConfig) -> Result<MemberSelector> {
+        let mut next = 0;
+        let link = watch::Sender::new(Some(Arc::new(dial::any(&config, &mut next).await?)));
+        let members = MemberSelector { config, link, token: Mutex::new(None), next: next.into() };
+        // Report a wrong password now. If there is no leader, the first call logs in.
+        match tokio::time::timeout(members.config.dial_timeout, members.prepare()).await {
+            Ok(Err(error)) if !error.is_transient() => Err(error),
+            _ => Ok(members),
+        }
+    }
+
+    pub fn fail_over(&self) {
+        self.link.send_replace(None);
+    }
+
+    pub async fn failed_over(&self) {
+        // `self` owns the sender, so this cannot fail.
+        let _ = self.link.subscribe().changed().await;
+    }
+
+    pub fn reauthenticate(&self) {
+        *locked(&self.token) = None;
+        if let Some(link) = self.open_link().filter(|link| self.is_outdated(link)) {
+            self.abandon(&link);
+        }
+    }
+
+    fn is_outdated(&self, link: &MemberLink) -> bool {
+        self.config.load().is_ok_and(|config| config != *link.config)
+    }
+
+    /// Concurrent failures on one link cause a single failover.
+    fn abandon(&self, link: &Arc<MemberLink>) {
+        self.link.send_if_modified(|current| current.take_if(|current| Arc::ptr_eq(current, link)).is_some());
+    }
+
+    fn open_link(&self) -> Option<Arc<MemberLink>> {
+        self.link.borrow().clone().filter(|link| !link.is_closed())
+    }
+
+    fn token(&self) -> Option<AuthToken> {
+        locked(&self.token).clone()
+    }
+
+    pub async fn prepare(&self) -> Result<(Arc<MemberLink>, AuthToken)> {
+        match self.open_link().zip(self.token()) {
+            Some(ready) => Ok(ready),
+            // Boxed to keep the future of every call small.
+            None => self.reconnect().boxed().await,
+        }
+    }
+
+    async fn reconnect(&self) -> Result<(Arc<MemberLink>, AuthToken)> {
+        let mut next = self.next.lock().await;
+        let link = match self.open_link() {
+            Some(link) => link,
+            None => {
+                // This configuration has worked before, so a certificate error may be a rotation in progress.
+                let dialed = dial::any(&self.config, &mut next).await;
+                let link = Arc::new(dialed.map_err(|error| Error::new(Reason::Unavailable, error.message()))?);
+                self.link.send_replace(Some(link.clone()));
+                link
+            }
+        };
+        if let Some(token) = self.token() {
+            return Ok((link, token));
+        }
+        let token = self.log_in(link.clone()).await.inspect_err(|error| self.note_failure(&link, error))?;
+        *locked(&self.token) = Some(token.clone());
+        Ok((link, token))
+    }
+
+    async fn log_in(&self, link: Arc<MemberLink>) -> Result<AuthToken> {
+        let Some((name, password)) = self.config.load()?.login else { return Ok(None) };
+        let service = tower::service_fn(move |request| -> BoxFuture<'static, Result<_, Status>> {
+            let link = link.clone();
+            Box::pin(async move { Ok(link.send(request).await?) })
+        });
+        let service = tower::util::BoxService::new(service);
+        match AuthClient::new(service).authenticate(AuthenticateRequest { name, password }).await {
+            Ok(response) => {
+                let token = HeaderValue::try_from(response.into_inner().token);
+                token.map(Some).map_err(|_| Error::new(Reason::Other, "the member issued a malformed token"))
+            }
+            Err(status) if status.code() == Code::Unimplemented => Ok(None),
+            Err(status) if status.message().ends_with("authentication is not enabled") => Ok(None),
+            Err(status) => Err(Error::from(status).with_outcome(Outcome::NotApplied)),
+        }
+    }
+
+    fn note_failure(&self, link: &Arc<MemberLink>, error: &Error) {
+        if error.needs_failover() {
+            self.abandon(link);
+        }
+    }
+
+    /// Sends the request, and once more if it was denied and new credentials may help.
+    pub async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>> {
+        let (head, body) = request.into_parts();
+        let (body, mut copy) = match buffer(body) {
+            Ok(message) => (Body::new(Full::new(message.clone())), Some((head.clone(), message))),
+            Err(stream) => (stream, None),
+        };
+        let mut request = Request::from_parts(head, body);
+        loop {
+            let (link, token) = self.prepare().await?;
+            if let Some(token) = &token {
+                request.headers_mut().insert("token", token.clone());
+            }
+            let response = link.send(request).await.inspect_err(|error| self.note_failure(&link, error))?;
+            let Some(error) = Status::from_header_map(response.headers()).map(Error::from) else {
+                return Ok(response.map(|body| self.monitor(link, body)));
+            };
+            self.note_failure(&link, &error);
+            let may_help = error.is_access_denied() && self.renew_credentials(&link, &token, &error);
+            let Some((head, message)) = copy.take().filter(|_| may_help) else { return Ok(response) };
+            request = Request::from_parts(head, Body::new(Full::new(message)));
+        }
+    }
+
+    /// Applies the same rules to a stream that fails in its trailers.
+    fn monitor(self: Arc<Self>, link: Arc<MemberLink>, body: Body) -> Body {
+        Body::new(body.map_frame(move |frame| {
+            let failed = frame
+                .trailers_ref()
+                .filter(|trailers| trailers.get(Status::GRPC_STATUS).is_some_and(|code| code != "0"));
+            if let Some(error) = failed.and_then(Status::from_header_map).map(Error::from) {
+                self.note_failure(&link, &error);
+                if error.reason() == Reason::Unauthenticated {
+                    self.reauthenticate();
+                }
+            }
+            frame
+        }))
+    }
+
+    /// Returns whether the next attempt will present different credentials.
+    fn renew_credentials(&self, link: &Arc<MemberLink>, sent: &AuthToken, error: &Error) -> bool {
+        // Without a token, a member that has since enabled authentication takes the user from the certificate.
+        let needs_login = link.config.login.is_some() && (sent.is_none() || error.reason() == Reason::Unauthenticated);
+        if self.is_outdated(link) {
+            self.abandon(link);
+        } else if !needs_login {
+            return false;
+        }
+        locked(&self.token).take_if(|current| current == sent);
+        true
+    }
+}
+
+/// Returns the contents of a body that is already complete, as that of a unary call is, or else an equivalent body.
+fn buffer(mut body: Body) -> Result<Bytes, Body> {
+    let Some(first) = body.frame().now_or_never() else { return Err(body) };
+    let Some(first) = first else { return Ok(Bytes::new()) };
+    let second = body.frame().now_or_never();
+    if let (Ok(frame), Some(None)) = (&first, &second)
+        && let Some(message) = frame.data_ref()
+    {
+        return Ok(message.clone());
+    }
+    let taken = std::iter::once(first).chain(second.flatten());
+    Err(Body::new(StreamBody::new(stream::iter(taken).chain(BodyStream::new(body)))))
+}

@@ -1,0 +1,113 @@
+//! The transport for generated stubs.
+
+mod dial;
+mod members;
+mod tls;
+
+use std::fmt;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::BoxFuture;
+use http::uri::PathAndQuery;
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+use tower::{Service, ServiceExt};
+
+use self::members::MemberSelector;
+use crate::{ClientConfig, Result};
+
+/// An authenticated channel to a cluster, for use with any generated stub. Clones share one socket.
+///
+/// It logs in again when its token expires. After a member fails, freezes or loses its leader, the next call goes to
+/// another member. Unlike [`Client`](crate::Client), it does not retry the call that failed.
+#[derive(Clone)]
+pub struct Connection(Route);
+
+#[derive(Clone)]
+enum Route {
+    Members(Arc<MemberSelector>),
+    Channel(Channel),
+}
+
+impl Connection {
+    /// Connects and logs in. If no endpoint responds, the error names the cause for each.
+    pub async fn open(config: ClientConfig) -> Result<Connection> {
+        Ok(Connection(Route::Members(Arc::new(MemberSelector::open(config).await?))))
+    }
+
+    /// Sends later calls to the next member. Calls in progress continue.
+    pub fn fail_over(&self) {
+        if let Route::Members(members) = &self.0 {
+            members.fail_over();
+        }
+    }
+
+    /// Reads the credentials and logs in before the next call. Use it if a stream reports an invalid token in a message.
+    pub fn reauthenticate(&self) {
+        if let Route::Members(members) = &self.0 {
+            members.reauthenticate();
+        }
+    }
+
+    /// Connects and logs in if necessary.
+    pub(crate) async fn prepare(&self) -> Result<()> {
+        match &self.0 {
+            Route::Members(members) => members.prepare().await.map(drop),
+            Route::Channel(_) => Ok(()),
+        }
+    }
+
+    /// Completes when the current member is abandoned.
+    pub(crate) async fn failed_over(&self) {
+        match &self.0 {
+            Route::Members(members) => members.failed_over().await,
+            Route::Channel(_) => std::future::pending().await,
+        }
+    }
+
+    /// One attempt of a call. The metadata of the response includes its trailers.
+    pub(crate) async fn unary<Q, R>(&self, path: &'static str, message: Q, headers: MetadataMap) -> Result<Response<R>>
+    where
+        Q: prost::Message + 'static,
+        R: prost::Message + Default + 'static,
+    {
+        let mut grpc = tonic::client::Grpc::new(self.clone()).max_decoding_message_size(usize::MAX);
+        let request = Request::from_parts(headers, tonic::Extensions::new(), message);
+        Ok(grpc.unary(request, PathAndQuery::from_static(path), tonic_prost::ProstCodec::default()).await?)
+    }
+}
+
+/// Uses a channel as it is, without login or failover.
+impl From<Channel> for Connection {
+    fn from(channel: Channel) -> Connection {
+        Connection(Route::Channel(channel))
+    }
+}
+
+impl Service<http::Request<Body>> for Connection {
+    type Response = http::Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<http::Response<Body>, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        match self.0.clone() {
+            Route::Members(members) => Box::pin(async move { Ok(members.call(request).await?) }),
+            Route::Channel(channel) => {
+                Box::pin(async { channel.oneshot(request).await.map_err(|error| Status::from_error(error.into())) })
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,276 @@
+//! Typed errors, decoded from the trailers `quorate-reason` and `quorate-outcome`.
+
+use std::fmt;
+
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+const REASON: &str = "quorate-reason";
+const OUTCOME: &str = "quorate-outcome";
+
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+macro_rules! wire_enum {
+    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $variant:ident = $text:literal,)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        pub enum $name { $($(#[$doc])* $variant,)* }
+
+        impl $name {
+            /// The name used in trailers and in the manual.
+            pub fn as_str(self) -> &'static str {
+                match self { $($name::$variant => $text,)* }
+            }
+
+            fn parse(text: &str) -> Option<$name> {
+                match text { $($text => Some($name::$variant),)* _ => None }
+            }
+        }
+    };
+}
+
+wire_enum! {
+    /// Whether a failed call took effect, considering all of its attempts.
+    Outcome {
+        /// It had no effect and never will.
+        NotApplied = "NOT_APPLIED",
+        /// It took effect. Do not repeat it.
+        Applied = "APPLIED",
+        /// It may have taken effect, or may still do so.
+        Unknown = "UNKNOWN",
+    }
+}
+
+wire_enum! {
+    /// Why a call failed.
+    #[non_exhaustive]
+    Reason {
+        /// An endpoint, file or certificate in the client's configuration is invalid.
+        Configuration = "CONFIGURATION",
+        /// A connection failed or a request timed out.
+        Unavailable = "UNAVAILABLE",
+        NoLeader = "NO_LEADER",
+        /// The member is a learner, was removed, or lags.
+        NotServing = "NOT_SERVING",
+        /// Too few members responded to a register operation.
+        NoQuorum = "NO_QUORUM",
+        /// A cross-cluster transaction has locked the key.
+        KeyLocked = "KEY_LOCKED",
+        Overloaded = "OVERLOADED",
+        NoSpace = "NO_SPACE",
+        TooManySessions = "TOO_MANY_SESSIONS",
+        /// The token or fence predates a restore, or belongs to another cluster.
+        Restored = "RESTORED",
+        LockLost = "LOCK_LOST",
+        /// The cluster no longer knows the request ID.
+        SessionExpired = "SESSION_EXPIRED",
+        LeaseNotFound = "LEASE_NOT_FOUND",
+        Compacted = "COMPACTED",
+        /// The write missed its replication policy and was discarded.
+        RolledBack = "ROLLED_BACK",
+        /// The write is committed but missed its replication policy.
+        NotReplicated = "NOT_REPLICATED",
+        /// The write is committed but its response is not available.
+        ResponseLost = "RESPONSE_LOST",
+        /// A cross-cluster transaction aborted.
+        Aborted = "ABORTED",
+        Unauthenticated = "UNAUTHENTICATED",
+        PermissionDenied = "PERMISSION_DENIED",
+        Unsupported = "UNSUPPORTED",
+        InvalidArgument = "INVALID_ARGUMENT",
+        Other = "OTHER",
+    }
+}
+
+/// Classifies errors without details, such as those of release 0.1. The first match wins.
+const FALLBACK: &[(Code, &str, Reason)] = &[
+    (Code::Unavailable, "etcdserver: no leader", Reason::NoLeader),
+    (Code::Unavailable, "waiting for index", Reason::NotServing),
+    (Code::Unavailable, "key is locked by", Reason::KeyLocked),
+    (Code::Unavailable, "nothing was written", Reason::NoQuorum),
+    (Code::Unavailable, "no registers yet", Reason::NoQuorum),
+    (Code::Unavailable, "", Reason::Unavailable),
+    (Code::DeadlineExceeded, "", Reason::Unavailable),
+    (Code::Cancelled, "", Reason::Unavailable),
+    (Code::ResourceExhausted, "too many requests", Reason::Overloaded),
+    (Code::ResourceExhausted, "database space exceeded", Reason::NoSpace),
+    (Code::ResourceExhausted, "too many sessions", Reason::TooManySessions),
+    (Code::ResourceExhausted, "too many leases", Reason::TooManySessions),
+    (Code::ResourceExhausted, "larger than max", Reason::InvalidArgument),
+    (Code::FailedPrecondition, "not supported for learner", Reason::NotServing),
+    (Code::FailedPrecondition, "history before restore", Reason::Restored),
+    (Code::FailedPrecondition, "the token is of cluster", Reason::Restored),
+    (Code::FailedPrecondition, "fence: ", Reason::LockLost),
+    (Code::FailedPrecondition, "request id: ", Reason::SessionExpired),
+    (Code::FailedPrecondition, "needs cluster version", Reason::Unsupported),
+    (Code::NotFound, "lease not found", Reason::LeaseNotFound),
+    (Code::OutOfRange, "has been compacted", Reason::Compacted),
+    (Code::Aborted, "rolled back", Reason::RolledBack),
+    (Code::AlreadyExists, "request id: ", Reason::ResponseLost),
+    (Code::Unknown, "the write is committed", Reason::NotReplicated),
+    (Code::Unknown, "the write was applied", Reason::ResponseLost),
+    (Code::Unknown, "the request was executed", Reason::ResponseLost),
+    (Code::Unknown, "election: not leader", Reason::LockLost),
+    (Code::Unknown, "session is expired", Reason::LeaseNotFound),
+    (Code::InvalidArgument, "user name is empty", Reason::Unauthenticated),
+    (Code::InvalidArgument, "revision of auth store is old", Reason::Unauthenticated),
+    (Code::InvalidArgument, "authentication failed", Reason::Unauthenticated),
+    (Code::InvalidArgument, "", Reason::InvalidArgument),
+    (Code::Unauthenticated, "", Reason::Unauthenticated),
+    (Code::PermissionDenied, "", Reason::PermissionDenied),
+    (Code::Unimplemented, "", Reason::Unsupported),
+];
+
+/// A failed call. Check [`Error::outcome`] before repeating a write.
+#[derive(Clone)]
+pub struct Error {
+    reason: Reason,
+    outcome: Outcome,
+    status: Status,
+}
+
+impl Error {
+    /// An error that the client detected. Its outcome is [`Outcome::NotApplied`].
+    pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Error {
+        let code = match reason {
+            Reason::Unavailable => Code::Unavailable,
+            Reason::Configuration | Reason::InvalidArgument => Code::InvalidArgument,
+            Reason::Aborted => Code::Aborted,
+            _ => Code::FailedPrecondition,
+        };
+        Error { reason, outcome: Outcome::NotApplied, status: Status::new(code, message) }
+    }
+
+    pub(crate) fn configuration(message: impl Into<String>) -> Error {
+        Error::new(Reason::Configuration, message)
+    }
+
+    pub(crate) fn with_outcome(self, outcome: Outcome) -> Error {
+        Error { outcome, ..self }
+    }
+
+    pub fn reason(&self) -> Reason {
+        self.reason
+    }
+
+    pub fn outcome(&self) -> Outcome {
+        self.outcome
+    }
+
+    pub fn message(&self) -> &str {
+        self.status.message()
+    }
+
+    /// The gRPC status of the last attempt, with its trailers.
+    pub fn status(&self) -> &Status {
+        &self.status
+    }
+
+    /// With [`Reason::ResponseLost`], the revision of the write, if known.
+    pub fn revision(&self) -> Option<i64> {
+        trailer(&self.status, "quorate-revision")?.parse().ok()
+    }
+
+    /// With [`Reason::ResponseLost`], whether the conditions of the `Txn` held, if known.
+    pub fn succeeded(&self) -> Option<bool> {
+        trailer(&self.status, "quorate-succeeded")?.parse().ok()
+    }
+
+    /// Whether the cause usually passes by itself. This does not mean that repeating a write is safe.
+    pub fn is_transient(&self) -> bool {
+        self.needs_failover() || matches!(self.reason, Reason::KeyLocked | Reason::Overloaded)
+    }
+
+    pub(crate) fn needs_failover(&self) -> bool {
+        matches!(self.reason, Reason::Unavailable | Reason::NoLeader | Reason::NotServing | Reason::NoQuorum)
+    }
+
+    pub(crate) fn is_access_denied(&self) -> bool {
+        matches!(self.reason, Reason::Unauthenticated | Reason::PermissionDenied)
+    }
+}
+
+fn trailer<'a>(status: &'a Status, name: &str) -> Option<&'a str> {
+    status.metadata().get(name)?.to_str().ok()
+}
+
+fn classify(status: &Status) -> (Reason, Outcome) {
+    if let Some(reason) = trailer(status, REASON) {
+        let outcome = trailer(status, OUTCOME).and_then(Outcome::parse);
+        return (Reason::parse(reason).unwrap_or(Reason::Other), outcome.unwrap_or(Outcome::Unknown));
+    }
+    // Only transport errors have a source.
+    if std::error::Error::source(status).is_some() {
+        return (Reason::Unavailable, Outcome::Unknown);
+    }
+    let row = FALLBACK.iter().find(|(code, text, _)| *code == status.code() && status.message().contains(text));
+    let reason = row.map_or(Reason::Other, |(_, _, reason)| *reason);
+    let outcome = match reason {
+        Reason::NotReplicated | Reason::ResponseLost => Outcome::Applied,
+        Reason::Other if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => Outcome::NotApplied,
+        Reason::Other | Reason::Unavailable => Outcome::Unknown,
+        _ => Outcome::NotApplied,
+    };
+    (reason, outcome)
+}
+
+impl From<Status> for Error {
+    fn from(status: Status) -> Error {
+        let (reason, outcome) = classify(&status);
+        Error { reason, outcome, status }
+    }
+}
+
+impl From<Error> for Status {
+    fn from(Error { reason, outcome, mut status }: Error) -> Status {
+        status.metadata_mut().insert(REASON, MetadataValue::from_static(reason.as_str()));
+        status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(outcome.as_str()));
+        status
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.message().is_empty() { self.status.code().description() } else { self.message() })?;
+        f.write_str(match self.outcome {
+            Outcome::NotApplied => "",
+            Outcome::Applied => " (outcome: applied)",
+            Outcome::Unknown => " (outcome: unknown)",
+        })
+    }
+}
+
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} ({:?}): {}", self.reason, self.outcome, self.message())
+    }
+}
+
+impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_without_details_are_classified_conservatively() {
+        for (status, reason, outcome) in [
+            (Status::unavailable("etcdserver: no leader"), Reason::NoLeader, Outcome::NotApplied),
+            (Status::unavailable("etcdserver: server stopped"), Reason::Unavailable, Outcome::Unknown),
+            (Status::resource_exhausted("write quorum not reached"), Reason::Other, Outcome::Unknown),
+            (Status::unknown("replication: x; the write is committed"), Reason::NotReplicated, Outcome::Applied),
+            (Status::failed_precondition("fence: history before restore"), Reason::Restored, Outcome::NotApplied),
+        ] {
+            assert_eq!(classify(&status), (reason, outcome), "{status}");
+        }
+    }
+
+    #[test]
+    fn details_override_the_text_and_may_come_from_a_later_release() {
+        let mut status = Status::unavailable("etcdserver: no leader");
+        status.metadata_mut().insert(REASON, MetadataValue::from_static("NEW"));
+        assert_eq!(classify(&status), (Reason::Other, Outcome::Unknown));
+        status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("APPLIED"));
+        assert_eq!(classify(&status), (Reason::Other, Outcome::Applied));
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads and writes of keys.
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
+    TxnResponse,
+};
+use tokio::time::Instant;
+use tonic::Response;
+
+use crate::client::{SESSION, headers, trailer};
+use crate::retry::CallKind;
+use crate::{Client, Consistency, Error, KeyValue, Outcome, Reason, Result, bytes, locked, request_ids};
+
+/// One key or a range of keys, in etcd's encoding. Strings and byte slices convert to a single key.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Keys {
+    pub key: Bytes,
+    pub range_end: Bytes,
+}
+
+impl Keys {
+    /// All keys that begin with `prefix`.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Keys {
+        let prefix = prefix.as_ref();
+        match prefix.iter().rposition(|byte| *byte < 0xff) {
+            Some(last) => Keys::between(prefix, [&prefix[..last], &[prefix[last] + 1]].concat()),
+            None => Keys::starting_at(prefix),
+        }
+    }
+
+    /// From `start` up to but excluding `end`.
+    pub fn between(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Keys {
+        Keys { key: if start.as_ref().is_empty() { bytes([0]) } else { bytes(start) }, range_end: bytes(end) }
+    }
+
+    pub fn starting_at(start: impl AsRef<[u8]>) -> Keys {
+        Keys::between(start, [0])
+    }
+}
+
+impl<K: AsRef<[u8]>> From<K> for Keys {
+    fn from(key: K) -> Keys {
+        Keys { key: bytes(key), range_end: Bytes::new() }
+    }
+}
+
+impl From<Keys> for RangeRequest {
+    fn from(Keys { key, range_end }: Keys) -> RangeRequest {
+        RangeRequest { key, range_end, ..RangeRequest::default() }
+    }
+}
+
+impl From<Keys> for DeleteRangeRequest {
+    fn from(Keys { key, range_end }: Keys) -> DeleteRangeRequest {
+        DeleteRangeRequest { key, range_end, prev_kv: false }
+    }
+}
+
+/// The result of a write. It dereferences to the response.
+#[derive(Clone, Debug)]
+pub struct Written<T> {
+    pub response: T,
+    /// Under a replication policy, the failure domains that have the write.
+    pub acked: Option<String>,
+    /// The failure domains that the policy required but the leader skipped.
+    pub degraded: Option<String>,
+}
+
+impl<T> From<Response<T>> for Written<T> {
+    fn from(response: Response<T>) -> Written<T> {
+        let (acked, degraded) = (trailer(&response, "quorate-acked"), trailer(&response, "quorate-degraded"));
+        Written { response: response.into_inner(), acked, degraded }
+    }
+}
+
+impl<T> std::ops::Deref for Written<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.response
+    }
+}
+
+impl Client {
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>> {
+        Ok(self.range(Keys::from(key)).await?.kvs.pop())
+    }
+
+    /// Reads [`Keys`], or sends a request with a limit, revision or sort order.
+    pub async fn range(&self, request: impl Into<RangeRequest>) -> Result<RangeResponse> {
+        let request = request.into();
+        self.read("/etcdserverpb.KV/Range", &request, request.serializable).await.map(Response::into_inner)
+    }
+
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written<PutResponse>> {
+        self.put_with(PutRequest { key: bytes(key), value: bytes(value), ..PutRequest::default() }).await
+    }
+
+    /// A put with options, such as a lease.
+    pub async fn put_with(&self, request: PutRequest) -> Result<Written<PutResponse>> {
+        self.write("/etcdserverpb.KV/Put", &request).await
+    }
+
+    pub async fn delete(&self, keys: impl Into<Keys>) -> Result<Written<DeleteRangeResponse>> {
+        self.delete_with(keys.into().into()).await
+    }
+
+    pub async fn delete_with(&self, request: DeleteRangeRequest) -> Result<Written<DeleteRangeResponse>> {
+        self.write("/etcdserverpb.KV/DeleteRange", &request).await
+    }
+
+    /// Runs a [`Txn`](crate::Txn) in this cluster. A false condition is not an error: check `succeeded`.
+    pub async fn txn(&self, request: impl Into<TxnRequest>) -> Result<Written<TxnResponse>> {
+        const PATH: &str = "/etcdserverpb.KV/Txn";
+        let request = request.into();
+        let writes = contains(&request, |op| matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_)));
+        if writes || self.fence.is_some() {
+            return self.write(PATH, &request).await;
+        }
+        let is_serializable = contains(&request, |op| matches!(op, Request::RequestRange(range) if range.serializable));
+        self.read(PATH, &request, is_serializable).await.map(Written::from)
+    }
+
+    async fn read<Q, R>(&self, path: &'static str, request: &Q, is_serializable: bool) -> Result<Response<R>>
+    where
+        Q: prost::Message + Clone + 'static,
+        R: prost::Message + Default + 'static,
+    {
+        let may_be_stale = self.consistency.map_or(is_serializable, |level| level != Consistency::Linearizable);
+        let token = self.session_token().filter(|_| may_be_stale);
+        let level = self.consistency.map(|level| level.to_string());
+        let headers = headers([("quorate-consistency", level), (SESSION, token.map(|token| token.to_string()))])?;
+        let result = self.call(CallKind::Read, path, request, &headers, self.deadline()).await;
+        if result.as_ref().is_err_and(|error| error.reason() == Reason::Restored) {
+            locked(&self.session).take_if(|current| Some(*current) == token);
+        }
+        result
+    }
+
+    async fn write<Q, R>(&self, path: &'static str, request: &Q) -> Result<Written<R>>
+    where
+        Q: prost::Message + Clone + 'static,
+        R: prost::Message + Default + 'static,
+    {
+        let (deadline, mut headers) = (self.deadline(), self.write_headers()?);
+        if self.request_id.is_some() {
+            let result = self.call(CallKind::Deduplicated, path, request, &headers, deadline).await;
+            // Another process may have made an earlier attempt.
+            let doubt = |error: Error| if is_expired(&error) { error.with_outcome(Outcome::Unknown) } else { error };
+            return result.map(Written::from).map_err(doubt);
+        }
+        loop {
+            let id = match self.request_ids.issue(&self.connection, deadline).await {
+                Err(error) if is_full(&error) => break,
+                id => id?,
+            };
+            let Some(header) = id.header() else { break };
+            headers.insert(request_ids::HEADER, header);
+            match self.call(CallKind::Deduplicated, path, request, &headers, deadline).await {
+                Err(error) if is_expired(&error) && Instant::now() < deadline => self.request_ids.discard(&id),
+                Err(error) if is_full(&error) => break,
+                result => return result.map(Written::from),
+            }
+        }
+        // A full cluster cannot store request IDs, but it must still accept the deletes that free its space.
+        headers.remove(request_ids::HEADER);
+        self.call(CallKind::Unrepeatable, path, request, &headers, deadline).await.map(Written::from)
+    }
+}
+
+fn is_expired(error: &Error) -> bool {
+    error.outcome() == Outcome::NotApplied && error.reason() == Reason::SessionExpired
+}
+
+fn is_full(error: &Error) -> bool {
+    error.outcome() == Outcome::NotApplied && matches!(error.reason(), Reason::NoSpace | Reason::TooManySessions)
+}
+
+fn contains(txn: &TxnRequest, matches: fn(&Request) -> bool) -> bool {
+    txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()).any(|op| match op {
+        Request::RequestTxn(nested) => contains(nested, matches),
+        other => matches(other),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_may_be_empty_or_end_in_the_highest_byte() {
+        assert_eq!(Keys::prefix(b"a\xff"), Keys::between(b"a\xff", "b"));
+        assert_eq!(Keys::prefix(b"\xff"), Keys::between(b"\xff", [0]));
+        assert_eq!(Keys::prefix(""), Keys::between([0], [0]));
+    }
+}

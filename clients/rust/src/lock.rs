@@ -1,0 +1,213 @@
+//! Fenced locks and elections.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
+use quorate_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey};
+use tonic::Response;
+use tonic::metadata::MetadataMap;
+
+use crate::client::{FENCE, trailer};
+use crate::retry::RetryDelay;
+use crate::{Client, Error, KeyValue, Keys, Lease, Outcome, Reason, Result, bytes};
+
+/// A held lock. It dereferences to a [`Client`] whose writes are applied only while the lock is held.
+///
+/// Dropping it releases the lock in the background. Call [`Lock::release`] before the process exits.
+#[derive(Debug)]
+#[must_use = "dropping a lock releases it"]
+pub struct Lock {
+    client: Client,
+    lease: Lease,
+    holder: LeaderKey,
+}
+
+/// A won election: a [`Lock`] with a published value.
+#[derive(Debug)]
+#[must_use = "dropping the leadership resigns"]
+pub struct Leadership(Lock);
+
+/// Follows the leader of an election. A slow reader skips to the newest leader.
+#[derive(Debug)]
+pub struct LeaderObserver {
+    client: Client,
+    queue: Keys,
+    last: Option<KeyValue>,
+}
+
+impl Client {
+    /// Waits for a lock. If this process stops, others can acquire it after `ttl`. Locks are not reentrant.
+    ///
+    /// Dropping the future, for example with `tokio::time::timeout`, leaves the queue.
+    pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
+        // The Lock and Election services use the same queue keys.
+        Ok(self.campaign(name, "", ttl).await?.0)
+    }
+
+    /// Runs `work` under a lock and then releases it, whether or not `work` succeeds.
+    pub async fn locked<T, E: From<Error>>(
+        &self,
+        name: impl AsRef<[u8]>,
+        ttl: Duration,
+        work: impl AsyncFnOnce(&Lock) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let lock = self.lock(name, ttl).await?;
+        let result = work(&lock).await;
+        // A failed release must not hide the result of the work. The lease then expires.
+        let _ = lock.release().await;
+        result
+    }
+
+    /// Waits to be elected and publishes `value`. See [`Client::lock`].
+    pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Leadership> {
+        if name.as_ref().is_empty() {
+            return Err(Error::new(Reason::InvalidArgument, "the name of a lock or election must not be empty"));
+        }
+        let mut request = CampaignRequest { name: bytes(name), value: bytes(value), lease: 0 };
+        loop {
+            match self.acquire(&mut request, ttl).await {
+                Err(error) if error.reason() == Reason::LeaseNotFound => {}
+                // The lease is being revoked, which removes any key from the queue.
+                result => return result.map(Leadership).map_err(|error| error.with_outcome(Outcome::NotApplied)),
+            }
+        }
+    }
+
+    async fn acquire(&self, request: &mut CampaignRequest, ttl: Duration) -> Result<Lock> {
+        let lease = self.lease(ttl).await?;
+        request.lease = lease.id();
+        let response = tokio::select! {
+            response = self.wait_in_queue(request) => Some(response?),
+            () = lease.lost() => None,
+        };
+        let response = response.filter(|_| !lease.is_lost());
+        let response = response.ok_or_else(|| Error::new(Reason::LeaseNotFound, "the lease expired in the queue"))?;
+        self.record_session(response.metadata());
+        let Some((fence, holder)) = trailer(&response, FENCE).zip(response.into_inner().leader) else {
+            let message = "the server issued no fence; connect to Quorate, and use a lock name shorter than 1 KiB";
+            return Err(Error::new(Reason::Unsupported, message));
+        };
+        Ok(Lock { client: self.with_fence(fence), lease, holder })
+    }
+
+    async fn wait_in_queue(&self, request: &CampaignRequest) -> Result<Response<CampaignResponse>> {
+        let mut delay = RetryDelay::default();
+        loop {
+            let call = self.connection.unary("/v3electionpb.Election/Campaign", request.clone(), MetadataMap::new());
+            tokio::select! {
+                biased;
+                result = call => match result {
+                    Err(error) if error.is_transient() => delay.wait().await,
+                    result => return result,
+                },
+                // A partitioned member would never see the lock become free. Lease renewals detect that.
+                () = self.connection.failed_over() => {}
+            }
+        }
+    }
+
+    /// The key and value of the current leader of an election, or holder of a lock.
+    pub async fn leader(&self, name: impl AsRef<[u8]>) -> Result<Option<KeyValue>> {
+        Ok(self.observe(name).read().await?.kvs.pop())
+    }
+
+    pub fn observe(&self, name: impl AsRef<[u8]>) -> LeaderObserver {
+        LeaderObserver { client: self.clone(), queue: Keys::prefix([name.as_ref(), b"/"].concat()), last: None }
+    }
+}
+
+impl Lock {
+    pub fn key(&self) -> &Bytes {
+        &self.holder.key
+    }
+
+    /// A number that increases with each holder, for fencing other systems.
+    pub fn token(&self) -> i64 {
+        self.holder.rev
+    }
+
+    /// The value for [`Client::with_fence`] in another process.
+    pub fn fence(&self) -> &str {
+        self.client.fence.as_deref().unwrap_or_default()
+    }
+
+    pub fn lease_id(&self) -> i64 {
+        self.lease.id()
+    }
+
+    /// Whether the lock's lease [is lost](Lease::is_lost).
+    pub fn is_lost(&self) -> bool {
+        self.lease.is_lost()
+    }
+
+    /// Completes when the lease is lost or the lock's key is deleted. Stop all work that the fence does not protect.
+    pub async fn lost(&self) {
+        tokio::select! {
+            () = self.lease.lost() => {}
+            Ok(()) = self.key_deleted() => {}
+        }
+    }
+
+    async fn key_deleted(&self) -> Result<()> {
+        loop {
+            let read = self.range(Keys::from(self.key())).await?;
+            if read.kvs.first().is_none_or(|kv| kv.create_revision != self.token()) {
+                return Ok(());
+            }
+            self.changed_since(self.key().into(), &read).await?;
+        }
+    }
+
+    pub async fn release(self) -> Result<()> {
+        self.lease.revoke().await
+    }
+}
+
+impl Leadership {
+    /// Publishes a new value without an election.
+    pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<()> {
+        let (key, value, lease) = (self.key().clone(), bytes(value), self.lease_id());
+        self.put_with(PutRequest { key, value, lease, ..PutRequest::default() }).await.map(drop)
+    }
+
+    pub async fn resign(self) -> Result<()> {
+        self.0.release().await
+    }
+}
+
+impl LeaderObserver {
+    /// Returns the current leader first, and then each new leader or value.
+    pub async fn next(&mut self) -> Result<KeyValue> {
+        loop {
+            let mut read = self.read().await?;
+            if let Some(leader) = read.kvs.pop().filter(|leader| self.last.as_ref() != Some(leader)) {
+                return Ok(self.last.insert(leader).clone());
+            }
+            self.client.changed_since(self.queue.clone(), &read).await?;
+        }
+    }
+
+    async fn read(&self) -> Result<RangeResponse> {
+        let (sort_target, sort_order) = (SortTarget::Create.into(), SortOrder::Ascend.into());
+        self.client.range(RangeRequest { limit: 1, sort_target, sort_order, ..self.queue.clone().into() }).await
+    }
+}
+
+impl Deref for Lock {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Deref for Leadership {
+    type Target = Lock;
+
+    fn deref(&self) -> &Lock {
+        &self.0
+    }
+}

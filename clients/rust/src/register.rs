@@ -1,0 +1,35 @@
+//! Quorum registers, which work without a leader.
+
+use bytes::Bytes;
+use quorate_proto::quorate::v1::{
+    ReadRegisterRequest, ReadRegisterResponse, WriteRegisterRequest, WriteRegisterResponse,
+};
+use tonic::metadata::MetadataMap;
+
+use crate::retry::CallKind;
+use crate::{Client, Result, bytes};
+
+impl Client {
+    /// Returns `None` if the register was never written.
+    pub async fn read_register(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        let (path, request) = ("/quorate.v1.Register/Read", ReadRegisterRequest { key: bytes(key) });
+        let response = self.call(CallKind::Read, path, &request, &MetadataMap::new(), self.deadline()).await?;
+        let ReadRegisterResponse { tag, value, .. } = response.into_inner();
+        Ok(tag.map(|_| value))
+    }
+
+    /// Registers have no request IDs, so an attempt with an unknown outcome is not retried.
+    /// The member rejects the write if this client has a fence or a replication policy.
+    pub async fn write_register(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<WriteRegisterResponse> {
+        let (path, request) =
+            ("/quorate.v1.Register/Write", WriteRegisterRequest { key: bytes(key), value: bytes(value) });
+        Ok(self
+            .call(CallKind::Unrepeatable, path, &request, &self.write_headers()?, self.deadline())
+            .await?
+            .into_inner())
+    }
+}

@@ -1,0 +1,105 @@
+//! Decides whether to repeat a call, and what its attempts add up to.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{Connection, Error, Outcome, Reason, Result};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CallKind {
+    /// Has no effect that the caller needs to know about.
+    Read,
+    Idempotent,
+    /// Has a request ID, under which the cluster stores its result.
+    Deduplicated,
+    /// Must not be repeated if it may have been applied.
+    Unrepeatable,
+}
+
+impl CallKind {
+    /// The outcome of a call whose earlier attempts had the outcome `before`.
+    fn outcome(self, before: Outcome, error: &Error) -> Outcome {
+        // These errors are stored under the request ID, so no other attempt can have a different result.
+        let is_stored = matches!(error.reason(), Reason::LockLost | Reason::LeaseNotFound);
+        match (self, error.outcome()) {
+            (CallKind::Read, _) => Outcome::NotApplied,
+            (CallKind::Deduplicated, outcome) if is_stored => outcome,
+            (_, Outcome::NotApplied) => before,
+            (_, outcome) => outcome,
+        }
+    }
+
+    fn may_retry(self, error: &Error) -> bool {
+        error.is_transient() && (self != CallKind::Unrepeatable || error.outcome() == Outcome::NotApplied)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RetryDelay(Duration);
+
+impl RetryDelay {
+    pub async fn wait(&mut self) {
+        self.0 = (self.0 * 2).clamp(Duration::from_millis(20), Duration::from_secs(1));
+        sleep(self.0.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
+    }
+}
+
+pub(crate) fn timed_out(waiting_for: &str) -> Error {
+    Error::new(Reason::Unavailable, format!("timed out waiting for {waiting_for}"))
+}
+
+impl Connection {
+    pub(crate) async fn retry<T, F>(&self, kind: CallKind, deadline: Instant, attempt: impl Fn() -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let (mut delay, mut last) = (RetryDelay::default(), None::<Error>);
+        loop {
+            let before = last.as_ref().map_or(Outcome::NotApplied, Error::outcome);
+            // An earlier error explains more than the timeout does.
+            let error = match timeout_at(deadline, self.prepare()).await {
+                Err(_) => last.unwrap_or_else(|| timed_out("a connection")),
+                Ok(Err(error)) => error,
+                Ok(Ok(())) => match timeout_at(deadline, attempt()).await {
+                    Ok(Ok(value)) => return Ok(value),
+                    Ok(Err(error)) => error,
+                    Err(_) => {
+                        // Calls with short timeouts would otherwise stay on a frozen or partitioned member.
+                        self.fail_over();
+                        last.unwrap_or_else(|| timed_out("a response")).with_outcome(Outcome::Unknown)
+                    }
+                },
+            };
+            let outcome = kind.outcome(before, &error);
+            let error = error.with_outcome(outcome);
+            if !kind.may_retry(&error)
+                || timeout_at(deadline, delay.wait()).await.is_err()
+                || Instant::now() >= deadline
+            {
+                return Err(error);
+            }
+            last = Some(error);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stored_result_settles_an_earlier_attempt() {
+        for (kind, reason, expected) in [
+            (CallKind::Deduplicated, Reason::LockLost, Outcome::NotApplied),
+            (CallKind::Deduplicated, Reason::SessionExpired, Outcome::Unknown),
+            (CallKind::Deduplicated, Reason::Restored, Outcome::Unknown),
+            (CallKind::Deduplicated, Reason::RolledBack, Outcome::Unknown),
+            (CallKind::Deduplicated, Reason::PermissionDenied, Outcome::Unknown),
+            (CallKind::Idempotent, Reason::LockLost, Outcome::Unknown),
+            (CallKind::Read, Reason::NoLeader, Outcome::NotApplied),
+        ] {
+            assert_eq!(kind.outcome(Outcome::Unknown, &Error::new(reason, "")), expected, "{kind:?} {reason:?}");
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Read consistency and session tokens.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::{Error, Reason};
+
+/// What a read must include. Every level also includes what the client's [`SessionToken`] covers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Consistency {
+    /// Every write acknowledged before the read began. This is the default.
+    Linearizable,
+    /// The same, if clock drift is bounded.
+    Lease,
+    /// Everything that the client has seen. Without a token, the read is linearizable.
+    Sequential,
+    /// The same as `Sequential`, for tokens received from other processes.
+    Causal,
+    /// Every write acknowledged this long before the read began.
+    Bounded(Duration),
+    /// Whatever the member has applied.
+    Eventual,
+}
+
+impl fmt::Display for Consistency {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Consistency::Linearizable => "linearizable",
+            Consistency::Lease => "lease",
+            Consistency::Sequential => "sequential",
+            Consistency::Causal => "causal",
+            Consistency::Bounded(age) => return write!(f, "bounded={}ms", age.as_millis()),
+            Consistency::Eventual => "eventual",
+        })
+    }
+}
+
+/// A position in a cluster's history. Send it to another process as text for causal consistency.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SessionToken {
+    cluster: u64,
+    incarnation: u64,
+    index: u64,
+}
+
+impl SessionToken {
+    pub(crate) fn supersedes(self, old: SessionToken) -> bool {
+        self.cluster != old.cluster || (self.incarnation, self.index) > (old.incarnation, old.index)
+    }
+}
+
+impl fmt::Display for SessionToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}.{}.{}", self.cluster, self.incarnation, self.index)
+    }
+}
+
+impl FromStr for SessionToken {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<SessionToken, Error> {
+        let invalid = || {
+            Error::new(Reason::InvalidArgument, format!("session token {text:?}: expected CLUSTER.INCARNATION.INDEX"))
+        };
+        let mut parts = text.trim().splitn(3, '.');
+        let mut number =
+            |radix| parts.next().and_then(|part| u64::from_str_radix(part, radix).ok()).ok_or_else(invalid);
+        Ok(SessionToken { cluster: number(16)?, incarnation: number(10)?, index: number(10)? })
+    }
+}

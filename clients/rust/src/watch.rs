@@ -1,0 +1,173 @@
+//! Watches that resume on another member without gaps or duplicates.
+
+use std::collections::VecDeque;
+
+use futures::{Stream, StreamExt, stream};
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse};
+use tokio::sync::oneshot;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Streaming};
+
+use crate::retry::{CallKind, RetryDelay};
+use crate::{Client, Error, Event, Keys, Outcome, Reason, Result};
+
+/// Delivers each change once, in order. Dropping it cancels the watch.
+#[derive(Debug)]
+pub struct Watcher {
+    client: Client,
+    /// `start_revision` is the first revision that has not been received.
+    request: WatchCreateRequest,
+    cluster_id: u64,
+    stream: Option<EventStream>,
+    events: VecDeque<Event>,
+    delay: RetryDelay,
+}
+
+#[derive(Debug)]
+struct EventStream {
+    responses: Streaming<WatchResponse>,
+    /// Dropping it ends the request body, so that HTTP/2 can release the stream.
+    _open: oneshot::Sender<()>,
+}
+
+impl From<Keys> for WatchCreateRequest {
+    fn from(Keys { key, range_end }: Keys) -> WatchCreateRequest {
+        WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() }
+    }
+}
+
+impl Client {
+    /// Watches for changes. Every write that begins after this call returns is delivered.
+    pub async fn watch(&self, keys: impl Into<Keys>) -> Result<Watcher> {
+        self.watch_with(keys.into().into()).await
+    }
+
+    /// A watch with options, such as a start revision, filters or previous values.
+    pub async fn watch_with(&self, request: WatchCreateRequest) -> Result<Watcher> {
+        // Progress notifications keep the resume point of an idle watch ahead of compaction.
+        let mut request = WatchCreateRequest { progress_notify: true, fragment: false, ..request };
+        let (stream, created) = self.open_watch(&request).await?;
+        let header = created.header.unwrap_or_default();
+        if request.start_revision == 0 {
+            request.start_revision = header.revision + 1;
+        }
+        let (client, events, delay) = (self.clone(), VecDeque::new(), RetryDelay::default());
+        Ok(Watcher { client, request, cluster_id: header.cluster_id, stream: Some(stream), events, delay })
+    }
+
+    /// Completes when `keys` may have changed since `read`.
+    pub(crate) async fn changed_since(&self, keys: Keys, read: &RangeResponse) -> Result<()> {
+        let start_revision = read.header.unwrap_or_default().revision + 1;
+        let event = async { self.watch_with(WatchCreateRequest { start_revision, ..keys.into() }).await?.next().await };
+        match event.await {
+            Err(error) if !matches!(error.reason(), Reason::Compacted | Reason::Restored) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn open_watch(&self, request: &WatchCreateRequest) -> Result<(EventStream, WatchResponse)> {
+        let attempt = || async {
+            match self.create_watch(request.clone()).await {
+                Err(error) if error.is_access_denied() => {
+                    self.connection.reauthenticate();
+                    self.create_watch(request.clone()).await
+                }
+                result => result,
+            }
+        };
+        self.connection.retry(CallKind::Read, self.deadline(), attempt).await
+    }
+
+    async fn create_watch(&self, request: WatchCreateRequest) -> Result<(EventStream, WatchResponse)> {
+        let (open, closed) = oneshot::channel();
+        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
+        let mut request = Request::new(stream::iter([create]).chain(stream::pending()).take_until(closed));
+        // A partitioned member then ends the stream instead of staying silent.
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        let mut stub = WatchClient::new(self.connection()).max_decoding_message_size(usize::MAX);
+        let mut stream = EventStream { responses: stub.watch(request).await?.into_inner(), _open: open };
+        let created = stream.receive().await?;
+        Ok((stream, created))
+    }
+}
+
+impl EventStream {
+    async fn receive(&mut self) -> Result<WatchResponse> {
+        match self.responses.message().await {
+            Ok(Some(response)) if response.canceled => Err(cancellation(&response)),
+            Ok(Some(response)) => Ok(response),
+            Ok(None) => Err(Error::new(Reason::Unavailable, "the member closed the watch")),
+            // tonic reports a stream that ends inside a message in this way.
+            Err(status) if status.code() == tonic::Code::Internal => {
+                Err(Error::new(Reason::Unavailable, status.message()))
+            }
+            Err(status) => Err(Error::from(status).with_outcome(Outcome::NotApplied)),
+        }
+    }
+}
+
+fn cancellation(response: &WatchResponse) -> Error {
+    if response.compact_revision > 0 {
+        let message =
+            format!("revisions before {} were compacted; read the keys and watch again", response.compact_revision);
+        return Error::new(Reason::Compacted, message);
+    }
+    // etcd's protocol has only a text here.
+    let reasons = [
+        ("permission denied", Reason::PermissionDenied),
+        ("invalid auth token", Reason::Unauthenticated),
+        ("user name is empty", Reason::Unauthenticated),
+        ("ResourceExhausted", Reason::Overloaded),
+    ];
+    let known = reasons.into_iter().find(|(text, _)| response.cancel_reason.contains(text));
+    Error::new(
+        known.map_or(Reason::Other, |(_, reason)| reason),
+        format!("watch cancelled: {}", response.cancel_reason),
+    )
+}
+
+impl Watcher {
+    /// Waits for the next change, reconnecting for as long as necessary. This method is cancel safe.
+    ///
+    /// It fails with [`Reason::Compacted`] or [`Reason::Restored`] if changes are no longer available.
+    pub async fn next(&mut self) -> Result<Event> {
+        loop {
+            if let Some(event) = self.events.pop_front() {
+                return Ok(event);
+            }
+            if let Err(error) = self.advance().await {
+                // An open watch is cancelled when its credentials are rotated. Reopening logs in again.
+                let was_rotated = self.stream.take().is_some() && error.is_access_denied();
+                if !error.is_transient() && !was_rotated {
+                    return Err(error);
+                }
+                self.delay.wait().await;
+            }
+        }
+    }
+
+    /// The same events as a stream, which ends after its first error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Event>> + Send {
+        stream::try_unfold(self, |mut watcher| async move { Ok(Some((watcher.next().await?, watcher))) })
+    }
+
+    async fn advance(&mut self) -> Result<()> {
+        let Some(stream) = &mut self.stream else {
+            let (stream, created) = self.client.open_watch(&self.request).await?;
+            if created.header.unwrap_or_default().cluster_id != self.cluster_id {
+                return Err(Error::new(Reason::Restored, "the cluster was replaced; read the keys and watch again"));
+            }
+            self.stream = Some(stream);
+            return Ok(());
+        };
+        let response = stream.receive().await?;
+        // While a watch catches up, the header's revision is ahead of its events.
+        let last = response.events.last().and_then(|event| event.kv.as_ref());
+        let received = last.map_or(response.header.unwrap_or_default().revision, |kv| kv.mod_revision);
+        self.request.start_revision = self.request.start_revision.max(received + 1);
+        (self.events, self.delay) = (response.events.into(), RetryDelay::default());
+        Ok(())
+    }
+}
