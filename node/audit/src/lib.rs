@@ -18,6 +18,7 @@ pub mod fences;
 pub mod history;
 pub mod model;
 pub mod registers;
+pub mod report;
 pub mod search;
 pub mod strict;
 pub mod watch_rules;

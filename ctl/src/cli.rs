@@ -1,0 +1,137 @@
+//! The command line of `quoratectl`.
+
+use std::io::ErrorKind;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{CommandFactory, Parser, Subcommand};
+use quorate_client::Outcome;
+use serde_json::json;
+
+use crate::invocation::Invocation;
+use crate::output::OutputFailed;
+use crate::{ConnectionArgs, OutputFormat, cluster, history, kv, lease, lock, register, settings, tx, watch};
+
+pub(crate) const EXIT_UNKNOWN: u8 = 3;
+const EXIT_APPLIED: u8 = 4;
+
+const HELP: &str = "\
+Exit status:
+  0  success
+  1  the request was not applied, or a condition was false
+  2  invalid usage
+  3  the request may have been applied
+  4  the request was applied, but its replication policy was not met or its result was lost
+backup, check-history, and lock or elect with a command have their own statuses.";
+
+/// Read, write and manage a Quorate cluster
+#[derive(Parser, Debug)]
+#[command(name = "quoratectl", version, after_help = HELP)]
+pub struct Quoratectl {
+    /// Output format. JSON has one object per line, with keys and values in Base64
+    #[arg(
+        short = 'w',
+        long,
+        global = true,
+        env = "ETCDCTL_WRITE_OUT",
+        value_name = "FORMAT",
+        default_value = "simple"
+    )]
+    write_out: OutputFormat,
+    #[command(flatten)]
+    pub connection: ConnectionArgs,
+    #[command(subcommand)]
+    command: CtlCommand,
+}
+
+#[derive(Subcommand, Debug)]
+enum CtlCommand {
+    /// Read a key or a range of keys
+    Get(kv::GetArgs),
+    /// Write a key
+    Put(kv::PutArgs),
+    /// Delete a key or a range of keys, and print their number
+    Del(kv::DelArgs),
+    /// Run conditions and operations atomically in one cluster
+    Txn(kv::TxnArgs),
+    /// Print changes as they happen
+    Watch(watch::WatchArgs),
+    /// Manage leases
+    #[command(subcommand)]
+    Lease(lease::LeaseCommand),
+    /// Hold a lock while a command runs, or until interrupted
+    Lock(lock::LockArgs),
+    /// Campaign in an election, or observe it
+    Elect(lock::ElectArgs),
+    /// Read and write quorum registers, which need no leader
+    #[command(subcommand)]
+    Register(register::RegisterCommand),
+    /// Run and resolve transactions across clusters
+    #[command(subcommand)]
+    Tx(tx::TxCommand),
+    /// Show and change cluster settings
+    Settings(settings::SettingsArgs),
+    #[command(flatten)]
+    Cluster(cluster::ClusterCommand),
+    /// Check a recorded history for consistency violations
+    CheckHistory(history::HistoryArgs),
+    /// Print a shell completion script
+    Completion { shell: clap_complete::Shell },
+}
+
+impl Quoratectl {
+    /// Runs the command and reports any error on standard error.
+    pub async fn run(self) -> ExitCode {
+        let invocation = Invocation::new(self.connection, self.write_out);
+        let result = Box::pin(self.command.run(&invocation)).await;
+        invocation.close().await;
+        result.unwrap_or_else(|error| report(&error, self.write_out))
+    }
+}
+
+impl CtlCommand {
+    async fn run(self, invocation: &Invocation) -> Result<ExitCode> {
+        match self {
+            CtlCommand::Get(args) => args.run(invocation).await?,
+            CtlCommand::Put(args) => args.run(invocation).await?,
+            CtlCommand::Del(args) => args.run(invocation).await?,
+            CtlCommand::Txn(args) => return args.run(invocation).await,
+            CtlCommand::Watch(args) => args.run(invocation).await?,
+            CtlCommand::Lease(command) => command.run(invocation).await?,
+            CtlCommand::Lock(args) => return args.run(invocation).await,
+            CtlCommand::Elect(args) => return args.run(invocation).await,
+            CtlCommand::Register(command) => command.run(invocation).await?,
+            CtlCommand::Tx(command) => command.run(invocation).await?,
+            CtlCommand::Settings(args) => args.run(invocation).await?,
+            CtlCommand::Cluster(command) => command.run(invocation).await?,
+            CtlCommand::CheckHistory(args) => return args.run(invocation.format),
+            CtlCommand::Completion { shell } => {
+                let mut script = Vec::new();
+                clap_complete::generate(shell, &mut Quoratectl::command(), "quoratectl", &mut script);
+                OutputFormat::Simple.print_lines([script], &json!(null))?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
+    let (reason, outcome) = match (error.downcast_ref::<quorate_client::Error>(), error.downcast_ref()) {
+        (Some(error), _) => (error.reason().as_str(), error.outcome()),
+        // A reader such as `head` has seen enough.
+        (_, Some(OutputFailed(cause))) if cause.kind() == ErrorKind::BrokenPipe => return ExitCode::SUCCESS,
+        (_, Some(_)) => ("RESPONSE_LOST", Outcome::Applied),
+        (None, None) => ("OTHER", Outcome::NotApplied),
+    };
+    quorate_process::note(&match format {
+        OutputFormat::Simple => format!("quoratectl: {error:#}"),
+        OutputFormat::Json => {
+            json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome.as_str()}).to_string()
+        }
+    });
+    match outcome {
+        Outcome::NotApplied => ExitCode::FAILURE,
+        Outcome::Unknown => EXIT_UNKNOWN.into(),
+        Outcome::Applied => EXIT_APPLIED.into(),
+    }
+}

@@ -1,0 +1,153 @@
+//! Connection flags, with etcdctl's names and environment variables.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, ensure};
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use quorate_client::{Client, ClientConfig, Connection, Pem};
+
+const HEADING: &str = "Connection";
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+// Values are strings because an empty environment variable counts as unset.
+#[derive(Args, Clone, Default)]
+pub struct ConnectionArgs {
+    /// Client URLs, comma-separated [default: those in --secret-dir, or 127.0.0.1:2379]
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_ENDPOINTS", value_name = "URLS", value_delimiter = ',')]
+    pub endpoints: Vec<String>,
+    /// Mounted Secret with any of endpoints, ca.crt, tls.crt, tls.key, username and password
+    #[arg(long, global = true, help_heading = HEADING, env = "QUORATE_SECRET_DIR", value_name = "DIRECTORY")]
+    pub secret_dir: Option<String>,
+    /// CA certificates in PEM format [default: the system's]
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_CACERT", value_name = "FILE")]
+    pub cacert: Option<String>,
+    /// Client certificate in PEM format
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_CERT", value_name = "FILE")]
+    pub cert: Option<String>,
+    /// Private key of --cert
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEY", value_name = "FILE")]
+    pub key: Option<String>,
+    /// Name to expect in the members' certificates [default: the endpoint's host]
+    #[arg(long, global = true, help_heading = HEADING, env = "QUORATE_TLS_SERVER_NAME", value_name = "NAME")]
+    pub tls_server_name: Option<String>,
+    /// Accept any server certificate
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub insecure_skip_tls_verify: Option<bool>,
+    /// With false, endpoints without a scheme always use TLS
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_INSECURE_TRANSPORT", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub insecure_transport: Option<bool>,
+    /// User to log in as
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_USER", hide_env_values = true, value_name = "NAME[:PASSWORD]")]
+    pub user: Option<String>,
+    /// Password of --user
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_PASSWORD", hide_env_values = true)]
+    pub password: Option<String>,
+    /// Time limit for connecting to a member [default: 5s]
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_DIAL_TIMEOUT", value_name = "DURATION")]
+    pub dial_timeout: Option<String>,
+    /// Time limit for a request and its retries, except for backups, watches and lock waits [default: 30s]
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_COMMAND_TIMEOUT", value_name = "DURATION")]
+    pub command_timeout: Option<String>,
+    /// Ping a member that is silent for this long [default: 2s]
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIME", value_name = "DURATION")]
+    pub keepalive_time: Option<String>,
+    /// Fail over if a ping takes longer [default: 5s]
+    #[arg(long, global = true, help_heading = HEADING, env = "ETCDCTL_KEEPALIVE_TIMEOUT", value_name = "DURATION")]
+    pub keepalive_timeout: Option<String>,
+    /// The CA, certificate and key to use if no flag sets them. The kubectl plugin reads these from a Secret.
+    #[arg(skip)]
+    pub default_tls: [Option<Pem>; 3],
+}
+
+fn given(value: &Option<String>) -> Option<String> {
+    value.clone().filter(|value| !value.is_empty())
+}
+
+fn duration(flag: &str, value: &Option<String>) -> Result<Option<Duration>> {
+    let Some(text) = given(value) else { return Ok(None) };
+    let duration = quorate_duration::parse(&text).map_err(|error| anyhow!("--{flag}: {error}"))?;
+    ensure!(!duration.is_zero(), "--{flag} {text}: use a positive duration, such as 5s");
+    Ok(Some(duration))
+}
+
+impl ConnectionArgs {
+    pub fn config(&self) -> Result<ClientConfig> {
+        let defaults = ClientConfig::from_env();
+        let secret_dir = given(&self.secret_dir).map(PathBuf::from);
+        let mut endpoints: Vec<String> = self.endpoints.iter().filter(|url| !url.is_empty()).cloned().collect();
+        if endpoints.is_empty() {
+            endpoints = defaults.endpoints;
+        }
+        if endpoints.is_empty() && secret_dir.is_none() {
+            endpoints.push(DEFAULT_ENDPOINT.to_owned());
+        }
+        if self.insecure_transport == Some(false) {
+            endpoints
+                .iter_mut()
+                .filter(|url| !url.contains("://"))
+                .for_each(|url| *url = format!("https://{}", url.trim()));
+        }
+        let (username, password) = match (given(&self.user), given(&self.password)) {
+            (Some(ref user), None) if let Some((name, password)) = user.split_once(':') => {
+                (Some(name.into()), Some(password.into()))
+            }
+            separate => separate,
+        };
+        let [ca, cert, key] = [&self.cacert, &self.cert, &self.key].map(|path| Some(Pem::File(given(path)?.into())));
+        let [default_ca, default_cert, default_key] = self.default_tls.clone();
+        Ok(ClientConfig {
+            endpoints,
+            secret_dir,
+            ca: ca.or(default_ca),
+            cert: cert.or(default_cert),
+            key: key.or(default_key),
+            username,
+            password,
+            server_name: given(&self.tls_server_name),
+            insecure_skip_verify: self.insecure_skip_tls_verify == Some(true),
+            dial_timeout: duration("dial-timeout", &self.dial_timeout)?.unwrap_or(defaults.dial_timeout),
+            keepalive_time: duration("keepalive-time", &self.keepalive_time)?.unwrap_or(defaults.keepalive_time),
+            // Longer than the library's default, because a ping can queue behind a backup.
+            keepalive_timeout: duration("keepalive-timeout", &self.keepalive_timeout)?
+                .unwrap_or(Duration::from_secs(5)),
+        })
+    }
+
+    /// The environment that lets a child process reach the same cluster.
+    pub(crate) fn variables(&self) -> Vec<(&'static str, String)> {
+        let all = [
+            ("ETCDCTL_ENDPOINTS", &Some(self.endpoints.join(","))),
+            ("QUORATE_SECRET_DIR", &self.secret_dir),
+            ("QUORATE_TLS_SERVER_NAME", &self.tls_server_name),
+            ("ETCDCTL_CACERT", &self.cacert),
+            ("ETCDCTL_CERT", &self.cert),
+            ("ETCDCTL_KEY", &self.key),
+            ("ETCDCTL_INSECURE_TRANSPORT", &self.insecure_transport.map(|value| value.to_string())),
+            ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY", &self.insecure_skip_tls_verify.map(|value| value.to_string())),
+            ("ETCDCTL_USER", &self.user),
+            ("ETCDCTL_PASSWORD", &self.password),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, given(value)?))).collect()
+    }
+
+    pub async fn connect(&self) -> Result<Connection> {
+        Ok(Connection::open(self.config()?).await?)
+    }
+
+    /// A client with `--command-timeout`.
+    pub async fn client(&self) -> Result<Client> {
+        let timeout = duration("command-timeout", &self.command_timeout)?;
+        let client = Client::from(self.connect().await?);
+        Ok(timeout.map(|timeout| client.with_timeout(timeout)).unwrap_or(client))
+    }
+}
+
+impl std::fmt::Debug for ConnectionArgs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConnectionArgs").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,41 @@
+//! `check-history`.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use quorate_audit::report::{self, CheckFailure};
+use serde_json::json;
+
+use crate::OutputFormat;
+
+#[derive(Args, Debug)]
+#[command(after_help = "Exits with 0 if the history is valid, 1 if it has a violation, and 2 if it cannot be checked.")]
+pub(crate) struct HistoryArgs {
+    /// One JSON value per line
+    file: String,
+    /// Also check that the fencing tokens written to this key never decrease
+    #[arg(long, value_name = "KEY")]
+    fenced: Option<String>,
+    /// Check that the acknowledged writes in ACKS are in FILE, which then lists the stored keys
+    #[arg(long, conflicts_with = "fenced")]
+    acks: Option<String>,
+}
+
+impl HistoryArgs {
+    pub fn run(self, format: OutputFormat) -> Result<ExitCode> {
+        let read = |path: &str| std::fs::read(path).map(|bytes| quorate_client::decode_text(&bytes));
+        let result = match &self.acks {
+            Some(acks) => report::check_acks(read, acks, &self.file),
+            None => report::check_history(read, &self.file, self.fenced.as_deref()),
+        };
+        let (code, verdict, details) = match result {
+            Ok(details) => (0, "valid", details),
+            Err(CheckFailure::Broken(details)) => (1, "violation", details),
+            Err(CheckFailure::CannotJudge(details)) => (2, "undecided", details),
+        };
+        let printed = format.print(format!("{verdict}: {details}"), &json!({"verdict": verdict, "details": details}));
+        // A closed output must not turn a violation into success.
+        if code == 0 { printed.map(|()| ExitCode::SUCCESS) } else { Ok(ExitCode::from(code)) }
+    }
+}

@@ -1,0 +1,182 @@
+//! `lock` and `elect`.
+
+use std::ffi::{OsStr, OsString};
+use std::io::IsTerminal;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use quorate_client::Lock;
+use quorate_process::note;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use serde_json::json;
+use tokio::process::Command;
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{sleep, timeout};
+
+use crate::cli::EXIT_UNKNOWN;
+use crate::invocation::Invocation;
+use crate::options::ttl;
+use crate::output::{base64, hex, kv_json};
+
+const KILL_AFTER: Duration = Duration::from_secs(2);
+/// How long to stay after giving up a wait, while the lease is revoked in the background.
+const LEAVE_QUEUE: Duration = Duration::from_millis(300);
+
+const HELP: &str = "\
+Without a command, quoratectl prints the fence and waits for a signal.
+
+A command inherits the endpoints and credentials. It also gets QUORATE_FENCE, which fences its quoratectl writes, and
+ETCD_LOCK_KEY and ETCD_LOCK_REV. quoratectl exits with the command's status. If the lock is lost, the command gets
+SIGTERM, then SIGKILL after two seconds, and the status is 3.";
+
+#[derive(Args, Debug)]
+struct HoldArgs {
+    /// How long others wait if this process stops: seconds, or a duration
+    #[arg(long, default_value = "10s", value_parser = ttl)]
+    ttl: Duration,
+    /// Give up after waiting this long [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    wait: Option<Duration>,
+    /// The command to run, with its arguments
+    #[arg(trailing_var_arg = true)]
+    command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = HELP)]
+pub(crate) struct LockArgs {
+    name: String,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
+#[derive(Args, Debug)]
+#[command(after_help = HELP)]
+pub(crate) struct ElectArgs {
+    name: String,
+    /// The value to publish while elected
+    #[arg(required_unless_present = "listen")]
+    proposal: Option<String>,
+    /// Print the value of each leader instead of campaigning
+    #[arg(short, long, conflicts_with_all = ["proposal", "ttl", "wait"])]
+    listen: bool,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
+impl LockArgs {
+    pub async fn run(self, invocation: &Invocation) -> Result<ExitCode> {
+        self.hold.run(invocation, &self.name, "").await
+    }
+}
+
+impl ElectArgs {
+    pub async fn run(self, invocation: &Invocation) -> Result<ExitCode> {
+        if let Some(proposal) = &self.proposal {
+            return self.hold.run(invocation, &self.name, proposal).await;
+        }
+        let mut leaders = invocation.client().await?.observe(&self.name);
+        loop {
+            let leader = leaders.next().await?;
+            invocation.print([&leader.value], json!({"kv": kv_json(&leader)}))?;
+        }
+    }
+}
+
+impl HoldArgs {
+    async fn run(&self, invocation: &Invocation, name: &str, value: &str) -> Result<ExitCode> {
+        let client = invocation.client().await?;
+        let mut signals = StopSignals::listen()?;
+        let acquired = tokio::select! {
+            held = client.campaign(name, value, self.ttl) => Ok(held?),
+            () = sleep(self.wait.unwrap_or(Duration::MAX)) => Err("timed out"),
+            _ = signals.next() => Err("interrupted"),
+        };
+        let held = match acquired {
+            Ok(held) => held,
+            Err(why) => {
+                sleep(LEAVE_QUEUE).await;
+                bail!("{why} while waiting for {name}");
+            }
+        };
+        let result = match self.command.split_first() {
+            Some((program, args)) => {
+                let mut command = Command::new(program);
+                command.args(args).envs(invocation.connection.variables());
+                supervise(command, &held, &mut signals).await
+            }
+            None => hold(invocation, &held, &mut signals).await,
+        };
+        if let Err(error) = held.resign().await {
+            note(&format!("warning: {name} may stay held until its TTL passes: {error}"));
+        }
+        result
+    }
+}
+
+async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut StopSignals) -> Result<ExitCode> {
+    let json =
+        json!({"fence": lock.fence(), "key": base64(lock.key()), "token": lock.token(), "lease": hex(lock.lease_id())});
+    invocation.print([lock.fence()], json)?;
+    tokio::select! {
+        _ = signals.next() => Ok(ExitCode::SUCCESS),
+        () = lock.lost() => bail!("the lock was lost"),
+    }
+}
+
+async fn supervise(mut command: Command, lock: &Lock, signals: &mut StopSignals) -> Result<ExitCode> {
+    command.env("QUORATE_FENCE", lock.fence()).env("ETCD_LOCK_REV", lock.token().to_string());
+    command.env("ETCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
+    // A process group lets signals reach a script's children, but would cut the command off from a terminal.
+    let has_group = !std::io::stdin().is_terminal();
+    if has_group {
+        command.process_group(0);
+    }
+    let mut child =
+        command.spawn().with_context(|| format!("cannot run {}", command.as_std().get_program().display()))?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed())).context("the command has no process ID")?;
+    let send = |signal| {
+        // This fails only if the command has exited.
+        let _ = if has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
+    };
+    loop {
+        tokio::select! {
+            biased;
+            () = lock.lost() => break,
+            status = child.wait() => {
+                let status = status?;
+                let code = status.code().or(status.signal().map(|signal| 128 + signal));
+                return Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from));
+            }
+            // The lock stays held until the command exits.
+            signal = signals.next() => send(signal),
+        }
+    }
+    note("quoratectl: the lock was lost; stopping the command");
+    send(Signal::TERM);
+    if timeout(KILL_AFTER, child.wait()).await.is_err() || has_group {
+        send(Signal::KILL);
+    }
+    child.wait().await?;
+    Ok(EXIT_UNKNOWN.into())
+}
+
+struct StopSignals([unix::Signal; 2]);
+
+impl StopSignals {
+    fn listen() -> Result<StopSignals> {
+        Ok(StopSignals([unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?]))
+    }
+
+    async fn next(&mut self) -> Signal {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => Signal::INT,
+            _ = terminate.recv() => Signal::TERM,
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Arguments that several commands share.
+
+use std::ffi::OsString;
+use std::io::{IsTerminal, Read};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::{Args, ValueEnum};
+use quorate_client::{Client, Consistency, Keys, OnTimeout, Replication, SessionToken};
+
+/// Far above any member's request limit. It stops an endless input from exhausting memory.
+const STDIN_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(Args, Debug)]
+pub(crate) struct KeyArgs {
+    #[arg(value_name = "KEY")]
+    start: OsString,
+    /// Select the keys from KEY up to but excluding this one
+    #[arg(conflicts_with_all = ["prefix", "from_key"])]
+    range_end: Option<OsString>,
+    /// Select all keys that begin with KEY
+    #[arg(long, conflicts_with = "from_key")]
+    prefix: bool,
+    /// Select KEY and all keys after it
+    #[arg(long)]
+    from_key: bool,
+}
+
+impl KeyArgs {
+    pub fn keys(&self) -> Keys {
+        let start = self.start.as_encoded_bytes();
+        match &self.range_end {
+            Some(end) => Keys::between(start, end.as_encoded_bytes()),
+            None if self.prefix => Keys::prefix(start),
+            None if self.from_key => Keys::starting_at(start),
+            None => start.into(),
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ReadGuarantees {
+    /// linearizable (l), lease, sequential, causal, bounded=DURATION or eventual (s) [default: linearizable]
+    #[arg(long, value_name = "LEVEL", value_parser = consistency)]
+    consistency: Option<Consistency>,
+    /// Include everything that this token covers: the field "session" of an earlier JSON result
+    #[arg(long, value_name = "TOKEN")]
+    session: Option<SessionToken>,
+}
+
+impl ReadGuarantees {
+    pub fn apply(&self, client: &Client) -> Client {
+        if let Some(token) = self.session {
+            client.advance_session(token);
+        }
+        self.consistency.map_or_else(|| client.clone(), |level| client.with_consistency(level))
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct FenceArg {
+    /// Write only while this lock is held. `lock` and `elect` set the variable for their command
+    #[arg(long, env = "QUORATE_FENCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    fence: Option<String>,
+}
+
+impl FenceArg {
+    pub fn apply(&self, client: &Client) -> Client {
+        self.fence.as_ref().map_or_else(|| client.clone(), |fence| client.with_fence(fence.trim()))
+    }
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+enum TimeoutAction {
+    Report,
+    Rollback,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct WriteGuarantees {
+    #[command(flatten)]
+    fence: FenceArg,
+    /// Replicas to wait for: MAJORITY, ALL, 'ANY n (DOMAINS)' or 'FIRST n (DOMAINS)'
+    #[arg(long, value_name = "POLICY")]
+    ack: Option<String>,
+    /// How long to wait for those replicas
+    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    ack_timeout: Option<Duration>,
+    /// Whether a write stays after that time
+    #[arg(long, value_name = "ACTION", ignore_case = true)]
+    on_timeout: Option<TimeoutAction>,
+    /// Apply the write at most once even if this command is run again
+    #[arg(long, value_name = "LEASE.NUMBER")]
+    request_id: Option<String>,
+}
+
+impl WriteGuarantees {
+    pub fn apply(&self, client: &Client) -> Client {
+        let on_timeout = self.on_timeout.map(|action| match action {
+            TimeoutAction::Report => OnTimeout::Report,
+            TimeoutAction::Rollback => OnTimeout::Rollback,
+        });
+        let replication = Replication { policy: self.ack.clone(), timeout: self.ack_timeout, on_timeout };
+        let client = self.fence.apply(client).with_replication(replication);
+        self.request_id.as_ref().map(|id| client.with_request_id(id)).unwrap_or(client)
+    }
+}
+
+fn consistency(text: &str) -> Result<Consistency> {
+    Ok(match text {
+        "linearizable" | "l" => Consistency::Linearizable,
+        "lease" => Consistency::Lease,
+        "sequential" => Consistency::Sequential,
+        "causal" => Consistency::Causal,
+        "eventual" | "s" => Consistency::Eventual,
+        _ if let Some(age) = text.strip_prefix("bounded=") => Consistency::Bounded(quorate_duration::parse(age)?),
+        _ => bail!("use linearizable, lease, sequential, causal, bounded=DURATION or eventual"),
+    })
+}
+
+pub(crate) fn hex_id(text: &str) -> Result<u64> {
+    u64::from_str_radix(text.trim(), 16).context("use up to 16 hexadecimal digits")
+}
+
+pub(crate) fn lease_id(text: &str) -> Result<i64> {
+    hex_id(text).map(u64::cast_signed)
+}
+
+/// Seconds, as in etcdctl, or a duration.
+pub(crate) fn ttl(text: &str) -> Result<Duration> {
+    let ttl = text.parse().map(Duration::from_secs).or_else(|_| quorate_duration::parse(text))?;
+    ensure!(ttl >= Duration::from_secs(1), "use at least one second");
+    Ok(ttl)
+}
+
+pub(crate) fn value_or_stdin(value: Option<OsString>) -> Result<Vec<u8>> {
+    if let Some(value) = value {
+        return Ok(value.into_encoded_bytes());
+    }
+    let (stdin, mut value) = (std::io::stdin(), Vec::new());
+    if !stdin.is_terminal() {
+        stdin.take(STDIN_BYTES_MAX).read_to_end(&mut value).context("cannot read standard input")?;
+    }
+    // An unset shell variable or a failed producer must not erase the value.
+    ensure!(
+        !value.is_empty(),
+        "VALUE is missing: pass it as an argument or on standard input, or '' for an empty value"
+    );
+    ensure!((value.len() as u64) < STDIN_BYTES_MAX, "standard input is too large for a value");
+    Ok(value)
+}

@@ -1,0 +1,81 @@
+//! Writes results as text or JSON.
+
+use std::fmt::{self, Display, LowerHex};
+use std::io::{self, Write};
+
+use anyhow::Result;
+use base64::Engine;
+use clap::ValueEnum;
+use quorate_client::KeyValue;
+use quorate_proto::etcdserverpb::ResponseHeader;
+use serde_json::{Value, json};
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum OutputFormat {
+    #[default]
+    Simple,
+    Json,
+}
+
+impl OutputFormat {
+    /// Prints `text` or `json`, followed by a newline.
+    pub fn print(self, text: impl Display, json: &Value) -> Result<()> {
+        self.print_lines([text.to_string()], json)
+    }
+
+    /// Like [`OutputFormat::print`], for any number of lines that need not be UTF-8.
+    pub fn print_lines(self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, json: &Value) -> Result<()> {
+        Ok(self.write(lines, json).map_err(OutputFailed)?)
+    }
+
+    fn write(self, lines: impl IntoIterator<Item = impl AsRef<[u8]>>, json: &Value) -> io::Result<()> {
+        let mut out = io::BufWriter::new(io::stdout().lock());
+        match self {
+            OutputFormat::Json => writeln!(out, "{json}")?,
+            OutputFormat::Simple => {
+                for line in lines {
+                    out.write_all(line.as_ref())?;
+                    out.write_all(b"\n")?;
+                }
+            }
+        }
+        out.flush()
+    }
+}
+
+/// The request succeeded, but its result could not be printed.
+#[derive(Debug)]
+pub(crate) struct OutputFailed(pub io::Error);
+
+impl Display for OutputFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cannot write the result to standard output: {}", self.0)
+    }
+}
+
+impl std::error::Error for OutputFailed {}
+
+pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
+    base64::engine::general_purpose::STANDARD.encode(bytes)
+}
+
+/// IDs are strings in JSON too, because many parsers round 64-bit numbers.
+pub(crate) fn hex(id: impl LowerHex) -> String {
+    format!("{id:x}")
+}
+
+pub(crate) fn header_json(header: Option<ResponseHeader>) -> Value {
+    let ResponseHeader { cluster_id, member_id, revision, raft_term } = header.unwrap_or_default();
+    json!({"cluster_id": hex(cluster_id), "member_id": hex(member_id), "revision": revision, "raft_term": raft_term})
+}
+
+pub(crate) fn kv_json(kv: &KeyValue) -> Value {
+    json!({
+        "key": base64(&kv.key), "value": base64(&kv.value), "lease": (kv.lease != 0).then(|| hex(kv.lease)),
+        "create_revision": kv.create_revision, "mod_revision": kv.mod_revision, "version": kv.version,
+    })
+}
+
+pub(crate) fn kvs_json(kvs: &[KeyValue]) -> Value {
+    kvs.iter().map(kv_json).collect()
+}

@@ -1,0 +1,131 @@
+//! `tx`: transactions across clusters.
+
+mod print;
+pub(crate) mod program;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Subcommand, ValueEnum};
+use quorate_client::{Connection, Error, Outcome, transaction_outcome};
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::resolve_request::Decision;
+use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+
+use crate::invocation::Invocation;
+use crate::options::FenceArg;
+use crate::{OutputFormat, operations};
+
+const EXECUTE_HELP: &str = "
+  call STATEMENT=JSON      run a named statement in a PostgreSQL participant
+
+Example:
+  quoratectl tx execute stock: if apples=5 put apples=4 billing: call 'charge=[\"alice\",5]'";
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum TxCommand {
+    /// Commit operations in several clusters atomically. The cluster at --endpoints coordinates
+    #[command(after_help = format!("{}{EXECUTE_HELP}", operations::HELP))]
+    Execute {
+        /// Each participant's name with a colon, followed by its conditions and operations
+        #[arg(required = true, value_name = "CLAUSE")]
+        words: Vec<String>,
+        /// Use three-phase commit, in which a majority of the participants can decide without the coordinator
+        #[arg(long)]
+        three_phase: bool,
+        /// How long to wait for keys that other transactions have locked, below 10s
+        #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = quorate_duration::parse)]
+        lock_wait: Duration,
+        /// A version 7 UUID that makes it safe to run this command again
+        #[arg(long, value_name = "UUID")]
+        client_id: Option<String>,
+        #[command(flatten)]
+        fence: FenceArg,
+    },
+    /// List open and in-doubt transactions
+    List {
+        /// Include recently finished transactions
+        #[arg(long)]
+        all: bool,
+        /// List at most this many
+        #[arg(long, default_value_t = 100)]
+        limit: u32,
+    },
+    /// Show a transaction, with its operations while it is open
+    #[command(visible_alias = "get")]
+    Show { id: String },
+    /// Follow the state of one transaction, or of all
+    Watch { id: Option<String> },
+    /// Abort an undecided transaction, or apply the coordinator's decision to one in doubt
+    Resolve {
+        id: String,
+        /// Force an outcome that the coordinator cannot know. Compare the clusters' data first
+        #[arg(long)]
+        decision: Option<ForcedDecision>,
+        /// Declare the coordinating cluster destroyed. Rejected if it responds
+        #[arg(long)]
+        coordinator_is_gone: bool,
+        /// Declare a participant destroyed. May be repeated
+        #[arg(long, value_name = "NAME")]
+        gone: Vec<String>,
+    },
+}
+
+#[derive(ValueEnum, Clone, Copy, Debug)]
+pub(crate) enum ForcedDecision {
+    Commit,
+    Abort,
+}
+
+fn stub(connection: Connection) -> TransactionsClient<Connection> {
+    TransactionsClient::new(connection).max_decoding_message_size(usize::MAX)
+}
+
+impl TxCommand {
+    pub async fn run(self, invocation: &Invocation) -> Result<()> {
+        let (client, format) = (invocation.client(), invocation.format);
+        let transaction = match self {
+            TxCommand::Execute { words, three_phase, lock_wait, client_id, fence } => {
+                let request =
+                    operations::transaction(&words)?.lock_wait(lock_wait).client_id(client_id.unwrap_or_default());
+                fence.apply(client.await?).execute(if three_phase { request.three_phase() } else { request }).await?
+            }
+            TxCommand::List { all, limit } => {
+                let request = pb::ListTransactionsRequest { over: all, limit };
+                return print::list(
+                    &client.await?.call_read(|via| async { stub(via).list(request).await }).await?,
+                    format,
+                );
+            }
+            TxCommand::Show { id } => {
+                let request = pb::GetTransactionRequest { id };
+                client.await?.call_read(|via| async { stub(via).get(request.clone()).await }).await?
+            }
+            TxCommand::Watch { id } => {
+                return watch(client.await?.connection(), id.unwrap_or_default(), format).await.map(drop);
+            }
+            TxCommand::Resolve { id, decision, coordinator_is_gone, gone } => {
+                let decision = match decision {
+                    None => Decision::AsDecided,
+                    Some(ForcedDecision::Commit) => Decision::Commit,
+                    Some(ForcedDecision::Abort) => Decision::Abort,
+                };
+                let request = pb::ResolveRequest { id, decision: decision.into(), coordinator_is_gone, gone };
+                client.await?.call_write(|via| async { stub(via).resolve(request.clone()).await }).await?
+            }
+        };
+        print::transaction(&transaction, format)
+    }
+}
+
+/// Returns the outcome of the last transaction that it printed.
+async fn watch(connection: Connection, id: String, format: OutputFormat) -> Result<Option<Outcome>> {
+    let mut states =
+        stub(connection).watch(pb::WatchTransactionsRequest { id }).await.map_err(Error::from)?.into_inner();
+    let mut last = None;
+    while let Some(transaction) = states.message().await.map_err(Error::from)? {
+        print::transaction(&transaction, format)?;
+        last = Some(transaction_outcome(&transaction));
+    }
+    Ok(last)
+}

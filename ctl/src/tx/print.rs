@@ -1,0 +1,67 @@
+//! Prints transactions. Scripts parse the text form of `quorate-tx`, so it must not change.
+
+use anyhow::Result;
+use quorate_client::transaction_outcome;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::quorate::v1 as pb;
+use serde_json::{Value, json};
+
+use crate::OutputFormat;
+use crate::output::{base64, kvs_json};
+
+pub(super) fn transaction(transaction: &pb::Transaction, format: OutputFormat) -> Result<()> {
+    format.print_lines(lines(transaction), &to_json(transaction))
+}
+
+pub(super) fn list(listed: &pb::ListTransactionsResponse, format: OutputFormat) -> Result<()> {
+    let mut text: Vec<String> = listed.coordinated.iter().flat_map(lines).collect();
+    let mut in_doubt = Vec::new();
+    for pb::InDoubt { id, age_ms, keys } in &listed.in_doubt {
+        in_doubt.push(json!({"id": id, "age_ms": age_ms, "keys": keys.iter().map(base64).collect::<Vec<_>>()}));
+        let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
+        text.push(format!("{id} in doubt here for {age_ms} ms, keys locked: {}", keys.join(" ")));
+    }
+    if text.is_empty() {
+        text.push("no transaction is open here, and none is in doubt".to_owned());
+    }
+    let coordinated: Value = listed.coordinated.iter().map(to_json).collect();
+    format.print_lines(text, &json!({"coordinated": coordinated, "in_doubt": in_doubt}))
+}
+
+fn operations(participant: &pb::ParticipantResult) -> impl Iterator<Item = String> {
+    participant.share.iter().flat_map(|share| &share.operations).filter_map(|op| match op.request.as_ref()? {
+        Request::RequestRange(range) => Some(format!("get {}", range.key.escape_ascii())),
+        Request::RequestPut(put) => Some(format!("put {}={}", put.key.escape_ascii(), put.value.escape_ascii())),
+        Request::RequestDeleteRange(delete) => Some(format!("del {}", delete.key.escape_ascii())),
+        Request::RequestTxn(_) => None,
+    })
+}
+
+fn lines(transaction: &pb::Transaction) -> Vec<String> {
+    let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
+    let mut lines =
+        vec![format!("{} {} {} ms{why}", transaction.id, transaction.state().as_str_name(), transaction.age_ms)];
+    let text = String::from_utf8_lossy;
+    for one in &transaction.participants {
+        let at = if one.revision > 0 { format!(" at revision {}", one.revision) } else { String::new() };
+        let abandoned = if one.abandoned { " (abandoned: it may not have applied the decision)" } else { "" };
+        lines.push(format!("  {}{at}{abandoned}", one.participant));
+        lines.extend(operations(one).map(|operation| format!("    {operation}")));
+        lines.extend(one.kvs.iter().map(|kv| format!("    {}={}", text(&kv.key), text(&kv.value))));
+    }
+    lines
+}
+
+fn to_json(transaction: &pb::Transaction) -> Value {
+    let participant = |one: &pb::ParticipantResult| {
+        json!({
+            "name": one.participant, "revision": one.revision, "session": one.session, "abandoned": one.abandoned,
+            "kvs": kvs_json(&one.kvs), "operations": operations(one).collect::<Value>(),
+        })
+    };
+    json!({
+        "id": transaction.id, "state": transaction.state().as_str_name(), "message": transaction.message,
+        "outcome": transaction_outcome(transaction).as_str(), "age_ms": transaction.age_ms,
+        "participants": transaction.participants.iter().map(participant).collect::<Value>(),
+    })
+}

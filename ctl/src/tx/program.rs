@@ -1,0 +1,123 @@
+//! The command line of `quorate-tx`, which makes one attempt at one endpoint.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Parser;
+use quorate_client::{Error, Outcome, transaction_outcome};
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::resolve_request::Decision;
+use tonic::metadata::AsciiMetadataValue;
+
+use super::{print, stub, watch};
+use crate::OutputFormat::Simple;
+use crate::{ConnectionArgs, operations};
+
+const HELP: &str = "\
+COMMAND is one of
+  PARTICIPANT: [if KEY=VALUE] [unless KEY] [get KEY] [put KEY=VALUE] [del KEY] … [PARTICIPANT: …]
+      execute these operations atomically
+  list           list coordinated and in-doubt transactions
+  show ID        one transaction, with the operations of each participant while it is open
+  watch [ID]     follow the state of one transaction, or of all
+  resolve ID     abort an undecided transaction, or apply the coordinator's decision to one in doubt
+  resolve ID commit|abort
+      force an outcome if the coordinator cannot know it; compare the clusters first
+  --gone NAME resolve ID [commit|abort]
+      at the coordinator: stops waiting for a participant that was destroyed or restored without the transaction
+Exits with 0 if the transaction is committed, 1 if it was aborted, 2 if it is undecided or the request failed.
+
+quorate-tx --endpoint http://10.0.1.1:2379 stock: if apples=5 put apples=4  billing: unless bill/7 put bill/7=apple";
+
+/// Changes keys in several clusters atomically.
+#[derive(Parser, Debug)]
+#[command(name = "quorate-tx", version, after_help = HELP)]
+pub struct QuorateTx {
+    /// Client URL of a member of the cluster that coordinates.
+    #[arg(long, env = "QUORATE_TX_ENDPOINT", default_value = "http://127.0.0.1:2379")]
+    endpoint: String,
+    /// CA certificates in PEM format, for https:// endpoints
+    #[arg(long, env = "QUORATE_TX_CACERT", value_name = "FILE")]
+    cacert: Option<String>,
+    /// Client certificate in PEM format.
+    #[arg(long, env = "QUORATE_TX_CERT", value_name = "FILE", requires = "key")]
+    cert: Option<String>,
+    /// Private key of --cert.
+    #[arg(long, env = "QUORATE_TX_KEY", value_name = "FILE", requires = "cert")]
+    key: Option<String>,
+    /// Use three-phase commit, in which a majority of the participants can decide without the coordinator.
+    #[arg(long)]
+    three_phase: bool,
+    /// Milliseconds to wait for locks of other transactions, below 10000.
+    #[arg(long, default_value_t = 0)]
+    lock_wait: u64,
+    /// A version 7 UUID that makes retries of this transaction idempotent.
+    #[arg(long, default_value = "")]
+    client_id: String,
+    /// Commit only while this lock of the coordinating cluster is held: the value of the lock's quorate-fence trailer.
+    #[arg(long, value_name = "FENCE")]
+    fence: Option<AsciiMetadataValue>,
+    /// With resolve: the cluster that coordinates will never answer again. Refused if it answers.
+    #[arg(long)]
+    coordinator_is_gone: bool,
+    /// With resolve: a participant that was destroyed for good, as the settings call it. May be given again.
+    #[arg(long, value_name = "NAME")]
+    gone: Vec<String>,
+    #[arg(required = true, value_name = "COMMAND")]
+    words: Vec<String>,
+}
+
+impl QuorateTx {
+    pub async fn run(self) -> ExitCode {
+        match self.call().await {
+            Ok(None | Some(Outcome::Applied)) => ExitCode::SUCCESS,
+            Ok(Some(Outcome::NotApplied)) => ExitCode::from(1),
+            Ok(Some(Outcome::Unknown)) => ExitCode::from(2),
+            Err(error) => {
+                let message = error.downcast_ref::<Error>().map(|error| error.message().to_owned());
+                quorate_process::note(&format!("quorate-tx: {}", message.unwrap_or_else(|| format!("{error:#}"))));
+                ExitCode::from(2)
+            }
+        }
+    }
+
+    async fn call(self) -> Result<Option<Outcome>> {
+        let QuorateTx { endpoint, cacert, cert, key, coordinator_is_gone, gone, .. } = self;
+        anyhow::ensure!(!endpoint.is_empty(), "--endpoint is empty; use a member's client URL");
+        let connection =
+            ConnectionArgs { endpoints: vec![endpoint], cacert, cert, key, ..Default::default() }.connect().await?;
+        let mut stub = stub(connection.clone());
+        let resolve = |id: &str, decision: Decision| pb::ResolveRequest {
+            id: id.to_owned(),
+            decision: decision.into(),
+            coordinator_is_gone,
+            gone,
+        };
+        let response = match self.words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["list"] => {
+                let listed = stub.list(pb::ListTransactionsRequest::default()).await.map_err(Error::from)?;
+                return print::list(listed.get_ref(), Simple).map(|()| None);
+            }
+            ["watch"] => return watch(connection, String::new(), Simple).await,
+            ["watch", id] => return watch(connection, id.to_owned(), Simple).await,
+            ["show", id] => stub.get(pb::GetTransactionRequest { id: id.to_owned() }).await,
+            ["resolve", id] => stub.resolve(resolve(id, Decision::AsDecided)).await,
+            ["resolve", id, "commit"] => stub.resolve(resolve(id, Decision::Commit)).await,
+            ["resolve", id, "abort"] => stub.resolve(resolve(id, Decision::Abort)).await,
+            _ => {
+                let lock_wait = Duration::from_millis(self.lock_wait);
+                let transaction = operations::transaction(&self.words)?.client_id(self.client_id).lock_wait(lock_wait);
+                let transaction = if self.three_phase { transaction.three_phase() } else { transaction };
+                let mut request = tonic::Request::new(pb::ExecuteRequest::from(transaction));
+                if let Some(fence) = self.fence {
+                    request.metadata_mut().insert("quorate-fence", fence);
+                }
+                stub.execute(request).await
+            }
+        };
+        let transaction = response.map_err(Error::from)?.into_inner();
+        print::transaction(&transaction, Simple)?;
+        Ok(Some(transaction_outcome(&transaction)))
+    }
+}

@@ -1,0 +1,83 @@
+//! Runs all checks on a history and summarizes them, for `quorate-audit` and `quoratectl check-history`.
+
+use crate::history::Kv;
+use crate::search::{self, Verdict};
+use crate::strict::{self, Violation};
+use crate::{History, acks, fences, watch_rules};
+
+/// Returns the text at a path. The program supplies it, because this crate does no I/O.
+pub type FileReader = fn(&str) -> std::io::Result<String>;
+
+#[derive(Debug)]
+pub enum CheckFailure {
+    Broken(String),
+    CannotJudge(String),
+}
+
+fn read(reader: FileReader, path: &str) -> Result<String, CheckFailure> {
+    reader(path).map_err(|e| CheckFailure::CannotJudge(format!("{path}: {e}")))
+}
+
+/// Checks a history, and with `fenced_key` also the fencing tokens written to that key.
+pub fn check_history(reader: FileReader, path: &str, fenced_key: Option<&str>) -> Result<String, CheckFailure> {
+    let history =
+        History::parse(&read(reader, path)?).map_err(|e| CheckFailure::CannotJudge(format!("{path}: {e}")))?;
+    let covered = strict::check(&history).map_err(|violation| failed(&violation))?;
+    let events = watch_rules::check(&history).map_err(|broken| CheckFailure::Broken(broken.to_string()))?;
+    let fenced = match fenced_key {
+        Some(key) => {
+            let writes = fences::check(&history.changes, key).map_err(|late| CheckFailure::Broken(late.to_string()))?;
+            format!("{writes} writes to {key} by holders of its lock\n")
+        }
+        None => String::new(),
+    };
+    let second = second_opinion(&search::check(&history))?;
+    Ok(format!("{covered:?}\n{events} watch events\n{fenced}exhaustive search: {second}"))
+}
+
+/// A history that lacks something accuses nobody.
+fn failed(violation: &Violation) -> CheckFailure {
+    match violation {
+        Violation::NoFinal | Violation::NotJudgeable { .. } => CheckFailure::CannotJudge(violation.to_string()),
+        _ => CheckFailure::Broken(violation.to_string()),
+    }
+}
+
+/// Of a history that has passed the strict check. A search that did not come to its end accuses nobody.
+fn second_opinion(verdict: &Verdict) -> Result<String, CheckFailure> {
+    match verdict {
+        Verdict::Linearizable => Ok(verdict.to_string()),
+        Verdict::TooLarge { .. } | Verdict::GaveUp => Ok(format!("undecided: {verdict}")),
+        Verdict::Impossible { .. } => Err(CheckFailure::Broken(verdict.to_string())),
+    }
+}
+
+/// Checks that every acknowledged write is among the stored keys.
+pub fn check_acks(reader: FileReader, acks_path: &str, stored_path: &str) -> Result<String, CheckFailure> {
+    let acked =
+        acks::parse(&read(reader, acks_path)?).map_err(|e| CheckFailure::CannotJudge(format!("{acks_path}: {e}")))?;
+    let stored: Result<Vec<Kv>, _> = read(reader, stored_path)?.lines().map(serde_json::from_str).collect();
+    let stored = stored.map_err(|e| CheckFailure::CannotJudge(format!("{stored_path}: {e}")))?;
+    match acks::check(&acked, &stored) {
+        Ok(keys) => Ok(format!("{} acknowledged writes to {keys} keys are all there", acked.len())),
+        Err(problems) => Err(CheckFailure::Broken(problems.iter().map(|p| format!("{p}\n")).collect())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_history_that_cannot_be_judged_accuses_nobody() {
+        assert!(matches!(failed(&Violation::NoFinal), CheckFailure::CannotJudge(_)));
+        assert!(matches!(failed(&Violation::NotJudgeable { id: 1 }), CheckFailure::CannotJudge(_)));
+        assert!(matches!(failed(&Violation::Gap { revision: 2 }), CheckFailure::Broken(_)));
+    }
+
+    #[test]
+    fn a_search_that_gave_up_accuses_nobody() {
+        assert!(second_opinion(&Verdict::GaveUp).is_ok_and(|report| report.starts_with("undecided")));
+        assert!(second_opinion(&Verdict::Impossible { explained: 1, returned: 2 }).is_err());
+    }
+}
