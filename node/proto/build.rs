@@ -5,7 +5,7 @@ use std::path::Path;
 
 use prost::Message;
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "etcd/mvccpb/kv.proto",
     "etcd/authpb/auth.proto",
     "etcd/etcdserverpb/kv.proto",
@@ -21,6 +21,7 @@ const FILES: [&str; 15] = [
     "quorate/v1/transactions.proto",
     "quorate/v1/register.proto",
     "quorate/v1/restore.proto",
+    "quorate/v1/archive.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

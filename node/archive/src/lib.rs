@@ -1,1 +1,25 @@
-//! Archived log entries and their replay for point-in-time restore.
+//! The log archive: its format, the choice of objects for a restore, replay, and consistent cuts. It does no I/O.
+//!
+//! A *base* is the complete state machine at one log index. A *segment* holds the committed entries between two *marks*,
+//! and a mark records the revision, state hash and time of one index. A *timeline* is a series of bases and segments that
+//! was archived without interruption. Objects of different timelines are never combined.
+
+mod base;
+mod cut;
+mod error;
+mod format;
+mod listing;
+mod name;
+mod replay;
+mod segment;
+mod target;
+
+pub use base::{BaseLoader, BaseManifest, BasePart};
+pub use cut::{CutSource, SettledCluster, consistent_cut};
+pub use error::ArchiveError;
+pub use format::{decode_object, encode_object};
+pub use listing::{ArchiveListing, ReplayPlan};
+pub use name::{ArchiveName, ArchiveObjectKind};
+pub use replay::{LogReplay, ReplayedState, backup_of};
+pub use segment::LogSegment;
+pub use target::{ArchiveWindow, RestoreTarget, timestamp};

@@ -1,0 +1,127 @@
+//! Finishes the transactions that are open at a consistent cut, so that restored clusters need not find each other.
+
+use std::collections::BTreeSet;
+
+use quorate_patterns::resolution::{ShareStatus, TransactionEvidence, recorded_decision};
+use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Fate, TransactionId, TransactionRecord};
+use quorate_state::{Command, TransactionCommand};
+
+use super::{CutSource, SettledCluster};
+use crate::error::ArchiveError;
+
+pub(super) fn settle_all(mut sources: Vec<CutSource>) -> Result<Vec<SettledCluster>, ArchiveError> {
+    let open: BTreeSet<_> = sources.iter().flat_map(CutSource::open_transactions).collect();
+    // Finishing one transaction can evict the evidence about another, so all of it is collected first.
+    let cases: Vec<_> = open.into_iter().map(|id| OpenAtCut::new(&sources, id)).collect();
+    for case in cases {
+        if let Some(commits) = case.decision()? {
+            case.finish(&mut sources, commits)?;
+        }
+    }
+    let group: Vec<_> = sources.iter().map(|source| source.evidence(TransactionId::default())).collect();
+    let settled =
+        |source: &CutSource| SettledCluster { view: source.machine.view(), warnings: source.outsiders(&group) };
+    Ok(sources.iter().map(settled).collect())
+}
+
+/// The cluster that has this history or was restored from it.
+fn position(group: &[TransactionEvidence], history: ClusterHistory) -> Option<usize> {
+    let current = group.iter().position(|one| one.history == history);
+    current.or_else(|| group.iter().position(|one| one.predecessors.contains(&history)))
+}
+
+struct OpenAtCut {
+    id: TransactionId,
+    /// One for each source.
+    evidence: Vec<TransactionEvidence>,
+    coordinator: Option<usize>,
+    record: Option<TransactionRecord>,
+    fate: Option<Fate>,
+}
+
+impl OpenAtCut {
+    fn new(sources: &[CutSource], id: TransactionId) -> OpenAtCut {
+        let evidence: Vec<_> = sources.iter().map(|source| source.evidence(id)).collect();
+        let coordinator = position(&evidence, id.coordinator);
+        let source = coordinator.map(|at| &sources[at]);
+        let record = source.and_then(|source| source.machine.catalog().transaction_by_id(source.cluster_id, id));
+        let fate =
+            source.map(|source| source.machine.overview().fate(source.cluster_id, id, ClusterHistory::default()));
+        OpenAtCut { id, evidence, coordinator, record, fate }
+    }
+
+    /// The source of each participant. `None` if one is outside the cut.
+    fn participants(&self) -> Option<Vec<usize>> {
+        self.record.as_ref()?.participants.iter().map(|one| position(&self.evidence, one.history)).collect()
+    }
+
+    /// Whether to commit. `None` if a cluster outside the cut, or a lost history, may have decided.
+    fn decision(&self) -> Result<Option<bool>, ArchiveError> {
+        let refuse = |why| ArchiveError::NoCut(format!("transaction {} {why}: resolve it and try again", self.id));
+        if self.evidence.iter().any(|one| one.decision.is_some()) {
+            return recorded_decision(&self.evidence).map(Some).ok_or_else(|| refuse("has contradictory outcomes"));
+        }
+        match (self.fate, self.participants()) {
+            (Some(Fate::Abort), _) => Ok(Some(false)),
+            (Some(Fate::Undecided), Some(participants)) => {
+                // With three phases, a participant can commit without the coordinator and later forget that it did.
+                let may_have_committed = self.record.as_ref().is_some_and(|record| !record.is_voting())
+                    && participants.iter().any(|at| self.evidence[*at].share == ShareStatus::Ended);
+                if may_have_committed { Err(refuse("has ended with an unknown outcome")) } else { Ok(Some(false)) }
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn finish(&self, sources: &mut [CutSource], commits: bool) -> Result<(), ArchiveError> {
+        let id = self.id;
+        for (source, evidence) in sources.iter_mut().zip(&self.evidence) {
+            if let Some(share) = source.machine.catalog().prepared(id) {
+                let message = Addressed { id, to: share.history, own: evidence.history };
+                source.execute(TransactionCommand::decide(message, commits))?;
+            }
+        }
+        let Some(coordinator) = self.coordinator.filter(|_| self.record.is_some()) else { return Ok(()) };
+        // The record ignores the steps that it has already taken.
+        let why = "it was in progress when the clusters were backed up".to_owned();
+        let mut steps = vec![CoordinatorStep::Impose { commits, why }, CoordinatorStep::Commit];
+        let has_applied = |at: &usize| !commits || self.evidence[*at].share != ShareStatus::Absent;
+        if let Some(participants) = self.participants().filter(|participants| participants.iter().all(has_applied)) {
+            let revision =
+                |at: usize| sources[at].machine.catalog().participation(id).map_or(0, |share| share.revision);
+            steps.push(CoordinatorStep::Finish { revisions: participants.into_iter().map(revision).collect() });
+        }
+        let incarnation = self.evidence[coordinator].history.incarnation;
+        let mut commands = steps.into_iter().map(|step| TransactionCommand::step(incarnation, id.number, step));
+        commands.try_for_each(|command| sources[coordinator].execute(command))
+    }
+}
+
+impl CutSource {
+    fn evidence(&self, id: TransactionId) -> TransactionEvidence {
+        self.machine.catalog().evidence(self.cluster_id, id)
+    }
+
+    fn open_transactions(&self) -> impl Iterator<Item = TransactionId> {
+        let catalog = self.machine.catalog();
+        let coordinated = catalog.open_transactions(0).map(|number| catalog.transaction_id(self.cluster_id, number));
+        coordinated.chain(catalog.in_doubt(TransactionId::default()).map(|(id, _)| id))
+    }
+
+    fn execute(&mut self, command: TransactionCommand) -> Result<(), ArchiveError> {
+        let (index, term) = (self.machine.applied_index() + 1, self.machine.overview().applied_term());
+        let outcome = self.machine.apply(index, term, Some(&Command::Transaction(command))).outcome;
+        outcome.map(drop).map_err(|why| ArchiveError::NoCut(format!("an open transaction cannot be finished: {why}")))
+    }
+
+    /// A warning for each recent participant that is not in the cut.
+    fn outsiders(&self, group: &[TransactionEvidence]) -> Vec<String> {
+        let records = [true, false].into_iter().flat_map(|is_over| self.machine.catalog().transactions(is_over, 0));
+        let participants = records.flat_map(|(_, record)| record.participants);
+        let outside = participants.filter(|one| position(group, one.history).is_none());
+        let names: BTreeSet<_> = outside.map(|one| one.name).collect();
+        let warning =
+            |name| format!("participant {name:?} is not in the cut, so transactions with it may be restored in part");
+        names.into_iter().map(warning).collect()
+    }
+}

@@ -1,0 +1,21 @@
+//! Why an archive cannot produce a state.
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ArchiveError {
+    #[error("{0}")]
+    OutsideWindow(String),
+    #[error(
+        "log entries after revision {revision} are missing from the archive: restore to that revision or an earlier one"
+    )]
+    Gap { revision: i64 },
+    #[error("the archive is damaged: {0}: restore to an earlier point or from a backup")]
+    Damaged(String),
+    #[error("{0} needs a newer release of Quorate")]
+    Newer(String),
+    #[error("no consistent cut: {0}")]
+    NoCut(String),
+}
+
+pub(crate) fn damaged(what: impl ToString) -> ArchiveError {
+    ArchiveError::Damaged(what.to_string())
+}

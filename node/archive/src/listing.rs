@@ -1,0 +1,189 @@
+//! Decisions from the object names of one history: windows, what a restore reads, and what retention removes.
+
+use std::collections::BTreeSet;
+
+use crate::error::ArchiveError;
+use crate::name::{ArchiveName, ArchiveObjectKind};
+use crate::target::{ArchiveWindow, RestoreTarget};
+
+/// Objects without a base may belong to an upload in progress for this long.
+const UPLOAD_GRACE_US: u64 = 6 * 3600 * 1_000_000;
+const ENTRIES_PER_BASE_MAX: u64 = 10_000_000;
+
+#[derive(Clone, Default, Debug)]
+pub struct ArchiveListing {
+    pub names: BTreeSet<ArchiveName>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReplayPlan {
+    pub base: ArchiveName,
+    /// In the order of replay, which may reach its target before the last one.
+    pub segments: Vec<ArchiveName>,
+    /// The end of the window. Idle stamps are not read, because the archiver keeps replacing them.
+    pub end: ArchiveName,
+}
+
+impl ReplayPlan {
+    /// Whether the base is too old, or too many entries follow it for a quick restore.
+    pub fn is_base_due(&self, interval_us: u64) -> bool {
+        self.end.time_us.saturating_sub(self.base.time_us) >= interval_us
+            || self.end.index - self.base.index >= ENTRIES_PER_BASE_MAX
+    }
+}
+
+/// A base and the bases and segments that follow it without a gap, ordered by their first index.
+struct LogChain {
+    links: Vec<ArchiveName>,
+    end: ArchiveName,
+}
+
+impl LogChain {
+    fn window(&self) -> ArchiveWindow {
+        let (first, end) = (self.links[0], self.end);
+        let to_us = end.time_us.max(first.time_us);
+        ArchiveWindow { from_revision: first.revision, to_revision: end.revision, from_us: first.time_us, to_us }
+    }
+
+    fn plan_from(&self, base: ArchiveName) -> ReplayPlan {
+        let is_needed = |name: &&ArchiveName| !is_base(name) && !name.is_idle_stamp() && name.index > base.index;
+        ReplayPlan { base, segments: self.links.iter().filter(is_needed).copied().collect(), end: self.end }
+    }
+}
+
+fn is_base(name: &ArchiveName) -> bool {
+    name.kind == ArchiveObjectKind::Base
+}
+
+fn first_index(name: &ArchiveName) -> Option<u64> {
+    match name.kind {
+        ArchiveObjectKind::Base => Some(name.index),
+        ArchiveObjectKind::Segment { after } => Some(after),
+        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers => None,
+    }
+}
+
+impl ArchiveListing {
+    /// Ignores names that the archive did not write.
+    pub fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> ArchiveListing {
+        ArchiveListing { names: names.into_iter().filter_map(ArchiveName::parse).collect() }
+    }
+
+    /// Oldest first. Concurrent archivers can write separate timelines, so the one that ends last is the newest.
+    fn chains(&self) -> Vec<LogChain> {
+        let links =
+            self.names.iter().filter_map(|name| Some((name.timeline, first_index(name)?, !is_base(name), *name)));
+        let mut chains = Vec::<LogChain>::new();
+        // The segments of the current timeline that no chain has taken. One may span a later base.
+        let mut loose = Vec::<ArchiveName>::new();
+        for (timeline, first, _, name) in BTreeSet::from_iter(links) {
+            match chains.last_mut().filter(|chain| chain.end.timeline == timeline && first <= chain.end.index) {
+                Some(chain) => {
+                    chain.links.push(name);
+                    chain.end = chain.end.max(name);
+                }
+                None if is_base(&name) => {
+                    let spanning = loose.drain(..).filter(|other| other.timeline == timeline && other.index >= first);
+                    let links: Vec<_> = [name].into_iter().chain(spanning).collect();
+                    chains.push(LogChain { end: links.iter().copied().fold(name, Ord::max), links });
+                }
+                None => loose.push(name),
+            }
+        }
+        chains.sort_by_key(|chain| chain.end.time_us);
+        chains
+    }
+
+    /// Oldest first.
+    pub fn windows(&self) -> Vec<ArchiveWindow> {
+        self.chains().iter().map(LogChain::window).collect()
+    }
+
+    /// The ways to reach `target`, starting from the nearest base. The others help if that one is damaged.
+    ///
+    /// # Errors
+    /// No window contains the target. [`RestoreTarget::Latest`] is refused if there are entries beyond a gap.
+    pub fn plans(&self, target: RestoreTarget) -> Result<impl Iterator<Item = ReplayPlan> + use<>, ArchiveError> {
+        let Some(chain) = self.chains().into_iter().rfind(|chain| chain.window().contains(target)) else {
+            return Err(self.why_outside(target));
+        };
+        if target == RestoreTarget::Latest && self.last_of(chain.end).index > chain.end.index {
+            return Err(ArchiveError::Gap { revision: chain.end.revision });
+        }
+        let precedes = |name: &ArchiveName| match target {
+            RestoreTarget::Latest => true,
+            RestoreTarget::Revision(revision) => name.revision <= revision,
+            RestoreTarget::Time(time_us) => name.time_us <= time_us,
+        };
+        let bases: Vec<_> = chain.links.iter().copied().filter(is_base).filter(precedes).collect();
+        Ok(bases.into_iter().rev().map(move |base| chain.plan_from(base)))
+    }
+
+    /// The newest base of a timeline and what follows it without a gap.
+    pub fn current_plan(&self, timeline: u64) -> Option<ReplayPlan> {
+        let chain =
+            self.chains().into_iter().filter(|chain| chain.end.timeline == timeline).max_by_key(|chain| chain.end)?;
+        Some(chain.plan_from(chain.links.iter().copied().rfind(is_base)?))
+    }
+
+    /// The last base or segment in the timeline of `name`.
+    fn last_of(&self, name: ArchiveName) -> ArchiveName {
+        let later = self.names.range(name..).take_while(|other| other.timeline == name.timeline);
+        later.filter(|other| first_index(other).is_some()).last().copied().unwrap_or(name)
+    }
+
+    fn why_outside(&self, target: RestoreTarget) -> ArchiveError {
+        let chains = self.chains();
+        for chain in chains.iter().rev() {
+            let last = self.last_of(chain.end);
+            if (ArchiveWindow { to_revision: last.revision, to_us: last.time_us, ..chain.window() }).contains(target) {
+                return ArchiveError::Gap { revision: chain.end.revision };
+            }
+        }
+        let windows: Vec<_> = chains.iter().rev().take(5).map(|chain| chain.window().to_string()).collect();
+        ArchiveError::OutsideWindow(if windows.is_empty() {
+            format!("{target}: the log archive has no base: restore a backup instead")
+        } else {
+            format!("{target} is not in the log archive: choose within {}", windows.join(" or "))
+        })
+    }
+
+    /// The newest copy of the registers that was made by `time_us`.
+    pub fn registers_at(&self, time_us: u64) -> Option<ArchiveName> {
+        let copies = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Registers);
+        copies.filter(|name| name.time_us <= time_us).max_by_key(|name| name.time_us).copied()
+    }
+
+    /// What no restore to the last `keep_us` of the archive needs, in an order that is safe to interrupt.
+    pub fn expired(&self, keep_us: u64) -> Vec<ArchiveName> {
+        let chains = self.chains();
+        let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return Vec::new() };
+        let horizon_us = now_us.saturating_sub(keep_us);
+        let oldest_needed = |chain: &LogChain| {
+            *chain.links.iter().rfind(|name| is_base(name) && name.time_us <= horizon_us).unwrap_or(&chain.links[0])
+        };
+        let kept: Vec<_> = chains.iter().filter(|chain| chain.end.time_us >= horizon_us).map(oldest_needed).collect();
+        let registers = kept.iter().map(|base| base.time_us).min().and_then(|time_us| self.registers_at(time_us));
+        let is_needed = |name: &ArchiveName| {
+            kept.iter()
+                .any(|base| base.timeline == name.timeline && (name.index, name.time_us) >= (base.index, base.time_us))
+        };
+        let is_abandoned = |name: &ArchiveName| name.time_us < now_us.saturating_sub(UPLOAD_GRACE_US);
+        let has_base = |name: &ArchiveName| chains.iter().any(|chain| chain.end.timeline == name.timeline);
+        let is_expired = |name: &ArchiveName| match name.kind {
+            ArchiveObjectKind::Registers => registers.is_some_and(|oldest| name.time_us < oldest.time_us),
+            ArchiveObjectKind::Part(_)
+                if !self.names.contains(&ArchiveName { kind: ArchiveObjectKind::Base, ..*name }) =>
+            {
+                is_abandoned(name)
+            }
+            ArchiveObjectKind::Segment { .. } if !has_base(name) => is_abandoned(name),
+            ArchiveObjectKind::Base | ArchiveObjectKind::Part(_) | ArchiveObjectKind::Segment { .. } => {
+                !is_needed(name)
+            }
+        };
+        let mut expired: Vec<_> = self.names.iter().copied().filter(is_expired).collect();
+        expired.sort_by_key(|name| !is_base(name));
+        expired
+    }
+}

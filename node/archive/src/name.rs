@@ -1,0 +1,81 @@
+//! Object names. They carry everything that planning and retention need, so both work from a listing.
+
+use std::fmt;
+
+use quorate_proto::quorate::v1::LogMark;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ArchiveObjectKind {
+    /// A [`crate::BaseManifest`], written after all of its parts.
+    Base,
+    Part(u64),
+    /// A [`crate::LogSegment`] with the entries after this index.
+    Segment {
+        after: u64,
+    },
+    /// A copy of the registers. Its index and revision are 0.
+    Registers,
+}
+
+/// `TIMELINE-INDEX-TIME-REVISION.KIND`, where index, time and revision describe the end of the object.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ArchiveName {
+    /// Later timelines have higher numbers.
+    pub timeline: u64,
+    pub index: u64,
+    pub time_us: u64,
+    pub revision: i64,
+    pub kind: ArchiveObjectKind,
+}
+
+impl ArchiveName {
+    /// A base serves only times at which all of its writes were committed.
+    pub fn base(timeline: u64, mark: &LogMark) -> ArchiveName {
+        let time_us = mark.committed_us.max(mark.complete_us);
+        ArchiveName { timeline, index: mark.index, time_us, revision: mark.revision, kind: ArchiveObjectKind::Base }
+    }
+
+    pub fn registers(timeline: u64, time_us: u64) -> ArchiveName {
+        ArchiveName { timeline, index: 0, time_us, revision: 0, kind: ArchiveObjectKind::Registers }
+    }
+
+    pub fn part(self, number: u64) -> ArchiveName {
+        ArchiveName { kind: ArchiveObjectKind::Part(number), ..self }
+    }
+
+    /// Whether this is a segment without entries, which only records that time has passed.
+    pub fn is_idle_stamp(&self) -> bool {
+        self.kind == ArchiveObjectKind::Segment { after: self.index }
+    }
+
+    /// Parses the last component of a path. `None` if the archive did not write it.
+    pub fn parse(path: &str) -> Option<ArchiveName> {
+        let text = path.rsplit('/').next()?;
+        let fields: Vec<&str> = text.split(['-', '.']).collect();
+        let ([timeline, index, time_us, revision], kind) = fields.split_first_chunk()?;
+        let kind = match kind {
+            ["base"] => ArchiveObjectKind::Base,
+            ["part", number] => ArchiveObjectKind::Part(number.parse().ok()?),
+            ["after", index] => ArchiveObjectKind::Segment { after: index.parse().ok()? },
+            ["registers"] => ArchiveObjectKind::Registers,
+            _ => return None,
+        };
+        let (timeline, index) = (timeline.parse().ok()?, index.parse().ok()?);
+        let name =
+            ArchiveName { timeline, index, time_us: time_us.parse().ok()?, revision: revision.parse().ok()?, kind };
+        (name.to_string() == text).then_some(name)
+    }
+}
+
+impl fmt::Display for ArchiveName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ArchiveName { timeline, index, time_us, revision, kind } = self;
+        write!(f, "{timeline:016}-{index:016}-{time_us:016}-{revision}.")?;
+        match kind {
+            ArchiveObjectKind::Base => write!(f, "base"),
+            ArchiveObjectKind::Part(number) => write!(f, "part-{number}"),
+            ArchiveObjectKind::Segment { after } => write!(f, "after-{after}"),
+            ArchiveObjectKind::Registers => write!(f, "registers"),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Consecutive committed entries and their marks.
+
+use prost::Message;
+use quorate_proto::quorate::v1::{CommittedEntry, LogMark};
+
+use crate::error::{ArchiveError, damaged};
+use crate::name::{ArchiveName, ArchiveObjectKind};
+
+/// A stored segment ends with a mark. One that is still being received may have entries after its last mark.
+#[derive(Clone, PartialEq, Message)]
+pub struct LogSegment {
+    /// The state before the first entry.
+    #[prost(message, required, tag = "1")]
+    pub start: LogMark,
+    #[prost(message, repeated, tag = "2")]
+    pub entries: Vec<CommittedEntry>,
+    #[prost(message, repeated, tag = "3")]
+    pub marks: Vec<LogMark>,
+}
+
+impl LogSegment {
+    pub fn after(start: LogMark) -> LogSegment {
+        LogSegment { start, entries: Vec::new(), marks: Vec::new() }
+    }
+
+    pub fn end(&self) -> LogMark {
+        *self.marks.last().unwrap_or(&self.start)
+    }
+
+    pub fn name(&self, timeline: u64) -> ArchiveName {
+        let LogMark { index, revision, complete_us, .. } = self.end();
+        let kind = ArchiveObjectKind::Segment { after: self.start.index };
+        ArchiveName { timeline, index, time_us: complete_us, revision, kind }
+    }
+
+    /// Appends entries and marks. Those already present are accepted if they agree.
+    ///
+    /// # Errors
+    /// They leave a gap or contradict the segment.
+    pub fn extend(&mut self, entries: Vec<CommittedEntry>, marks: &[LogMark]) -> Result<(), ArchiveError> {
+        let differs = |index| damaged(format!("two copies of log entry {index} differ"));
+        for entry in entries.into_iter().filter(|entry| entry.index > self.start.index) {
+            let position = usize::try_from(entry.index - self.start.index - 1).unwrap_or(usize::MAX);
+            match self.entries.get(position) {
+                Some(known) if *known == entry => {}
+                Some(_) => return Err(differs(entry.index)),
+                None if position == self.entries.len() => self.entries.push(entry),
+                None => return Err(ArchiveError::Gap { revision: self.end().revision }),
+            }
+        }
+        let last_index = self.entries.last().map_or(self.start.index, |entry| entry.index);
+        for mark in marks {
+            let end = self.marks.last_mut().unwrap_or(&mut self.start);
+            let complete_us = end.complete_us.max(mark.complete_us);
+            if mark.index > last_index {
+                return Err(ArchiveError::Gap { revision: end.revision });
+            } else if mark.index > end.index {
+                self.marks.push(LogMark { complete_us, ..*mark });
+            } else if mark.index == end.index {
+                if (mark.term, mark.state_hash) != (end.term, end.state_hash) {
+                    return Err(differs(mark.index));
+                }
+                end.complete_us = complete_us;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes and returns everything up to the last mark.
+    pub fn seal(&mut self) -> LogSegment {
+        let end = self.end();
+        let entries = self.entries.split_off(self.entries.partition_point(|entry| entry.index <= end.index));
+        std::mem::replace(self, LogSegment { entries, ..LogSegment::after(end) })
+    }
+
+    /// Checks a segment that was stored under `name`.
+    ///
+    /// # Errors
+    /// It is not what the name says, or not in order.
+    pub fn check(&self, name: &ArchiveName) -> Result<(), ArchiveError> {
+        let indexes = (self.start.index..self.end().index).map(|index| index + 1);
+        let is_valid = self.name(name.timeline) == *name
+            && self.entries.iter().map(|entry| entry.index).eq(indexes)
+            && [&self.start].into_iter().chain(&self.marks).is_sorted_by(|a, b| a.index < b.index);
+        is_valid.then_some(()).ok_or_else(|| damaged(format!("the contents of {name} do not match its name")))
+    }
+}

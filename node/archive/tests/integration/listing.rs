@@ -1,0 +1,75 @@
+use quorate_archive::RestoreTarget::{Latest, Revision, Time};
+use quorate_archive::{ArchiveError, ArchiveListing, ArchiveName, ArchiveObjectKind, RestoreTarget};
+
+const HOUR: u64 = 3_600_000_000;
+
+/// Entry `n` has revision `n` and is written in hour `n`.
+fn base(index: u64) -> ArchiveName {
+    ArchiveName {
+        timeline: 1,
+        index,
+        time_us: index * HOUR,
+        revision: index.cast_signed(),
+        kind: ArchiveObjectKind::Base,
+    }
+}
+
+fn segment(after: u64, last: u64) -> ArchiveName {
+    ArchiveName { kind: ArchiveObjectKind::Segment { after }, ..base(last) }
+}
+
+fn listing(names: &[ArchiveName]) -> ArchiveListing {
+    let paths: Vec<_> = names.iter().flat_map(|name| [format!("h/log/{name}"), format!("{name}#1")]).collect();
+    ArchiveListing::new(paths.iter().map(String::as_str).chain([".DS_Store", ""]))
+}
+
+fn bases(listing: &ArchiveListing, target: RestoreTarget) -> Result<Vec<u64>, ArchiveError> {
+    Ok(listing.plans(target)?.map(|plan| plan.base.index).collect())
+}
+
+#[test]
+fn a_base_must_precede_the_target_and_idle_time_counts() {
+    let stamp = ArchiveName { time_us: 20 * HOUR, ..segment(9, 9) };
+    let listing = listing(&[base(2), segment(2, 6), segment(4, 9), base(5), stamp]);
+    assert_eq!(bases(&listing, Time(5 * HOUR - 1)), Ok(vec![2]));
+    assert_eq!(bases(&listing, Revision(5)), Ok(vec![5, 2]));
+    assert_eq!(bases(&listing, Time(20 * HOUR)), Ok(vec![5, 2]));
+    for outside in [Revision(1), Revision(10), Time(HOUR), Time(20 * HOUR + 1)] {
+        assert!(bases(&listing, outside).unwrap_err().to_string().contains("revisions 2 to 9"));
+    }
+}
+
+#[test]
+fn a_gap_ends_the_window_until_the_next_base() {
+    let other_timeline = ArchiveName { timeline: 2, ..segment(4, 5) };
+    let mut listing = listing(&[base(2), segment(2, 4), other_timeline, segment(5, 9)]);
+    assert_eq!(bases(&listing, Revision(4)), Ok(vec![2]));
+    for beyond in [Latest, Revision(5), Time(9 * HOUR)] {
+        assert_eq!(bases(&listing, beyond), Err(ArchiveError::Gap { revision: 4 }));
+    }
+    listing.names.insert(base(7));
+    assert_eq!(listing.plans(Latest).unwrap().next().unwrap().segments, [segment(5, 9)]);
+    assert_eq!(Vec::from_iter(listing.windows().iter().map(|w| (w.from_revision, w.to_revision))), [(2, 4), (7, 9)]);
+}
+
+#[test]
+fn retention_keeps_every_point_in_the_period_even_if_interrupted() {
+    let mut names: Vec<_> = (1..10).map(|step| segment(3 * step, 3 * step + 3)).collect();
+    names.extend([3, 10, 21].into_iter().flat_map(|index| [base(index), base(index).part(0)]));
+    names.extend([2, 8, 15].map(|hour| ArchiveName::registers(1, hour * HOUR)));
+    names.extend([base(22).part(0), base(29).part(0), ArchiveName { timeline: 0, ..base(1) }]);
+    let whole = listing(&names);
+    let needs = |listing: &ArchiveListing, hour| {
+        let plan = listing.plans(Time(hour * HOUR)).unwrap().next().unwrap();
+        (listing.names.contains(&plan.base.part(0)), plan, listing.registers_at(hour * HOUR))
+    };
+    for keep in 0..=27 {
+        let mut pruned = whole.clone();
+        for name in whole.expired(keep * HOUR) {
+            pruned.names.remove(&name);
+            (30 - keep..=30).for_each(|hour| assert_eq!(needs(&pruned, hour), needs(&whole, hour)));
+        }
+        assert_eq!([22, 29].map(|index| pruned.names.contains(&base(index).part(0))), [false, true]);
+    }
+    assert_eq!(whole.expired(0).len(), 13);
+}

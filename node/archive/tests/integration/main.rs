@@ -1,0 +1,8 @@
+//! Tests of planning, replay and cuts against the real state machine.
+
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+mod cut;
+mod listing;
+mod recorder;
+mod replay;
