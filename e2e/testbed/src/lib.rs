@@ -2,6 +2,7 @@
 
 mod certificates;
 mod cluster;
+pub mod s3;
 
 use std::net::TcpListener;
 use std::path::PathBuf;
