@@ -8,6 +8,7 @@ mod bench;
 mod chaos;
 mod cmd;
 mod compatibility;
+mod conformance;
 mod fuzz;
 mod kind;
 mod mutants;
@@ -52,6 +53,8 @@ enum Command {
     Chaos(chaos::ChaosCommandArgs),
     /// Measures three members beside etcd, or beside another build of quorate-node (--against), and prints ratios
     Bench(bench::BenchArgs),
+    /// Runs third-party suites and kube-apiserver against etcd and Quorate, and explains every difference
+    Conformance(conformance::ConformanceArgs),
     /// Writes crds/ and the chart's copy from the API types
     Crds,
     /// Builds the release files: programs, image, chart, install.yaml, krew manifest, SBOM and checksums
@@ -96,6 +99,7 @@ fn main() -> anyhow::Result<()> {
         Command::Fuzz(args) => fuzz::fuzz(&args),
         Command::Chaos(args) => chaos::chaos(&args),
         Command::Bench(args) => bench::bench(&args),
+        Command::Conformance(args) => conformance::conformance(&args),
         Command::Crds => suite::crds(),
         Command::Release(args) => release::release(&args),
         Command::Fixtures => compatibility::record_fixtures(),

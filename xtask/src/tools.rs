@@ -130,6 +130,10 @@ pub fn local_path_provisioner() -> Result<PathBuf> {
     LOCAL_PATH.installed()
 }
 
+pub fn kube_apiserver() -> Result<PathBuf> {
+    KUBERNETES[0].installed()
+}
+
 /// Control plane, kubeadm, kubelet and kube-proxy, each in a file of its name in the returned directory.
 pub fn kubernetes() -> Result<PathBuf> {
     for program in &KUBERNETES {

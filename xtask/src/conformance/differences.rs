@@ -1,0 +1,42 @@
+//! The cases that pass on etcd and deliberately fail on Quorate. `docs/reference/etcd-compatibility.md` lists the behavior.
+
+use super::ConformanceSuite;
+
+#[derive(Debug)]
+pub(super) struct KnownDifference {
+    /// Prefixes of case names. Every case that matches must differ.
+    pub cases: &'static [&'static str],
+    /// Text in the output of the failure, so that a failure with another cause is not excused.
+    pub symptom: &'static str,
+    pub reason: &'static str,
+}
+
+impl KnownDifference {
+    pub fn covers(&self, case: &str) -> bool {
+        self.cases.iter().any(|prefix| case.starts_with(prefix))
+    }
+}
+
+const COMMON: &[KnownDifference] = &[KnownDifference {
+    cases: &[
+        "TestMemberAdd/Learner/StrictReconfigCheck/NoWaitForQuorum/Peer",
+        "TestMemberAdd/NotLearner/StrictReconfigCheck/NoWaitForQuorum/Peer",
+        "TestMemberRemove/StrictReconfigCheck/NoWaitForQuorum/Peer",
+    ],
+    symptom: "An error is expected but got nil",
+    reason: "etcd refuses membership changes until its peers have been connected for 5 s. Quorate accepts a safe change at once",
+}];
+
+pub(super) fn of(suite: ConformanceSuite) -> &'static [KnownDifference] {
+    if suite == ConformanceSuite::Common { COMMON } else { &[] }
+}
+
+/// Top-level tests that run on neither server, with the reason.
+pub(super) fn excluded(suite: ConformanceSuite) -> &'static [(&'static str, &'static str)] {
+    match suite {
+        ConformanceSuite::Common => {
+            &[("TestAuthority", "it waits for debug output of Go's HTTP/2 server, and needs Unix sockets")]
+        }
+        _ => &[],
+    }
+}
