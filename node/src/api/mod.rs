@@ -7,6 +7,7 @@ mod etcd;
 pub(crate) mod middleware;
 mod monitoring;
 mod quorate;
+mod reflection;
 mod request;
 mod response;
 
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::StreamExt;
 use futures::future::{select_all, try_join_all};
 use quorate_proto::admin::v1::admin_server::AdminServer;
 use quorate_proto::etcdserverpb::ResponseHeader;
@@ -38,31 +38,29 @@ use tonic::Status;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
-use tonic::transport::Server;
 
 use crate::Args;
+pub use crate::config::args::ETCD_VERSION;
 use crate::features::leases::LeaseService;
 use crate::features::registers::Registers;
 use crate::features::transactions::Transactions;
 use crate::features::watch::Hub;
 use crate::replica::handle::{Handle, NodeStatus};
 use crate::system::connections::Connections;
-use crate::system::memory::budget::{BudgetKind, ClientAccount};
-use crate::tls::{self, AcceptGate, AcceptedConnections, Mode, Tls};
+use crate::tls::{self, AcceptGate, Mode, Tls};
 
 use etcd::cluster;
 use etcd::kv::scans::Scans;
-use middleware::authority::Tolerant;
-use middleware::budgeted::{Budgeted, expose_rights};
+use middleware::budgeted::Budgeted;
 use middleware::calls::CallCounts;
 use middleware::gate::Gated;
+use middleware::gateway::GatewayOptions;
+use middleware::server::serve_on;
 use monitoring::health::{self, Readiness};
 use monitoring::http;
 pub(crate) use quorate::fault_admin::FaultAdmin;
 use request::status;
 
-/// What we tell clients that we are: they switch features on and off by it.
-pub const ETCD_VERSION: &str = "3.7.3";
 /// The version all members of such a cluster agree on, and that of its storage.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 /// Ours.
@@ -72,19 +70,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
 /// The buffers and protocol state of an idle client connection.
 const CONNECTION_BYTES: usize = 40 << 10;
-/// Requests under way on one connection. Far above what clients open; without a cap memory stays after a burst.
-const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
-/// All metadata of one request. Tokens and what proxies add go far beyond the 16 KiB that are usual.
-const METADATA_BYTES_MAX: u32 = 1 << 20;
-/// Bytes a client may send ahead on a stream and on a connection, so that large values do not wait for windows.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// A client that is gone without a word holds its watchers no longer than this plus the timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Calls that clients of one connection gave up before this member took them up. A busy client gives up many at once when the member was
-/// frozen for a second; the library's own limit of 20 would end the connection, with all its watches and leases.
-const GIVEN_UP_WAITING_MAX: usize = 4_096;
 
 /// A client that knows no other member waits this long for one that cannot serve, and is told why then.
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
@@ -104,6 +91,8 @@ pub struct Listeners {
 pub struct Options {
     pub data_dir: std::path::PathBuf,
     pub max_request_bytes: usize,
+    /// Origins of the web pages that may call the JSON gateway.
+    pub allowed_origins: Vec<String>,
     pub limits: Limits,
     pub election_timeout: Duration,
     /// How often an idle watcher that asked for it is told the revision.
@@ -119,6 +108,7 @@ impl Options {
         Options {
             data_dir: args.data_dir.clone(),
             max_request_bytes: args.max_request_bytes,
+            allowed_origins: args.cors.clone(),
             limits: Limits { txn_ops_max: args.max_txn_ops, may_replace_keys: true },
             election_timeout: Duration::from_millis(args.election_timeout),
             progress_notify_every: args.watch_progress_notify_interval,
@@ -286,6 +276,7 @@ pub async fn serve(
     tokio::spawn(api.0.transactions.clone().settle_doubts());
     // Base64 makes four bytes of three.
     let json_bytes_max = api.options().max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
+    let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: api.options().allowed_origins.clone() });
     let client = client_routes(&api);
     let admin = with_http(Routes::new(AdminServer::new(api.clone())), &api);
     let metrics = with_http(Routes::default(), &api);
@@ -301,7 +292,7 @@ pub async fn serve(
             let is_for_clients = what == "clients";
             // Others are not the clients that a dashboard asks about.
             let calls = if is_for_clients { api.calls().clone() } else { Arc::default() };
-            let routes = Gated { routes, calls, shared: shared.clone(), json_bytes_max };
+            let routes = Gated { routes, calls, shared: shared.clone(), gateway: gateway.clone() };
             let (door, seats) = if is_for_clients {
                 (door.clone(), &connections.clients)
             } else {
@@ -340,13 +331,17 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
             tokio::time::sleep(OPEN_POLL).await;
         }
     };
-    tokio::select! { () = serves => {}, () = tokio::time::sleep(OPENS_WITHIN) => {}, () = api.handle().shared.left() => {} }
+    let mut serves = std::pin::pin!(futures::future::maybe_done(serves));
+    tokio::select! { () = &mut serves => {}, () = tokio::time::sleep(OPENS_WITHIN) => {}, () = api.handle().shared.left() => {} }
     door.send_replace(true);
     if let Some(socket) = &api.options().notify_socket
         && let Err(error) = crate::system::notify::ready(socket)
     {
         tracing::warn!("whoever waits at NOTIFY_SOCKET={socket} is not told that this member serves: {error}");
     }
+    serves.await;
+    // Scripts and test frameworks for etcd wait for these words.
+    tracing::info!("ready to serve client requests");
 }
 
 fn client_routes(api: &Api) -> Routes {
@@ -376,7 +371,7 @@ fn client_routes(api: &Api) -> Routes {
         .add_service(server!(RegisterServer, api.clone()))
         .add_service(server!(RestoreServer, api.clone()))
         .add_service(server!(HealthServer, api.clone()));
-    with_http(routes, api)
+    with_http(reflection::add_to(routes, api), api)
 }
 
 fn with_http(routes: Routes, api: &Api) -> Routes {
@@ -387,32 +382,4 @@ fn with_http(routes: Routes, api: &Api) -> Routes {
 fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     socket2::SockRef::from(stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_EVERY))
-}
-
-/// Serves until told to leave and the last connection is closed. A connection is refused unless `connection_bytes` fit its budget.
-async fn serve_on(
-    incoming: AcceptedConnections,
-    routes: Gated,
-    connection_bytes: usize,
-    leave: impl Future<Output = ()>,
-) -> Result<()> {
-    let (calls, budgets) = (routes.calls.clone(), routes.shared.memory.budgets().clone());
-    let incoming = incoming.filter_map(move |stream| {
-        let memory = ClientAccount::new(budgets.clone()).reserve(BudgetKind::Connections, connection_bytes).ok();
-        std::future::ready(memory.map(|memory| stream.map(|stream| Tolerant::new(stream, calls.clone(), memory))))
-    });
-    let routes = tower::ServiceExt::map_request(routes, expose_rights);
-    Server::builder()
-        .accept_http1(true)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .http2_keepalive_interval(Some(KEEPALIVE_EVERY))
-        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-        .http2_max_header_list_size(Some(METADATA_BYTES_MAX))
-        .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_WAITING_MAX))
-        .trace_fn(|request| tracing::debug_span!("request", path = request.uri().path()))
-        .serve_with_incoming_shutdown(routes, incoming, leave)
-        .await?;
-    Ok(())
 }

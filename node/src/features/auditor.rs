@@ -6,6 +6,8 @@
 //!
 //! The judge is pure. Rounds never overlap, so the order of calls needs no clock.
 
+mod quarantine;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,6 +137,7 @@ async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round:
     let findings = handle.audit_findings();
     findings.note_check(clock::now());
     judge(mark, &readings).iter().for_each(|violation| findings.note(violation));
+    quarantine::update(handle, &readings).await;
 }
 
 #[cfg(test)]

@@ -13,7 +13,8 @@ pub fn main() -> ExitCode {
     quorate_process::prepare();
     let args = Args::of_this_process();
     let filter = match EnvFilter::try_new(&args.log_level) {
-        Ok(filter) => filter,
+        // The WebSocket library logs whole messages, which can contain passwords.
+        Ok(filter) => filter.add_directive("tungstenite=off".parse().expect("a valid directive")),
         Err(error) => {
             eprintln!(
                 "quorate-node: --log-level {:?}: {error}; give trace, debug, info, warn or error",

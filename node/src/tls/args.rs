@@ -25,6 +25,15 @@ pub struct TlsArgs {
     /// Common names of client certificates that are accepted [default: all]
     #[arg(long, value_delimiter = ',')]
     pub client_cert_allowed_cn: Vec<String>,
+    /// Without --cert-file, show clients a self-signed certificate, which is kept in --data-dir
+    #[arg(long)]
+    pub auto_tls: bool,
+    /// Without --peer-cert-file, encrypt connections between members with self-signed certificates. Members are not authenticated
+    #[arg(long)]
+    pub peer_auto_tls: bool,
+    /// Lifetime of self-signed certificates. One that expires within 30 days is replaced at startup
+    #[arg(long, value_name = "YEARS", default_value_t = 1)]
+    pub self_signed_cert_validity: u16,
     /// Oldest TLS version for clients. Members and the operator always use TLS 1.3 [default: TLS1.2]
     #[arg(long, value_enum, ignore_case = true)]
     pub tls_min_version: Option<Version>,

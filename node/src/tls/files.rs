@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -14,8 +15,9 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::anchors::{Anchors, is_version_1};
+use super::automatic::UnverifiedPeers;
 use super::pem::normalize;
-use super::roles::{Called, Callers, Facts, Rule};
+use super::roles::{Called, Callers, Facts, Role, Rule};
 use super::speech::Speech;
 
 /// Where the files of one plane are.
@@ -138,6 +140,11 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.alpn_protocols = speech.alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let client = match roots.is_empty() {
+        // Only --peer-auto-tls opens the peer port without authorities.
+        true if rule.role == Role::Peer => {
+            let peers = UnverifiedPeers(provider.signature_verification_algorithms);
+            Some(Arc::new(dialling(peers, speech, chain.clone(), key).with_context(pair)?))
+        }
         true => None,
         false => {
             let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
@@ -156,7 +163,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
 }
 
 fn dialling(
-    servers: Called,
+    servers: impl ServerCertVerifier + 'static,
     speech: &Speech,
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,

@@ -7,6 +7,7 @@
 mod accept;
 mod anchors;
 mod args;
+mod automatic;
 mod files;
 mod participants;
 pub(crate) mod pem;
@@ -17,7 +18,7 @@ mod stream;
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -298,9 +299,31 @@ struct Flags<'a> {
     speech: Speech,
     /// All URLs of the plane.
     urls: Vec<&'a String>,
+    automatic: Option<&'a SelfSigning<'a>>,
+}
+
+/// Where and for what self-signed certificates are issued.
+struct SelfSigning<'a> {
+    data_dir: &'a Path,
+    advertised: Vec<&'a String>,
+    years: u16,
 }
 
 impl Flags<'_> {
+    fn self_signed(&self, automatic: &SelfSigning<'_>, has_cluster: bool) -> Result<Paths> {
+        let (prefix, years) = (self.prefix, automatic.years);
+        ensure!(
+            self.trusted.is_none() && !self.asks_for_certificates && self.common_names.is_empty() && !has_cluster,
+            "--{prefix}auto-tls cannot verify callers, but another flag such as --{prefix}trusted-ca-file or \
+             --{prefix}client-cert-auth requires that: give --{prefix}cert-file and --{prefix}key-file"
+        );
+        ensure!((1..=1000).contains(&years), "--self-signed-cert-validity is {years}: give 1 to 1000 years");
+        tracing::warn!("--{prefix}auto-tls encrypts {} connections, but does not authenticate them", self.role.name());
+        let dir = automatic.data_dir.join("fixtures").join(self.role.name());
+        automatic::provide(&dir, prefix, &[&self.urls[..], &automatic.advertised].concat(), years)
+            .with_context(|| format!("--{prefix}auto-tls: cannot create a certificate in {}", dir.display()))
+    }
+
     fn open(&self, cluster: Option<&String>, participants: &Arc<Participants>) -> Result<Plane> {
         let prefix = self.prefix;
         let speaks_tls = self.urls.iter().any(|url| mode_of(self.mode, url) != Mode::Disabled);
@@ -310,9 +333,18 @@ impl Flags<'_> {
         {
             bail!("the {} URL {url:?} asks for TLS, --{prefix}tls-mode disables it: make them agree", self.role.name());
         }
+        let rule = Rule {
+            role: self.role,
+            cluster: cluster.cloned(),
+            common_names: self.common_names.to_vec(),
+            participants: (self.role == Role::Client).then(|| participants.clone()),
+        };
         let (cert, key) = match (self.cert, self.key) {
             (Some(cert), Some(key)) => (cert, key),
             (None, None) if !speaks_tls => return Ok(Plane::plain(self.role)),
+            (None, None) if let Some(automatic) = self.automatic => {
+                return Plane::open(rule, first, self.self_signed(automatic, cluster.is_some())?, self.speech.clone());
+            }
             (None, None) => {
                 bail!("the {} port speaks TLS: give --{prefix}cert-file and --{prefix}key-file", self.role.name())
             }
@@ -329,12 +361,6 @@ impl Flags<'_> {
             tracing::warn!("--{prefix}cert-file has no effect: no {} URL begins with https://", self.role.name());
             return Ok(Plane::plain(self.role));
         }
-        let rule = Rule {
-            role: self.role,
-            cluster: cluster.cloned(),
-            common_names: self.common_names.to_vec(),
-            participants: (self.role == Role::Client).then(|| participants.clone()),
-        };
         let paths = Paths { prefix, cert: cert.clone(), key: key.clone(), trusted: self.trusted.clone() };
         Plane::open(rule, first, paths, self.speech.clone())
     }
@@ -350,10 +376,13 @@ pub(crate) struct ListenUrls<'a> {
     pub client: Vec<&'a String>,
     pub peer: Vec<&'a String>,
     pub admin: Vec<&'a String>,
+    /// The URLs that clients are told to use.
+    pub advertised: Vec<&'a String>,
 }
 
 impl Tls {
-    pub(crate) fn open(tls: &TlsArgs, urls: ListenUrls<'_>) -> Result<Tls> {
+    pub(crate) fn open(tls: &TlsArgs, urls: ListenUrls<'_>, data_dir: &Path) -> Result<Tls> {
+        let automatic = SelfSigning { data_dir, advertised: urls.advertised, years: tls.self_signed_cert_validity };
         let cluster = tls.tls_cluster.as_ref();
         let client = Flags {
             role: Role::Client,
@@ -366,6 +395,7 @@ impl Tls {
             mode: tls.client_tls_mode,
             speech: Speech::with_clients(tls)?,
             urls: urls.client,
+            automatic: tls.auto_tls.then_some(&automatic),
         };
         let peer = Flags {
             role: Role::Peer,
@@ -378,6 +408,7 @@ impl Tls {
             mode: tls.peer_tls_mode,
             speech: Speech::newest(false),
             urls: urls.peer,
+            automatic: tls.peer_auto_tls.then_some(&automatic),
         };
         let admin = Flags {
             role: Role::Admin,
@@ -390,6 +421,7 @@ impl Tls {
             mode: tls.admin_tls_mode,
             speech: Speech::newest(true),
             urls: urls.admin,
+            automatic: None,
         };
         let participants = Arc::default();
         Ok(Tls {

@@ -39,6 +39,8 @@ pub enum Table {
     History = 10,
     /// Parts of a backup that is being uploaded.
     RestoreParts = 11,
+    /// The active CORRUPT alarms.
+    CorruptAlarms = 20,
 }
 
 /// All entries at one applied index. A clone is O(1).

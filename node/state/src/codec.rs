@@ -79,6 +79,11 @@ impl Command {
                 put_u64(out, *member);
                 put_flags(out, [*is_raised]);
             }
+            Command::CorruptAlarm { alarm, is_raised } => {
+                out.put_u8(60);
+                alarm.put(out);
+                put_flags(out, [*is_raised]);
+            }
             Command::LeaseGrant { id, ttl } => {
                 out.put_u8(7);
                 put_i64(out, *id);
@@ -155,6 +160,11 @@ impl Command {
                 let member = get_u64(input, "alarm member")?;
                 let [is_raised] = get_flags(input, "alarm flags")?;
                 Command::Alarm { member, is_raised }
+            }
+            60 => {
+                let alarm = crate::CorruptAlarm::get(input)?;
+                let [is_raised] = get_flags(input, "alarm flags")?;
+                Command::CorruptAlarm { alarm, is_raised }
             }
             7 => Command::LeaseGrant { id: get_i64(input, "lease")?, ttl: get_i64(input, "ttl")? },
             8 => Command::LeaseRevoke { id: get_i64(input, "lease")? },

@@ -39,6 +39,11 @@ pub enum Command {
         member: u64,
         is_raised: bool,
     },
+    /// Raises or clears a CORRUPT alarm.
+    CorruptAlarm {
+        alarm: crate::CorruptAlarm,
+        is_raised: bool,
+    },
     /// Keeps a write until it is decided on.
     KeepWrite(PendingWrite),
     /// Executes or drops it.
@@ -90,6 +95,7 @@ impl Command {
             | Command::BumpRevision { .. }
             | Command::ClusterVersion(_)
             | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
             | Command::Configure(_)
             | Command::RegisterEpoch { .. }
             | Command::DecideWrite(_)
@@ -117,6 +123,7 @@ impl Command {
             | Command::BumpRevision { .. }
             | Command::ClusterVersion(_)
             | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
             | Command::Configure(_)
             | Command::RegisterEpoch { .. }
             | Command::DecideWrite(_)

@@ -53,6 +53,9 @@ pub enum StateError {
     /// An alarm that was raised stands against what grows.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
+    /// An administrator has raised the CORRUPT alarm.
+    #[error("etcdserver: corrupt cluster")]
+    Corrupt,
     /// More alarms than [`crate::machine::ALARMS_MAX`].
     #[error("etcdserver: too many alarms are raised: lower some first")]
     TooManyAlarms,
@@ -148,6 +151,7 @@ impl StateError {
             StateError::TooManyLeases => "etcdserver: too many leases: revoke some first",
             StateError::LeaderChanged => "etcdserver: leader changed",
             StateError::NoSpace => "etcdserver: mvcc: database space exceeded",
+            StateError::Corrupt => "etcdserver: corrupt cluster",
             StateError::TooManyAlarms => "etcdserver: too many alarms are raised: lower some first",
             StateError::SettingTooLong => "etcdserver: too many settings, or too long ones",
             StateError::KeyLocked(_) => "etcdserver: key is locked by a transaction",

@@ -71,6 +71,7 @@ pub mod catalog;
 pub mod cluster_version;
 pub mod codec;
 pub mod command;
+mod corruption;
 pub mod error;
 pub mod guard;
 mod hash;
@@ -104,6 +105,7 @@ pub use command::{
     Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range, SortOrder, SortTarget, Txn,
     TxnOp,
 };
+pub use corruption::{AlarmOrigin, CorruptAlarm};
 pub use error::StateError;
 pub use guard::{Fence, Guard, RequestId};
 pub use history::RestoreStamp;

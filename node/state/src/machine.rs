@@ -379,6 +379,9 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
     if let Err(refused) = command.validate(Limits { may_replace_keys, ..Limits::APPLY }) {
         return (Err(refused), Vec::new());
     }
+    if command.obeys_write_protection() && state.catalog.is_write_protected() {
+        return (Err(StateError::Corrupt), Vec::new());
+    }
     if command.grows() && !state.alarms.is_empty() {
         return (Err(StateError::NoSpace), Vec::new());
     }
@@ -391,6 +394,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
             return (Ok(Response::Nothing { revision: state.revision }), Vec::new());
         }
         Command::Alarm { member, is_raised } => return (state.set_alarm(*member, *is_raised), Vec::new()),
+        Command::CorruptAlarm { alarm, is_raised } => return (state.set_corrupt_alarm(*alarm, *is_raised), Vec::new()),
         Command::Configure(changes) => return (state.configure(changes), Vec::new()),
         Command::Transaction(command) => return state.transaction(command),
         Command::RegisterEpoch { follows, epoch } => {
@@ -423,6 +427,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
         | Command::Restore(_)
         | Command::ClusterVersion(_)
         | Command::Alarm { .. }
+        | Command::CorruptAlarm { .. }
         | Command::Configure(_)
         | Command::Transaction(_)
         | Command::RegisterEpoch { .. }

@@ -53,6 +53,7 @@ impl Command {
             | Command::Restore(_)
             | Command::ClusterVersion(_)
             | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
             | Command::DecideWrite(_)
             | Command::Audit { .. }
             | Command::LeaseGrant { .. }

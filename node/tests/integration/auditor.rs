@@ -4,7 +4,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::{Cluster, http, until};
+use crate::corruption::corrupt_alarm;
+use crate::websocket::JsonSocket;
 use bytes::Bytes;
+use quorate_proto::etcdserverpb::{MemberRemoveRequest, MoveLeaderRequest};
 use quorate_state::snapshot::{CHUNK_BYTES, ChunkHeader, Restorer, decode};
 use quorate_state::{Machine, RestoredMachine};
 
@@ -123,6 +126,41 @@ async fn a_member_whose_state_went_its_own_way_without_a_sound_is_named() {
     cluster.run(odd, "existing");
     let told = until("it is named", || async { violation(&cluster, "divergence").await }).await;
     assert!(told.ends_with(&format!("the state of {id:x} differs from that of the others")), "{told}");
+    assert_quarantined_until_removed(&cluster, odd, id).await;
+}
+
+async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64) {
+    let (diverged, sound) = (&cluster.members[odd], &cluster.members[(odd + 1) % 3]);
+    until("it refuses reads", || async {
+        diverged.get("k1").await.err().filter(|error| error.message().contains("CORRUPT"))
+    })
+    .await;
+    until("it is not ready", || async { http(diverged.client_address(), "/readyz").filter(|(code, _)| *code == 503) })
+        .await;
+    assert_eq!(corrupt_alarm(diverged, "GET", 0).await["alarms"][0]["memberID"], id.to_string());
+
+    // A disarmed alarm returns, and ends a watch that began in the meantime.
+    let mut watch = until("a watch begins", || async {
+        corrupt_alarm(diverged, "DEACTIVATE", id).await;
+        JsonSocket::watch(diverged).await
+    })
+    .await;
+    until("the alarm returns", || async { corrupt_alarm(diverged, "GET", 0).await.get("alarms").map(drop) }).await;
+    sound.put_surely("a", "the others still serve").await;
+    assert_eq!(watch.read().await["error"]["code"], 14);
+
+    until("it is made the leader", || async {
+        cluster.members[cluster.leader().await]
+            .maintenance()
+            .move_leader(MoveLeaderRequest { target_id: id })
+            .await
+            .ok()
+    })
+    .await;
+    until("it steps down", || async { (cluster.leader().await != odd).then_some(()) }).await;
+    until("it is removed", || async { sound.cluster().member_remove(MemberRemoveRequest { id }).await.ok() }).await;
+    until("the alarm clears", || async { corrupt_alarm(sound, "GET", 0).await.get("alarms").is_none().then_some(()) })
+        .await;
 }
 
 /// Planted in one member of three: it answers before it has what its client has seen.

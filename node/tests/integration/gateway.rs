@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use http_body_util::BodyExt;
+use quorate_proto::admin::v1::ConfigureRequest;
 use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::transport::Endpoint;
@@ -101,4 +102,26 @@ async fn a_replication_error_arrives_before_the_deadline_and_names_the_replicas(
     let response = response.await;
     assert!(response.body().to_string().contains("the write is committed"), "{response:?}");
     assert!(response.headers().contains_key("quorate-acked"), "{response:?}");
+}
+
+#[tokio::test]
+async fn registers_and_transactions_have_routes() {
+    let cluster = ready().await;
+    let member = &cluster.members[0];
+    let call = async |route, request: Value| post(member, route, &[], &request.to_string()).await.into_body();
+    call("register/write", json!({"key": "cg==", "value": "eA=="})).await;
+    assert_eq!(call("register/read", json!({"key": "cg=="})).await["value"], "eA==");
+
+    let mut socket = TcpStream::connect(member.client_address()).unwrap();
+    write!(socket, "POST /v3/transactions/watch HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK");
+    let settings = [("participant/a".to_owned(), format!("http://{}", member.client_address()))].into();
+    member.admin().configure(ConfigureRequest { settings }).await.unwrap();
+    let shares = json!({"shares": [{"participant": "a", "operations": [{"request_put": {"key": "Yg=="}}]}]});
+    let id = call("transactions/execute", shares.clone()).await["id"].take();
+    assert_eq!(call("transactions/get", json!({"id": id})).await["state"], "COMMITTED");
+    assert!(lines.any(|line| line.contains("COMMITTED")));
+    call("maintenance/alarm", json!({"action": "ACTIVATE", "alarm": "CORRUPT"})).await;
+    assert_eq!(call("transactions/execute", shares).await["message"], "etcdserver: corrupt cluster");
 }

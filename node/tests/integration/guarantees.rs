@@ -25,20 +25,20 @@ const EXECUTE: &str = "quorate.v1.Transactions/Execute";
 
 /// The gRPC method, its gateway path, and the guarantees that hold. Every other header is refused by name. A path without
 /// `POLICY` needs only a majority, and one without `LOCKS` does not write the key that it names.
-const PATHS: &[(&str, Option<&str>, &[&str])] = &[
-    ("etcdserverpb.KV/Put", Some("v3/kv/put"), ALL),
-    ("etcdserverpb.KV/DeleteRange", Some("v3/kv/deleterange"), ALL),
-    ("etcdserverpb.KV/Txn", Some("v3/kv/txn"), ALL),
-    (EXECUTE, None, &[FENCE, SESSION, POLICY, LOCKS]),
-    ("etcdserverpb.KV/Compact", Some("v3/kv/compaction"), &[SESSION]),
-    ("etcdserverpb.Lease/LeaseGrant", Some("v3/lease/grant"), &[]),
-    ("etcdserverpb.Lease/LeaseRevoke", Some("v3/lease/revoke"), &[]),
-    ("v3lockpb.Lock/Lock", Some("v3/lock/lock"), &[]),
-    ("v3lockpb.Lock/Unlock", Some("v3/lock/unlock"), &[]),
-    ("v3electionpb.Election/Campaign", Some("v3/election/campaign"), &[]),
-    ("v3electionpb.Election/Proclaim", Some("v3/election/proclaim"), &[]),
-    ("v3electionpb.Election/Resign", Some("v3/election/resign"), &[]),
-    ("quorate.v1.Register/Write", None, &[]),
+const PATHS: &[(&str, &str, &[&str])] = &[
+    ("etcdserverpb.KV/Put", "v3/kv/put", ALL),
+    ("etcdserverpb.KV/DeleteRange", "v3/kv/deleterange", ALL),
+    ("etcdserverpb.KV/Txn", "v3/kv/txn", ALL),
+    (EXECUTE, "v3/transactions/execute", &[FENCE, SESSION, POLICY, LOCKS]),
+    ("etcdserverpb.KV/Compact", "v3/kv/compaction", &[SESSION]),
+    ("etcdserverpb.Lease/LeaseGrant", "v3/lease/grant", &[]),
+    ("etcdserverpb.Lease/LeaseRevoke", "v3/lease/revoke", &[]),
+    ("v3lockpb.Lock/Lock", "v3/lock/lock", &[]),
+    ("v3lockpb.Lock/Unlock", "v3/lock/unlock", &[]),
+    ("v3electionpb.Election/Campaign", "v3/election/campaign", &[]),
+    ("v3electionpb.Election/Proclaim", "v3/election/proclaim", &[]),
+    ("v3electionpb.Election/Resign", "v3/election/resign", &[]),
+    ("quorate.v1.Register/Write", "v3/register/write", &[]),
 ];
 
 fn unique() -> u64 {
@@ -231,7 +231,7 @@ async fn every_write_path_keeps_or_refuses_every_guarantee() {
     let cluster = DegradedCluster::start().await;
     for &(method, gateway, kept) in PATHS {
         for (route, &guarantee) in
-            [method].into_iter().chain(gateway).flat_map(|route| ALL.iter().map(move |one| (route, one)))
+            [method, gateway].into_iter().flat_map(|route| ALL.iter().map(move |one| (route, one)))
         {
             println!("{route} with {guarantee}");
             let cell = cluster.cell(method, route).await;

@@ -1,13 +1,10 @@
 //! `etcdserverpb.Maintenance`.
 
-use std::collections::BTreeSet;
-
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_raft::RoleName;
 use quorate_raft::types::MemberId;
-use quorate_state::{Command, Feature};
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::backup;
@@ -21,65 +18,6 @@ impl Api {
     fn current_header(&self) -> Option<pb::ResponseHeader> {
         Some(self.header(self.handle().overview().revision()))
     }
-
-    /// What stands against growth: by a person's word, and by the room there is.
-    pub(crate) fn alarms(&self) -> Vec<pb::AlarmMember> {
-        let handle = self.handle();
-        let mut members: BTreeSet<u64> = handle.overview().alarms().collect();
-        if handle.fullness().is_here() {
-            members.insert(handle.identity().member_id.0);
-        }
-        if handle.fullness().is_at_leader() {
-            members.extend(handle.status().raft.leader.map(|leader| leader.0));
-        }
-        members.into_iter().map(no_space).collect()
-    }
-
-    /// For the member asked, if none is named.
-    async fn raise(&self, member_id: u64, alarm: i32) -> Result<Vec<pb::AlarmMember>, Status> {
-        match pb::AlarmType::try_from(alarm) {
-            Ok(pb::AlarmType::Nospace) => {}
-            Ok(pb::AlarmType::Corrupt) => return Err(status::unimplemented("raising the alarm CORRUPT by hand")),
-            Ok(pb::AlarmType::None) | Err(_) => {
-                return Err(Status::invalid_argument("etcdserver: alarm: name the kind of alarm to raise, NOSPACE"));
-            }
-        }
-        let member = if member_id == 0 { self.handle().identity().member_id.0 } else { member_id };
-        if !self.handle().status().raft.committed_config.config.contains(MemberId(member)) {
-            return Err(status::member_not_found());
-        }
-        let view = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let feature = Feature::RaisedAlarms;
-        view.require(feature)
-            .map_err(|_| status::not_all_members_can("raising an alarm", feature, view.cluster_version()))?;
-        self.set_alarm(member, true).await?;
-        Ok(vec![no_space(member)])
-    }
-
-    /// Gives what stood. The one that follows from the size goes by itself.
-    async fn lower(&self, member_id: u64, alarm: i32) -> Result<Vec<pb::AlarmMember>, Status> {
-        if alarm == i32::from(pb::AlarmType::Corrupt) {
-            return Ok(Vec::new());
-        }
-        let own = self.handle().identity().member_id.0;
-        let member = if member_id == 0 { own } else { member_id };
-        let view = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let is_raised = view.alarms().any(|raised| raised == member);
-        if is_raised {
-            self.set_alarm(member, false).await?;
-        }
-        let stood = is_raised || (member == own && self.handle().fullness().is_here());
-        Ok(if stood { vec![no_space(member)] } else { Vec::new() })
-    }
-
-    async fn set_alarm(&self, member: u64, is_raised: bool) -> Result<(), Status> {
-        let applied = self.handle().propose(&Command::Alarm { member, is_raised }).await.map_err(status::of_call)?;
-        applied.outcome.map(drop).map_err(status::of_state)
-    }
-}
-
-fn no_space(member_id: u64) -> pb::AlarmMember {
-    pb::AlarmMember { member_id, alarm: pb::AlarmType::Nospace.into() }
 }
 
 #[tonic::async_trait]
@@ -91,10 +29,13 @@ impl Maintenance for Api {
             if request.get_ref().action() == AlarmAction::Get { ForLearner::Allowed } else { ForLearner::Refused };
         self.admit(request.metadata(), for_learner)?;
         let pb::AlarmRequest { action, member_id, alarm } = request.into_inner();
+        let kind = pb::AlarmType::try_from(alarm).map_err(|_| {
+            Status::invalid_argument(format!("etcdserver: alarm {alarm} is unknown: use NOSPACE or CORRUPT"))
+        })?;
         let alarms = match AlarmAction::try_from(action) {
-            Ok(AlarmAction::Get) => self.alarms(),
-            Ok(AlarmAction::Activate) => self.raise(member_id, alarm).await?,
-            Ok(AlarmAction::Deactivate) => self.lower(member_id, alarm).await?,
+            Ok(AlarmAction::Get) => self.alarms(kind),
+            Ok(AlarmAction::Activate) => self.raise_alarm(member_id, kind).await?,
+            Ok(AlarmAction::Deactivate) => self.disarm_alarm(member_id, kind).await?,
             Err(_) => return Err(Status::invalid_argument("etcdserver: unknown alarm action")),
         };
         Ok(Response::new(pb::AlarmResponse { header: self.current_header(), alarms }))
@@ -108,7 +49,9 @@ impl Maintenance for Api {
         if status.raft.leader.is_none() {
             errors.push(status::NO_LEADER.to_owned());
         }
-        errors.extend(self.alarms().iter().map(|alarm| format!("memberID:{} alarm:NOSPACE ", alarm.member_id)));
+        for alarm in self.alarms(pb::AlarmType::None) {
+            errors.push(format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name()));
+        }
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.header(overview.revision())),
             version: ETCD_VERSION.to_owned(),

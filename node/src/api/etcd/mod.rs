@@ -1,5 +1,6 @@
 //! The services of etcd's v3 API.
 
+mod alarms;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod election;

@@ -19,7 +19,7 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, code_in};
-use crate::api::middleware::gateway;
+use crate::api::middleware::{gateway, quarantine};
 use crate::api::request::headers;
 use crate::replica::handle::Shared;
 use crate::tls::CallRights;
@@ -76,8 +76,7 @@ pub(crate) struct Gated {
     pub routes: Routes,
     pub calls: Arc<CallCounts>,
     pub shared: Arc<Shared>,
-    /// Of a request to the JSON gateway.
-    pub json_bytes_max: usize,
+    pub gateway: Arc<gateway::GatewayOptions>,
 }
 
 /// All that an answer given now can hold: the state is published before anybody is answered from them.
@@ -126,6 +125,9 @@ impl Service<Request<Body>> for Gated {
         if let Some(refusal) = headers::refusal(request.uri().path(), request.headers()) {
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
+        if let Some(refusal) = quarantine::refusal(&self.shared, request.uri().path()) {
+            return Box::pin(std::future::ready(Ok(refusal.into_http())));
+        }
         // Who does not compress itself is not made to pay for it, as in etcd: most libraries name all encodings they know.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
@@ -144,6 +146,7 @@ impl Service<Request<Body>> for Gated {
             {
                 answer.headers_mut().insert(headers::SESSION, token);
             }
+            answer = quarantine::guard_stream(shared, uri.path(), answer);
             let code = code_in(answer.headers());
             Ok(match (call, code) {
                 (None, _) => answer,

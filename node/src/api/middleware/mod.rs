@@ -9,5 +9,7 @@ pub(crate) mod gate;
 pub(crate) mod gateway;
 mod inbound;
 mod outbound;
+pub(crate) mod quarantine;
 pub(crate) mod schema;
+pub(crate) mod server;
 pub(crate) mod write_coalescing;

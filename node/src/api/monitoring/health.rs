@@ -13,6 +13,7 @@ use quorate_proto::health::v1::{HealthCheckRequest, HealthCheckResponse};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
+use crate::api::middleware::quarantine;
 use crate::api::{Api, is_learner};
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
@@ -85,6 +86,9 @@ async fn why_not_ready(api: &Api) -> Option<String> {
     }
     if let Some(reason) = why_no_voter(&status) {
         return Some(reason.to_owned());
+    }
+    if quarantine::applies(&api.handle().shared) {
+        return Some(quarantine::REASON.to_owned());
     }
     match tokio::time::timeout(PROBE_LIMIT, api.handle().linearizable_overview()).await {
         Ok(Ok(_)) => None,

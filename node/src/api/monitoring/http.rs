@@ -8,6 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, get, on, options};
+use quorate_proto::etcdserverpb::AlarmType;
 use serde_json::{Value, json};
 
 use crate::api::middleware::{gate, gateway};
@@ -108,6 +109,7 @@ async fn one_of_livez(State(api): State<Api>, Path(name): Path<String>, paramete
 async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
     let rot = api.handle().disk().rot_open();
     let rot = (rot > 0).then(|| format!("{rot} files of the log are damaged and not repaired yet"));
+    let rot = rot.or_else(|| api.is_corrupt().then(|| "alarm activated: CORRUPT".to_owned()));
     one_of("readyz", &name, [readyz_checks(&api), vec![("data_corruption", rot)]].concat(), &parameters)
 }
 
@@ -124,7 +126,9 @@ fn one_of(what: &str, name: &str, mut checks: Vec<Check>, parameters: &Parameter
 
 /// etcd's form: no alarm, and a linearizable read at the time of asking, unless `serializable=true`.
 async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
-    let reason = if !api.alarms().is_empty() && !has(&parameters, "exclude", "NOSPACE") {
+    let reason = if api.is_corrupt() && !has(&parameters, "exclude", "CORRUPT") {
+        Some("ALARM CORRUPT".to_owned())
+    } else if !api.alarms(AlarmType::Nospace).is_empty() && !has(&parameters, "exclude", "NOSPACE") {
         Some("ALARM NOSPACE".to_owned())
     } else if has(&parameters, "serializable", "true") {
         driver(&api)

@@ -7,8 +7,10 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::register_server::Register;
 use quorate_raft::types::MemberId;
 use quorate_register::{Done, FixedQuorum, Tag, Task, Unreached, VALUE_BYTES_MAX, check_key};
+use quorate_state::StateError;
 use tonic::{Request, Response, Status};
 
+use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::features::registers::{RegisterCallError, surplus_quorums};
 
@@ -86,6 +88,9 @@ impl Register for Api {
         if value.len() > VALUE_BYTES_MAX {
             let why = format!("value has {} bytes: use at most {VALUE_BYTES_MAX}", value.len());
             return Err(Status::invalid_argument(why));
+        }
+        if self.is_corrupt() {
+            return Err(status::of_state(StateError::Corrupt));
         }
         let (Done::Written { tag: written, held_by }, epoch) = self.call_register(Task::Write { key, value }).await?
         else {

@@ -177,6 +177,7 @@ pub(crate) fn of_state(error: StateError) -> Status {
         | StateError::TooManyLeases
         | StateError::TooManyPendingWrites
         | StateError::TooManySessions => Code::ResourceExhausted,
+        StateError::Corrupt => Code::DataLoss,
         StateError::RolledBack => Code::Aborted,
         StateError::NotAllMembersCan
         | StateError::LeaseExists

@@ -50,6 +50,7 @@ const NO_BBOLT: &str = "there is no bbolt file";
 const NO_V2: &str = "there is no v2 API";
 const NO_TRACING: &str = "there is no tracing";
 const HASHES: &str = "data from disks and peers is always verified by checksums";
+const AUDITS: &str = "members compare their data every --audit-interval";
 const ONE_CERTIFICATE: &str =
     "--peer-cert-file is used in both directions: issue it for server and client authentication";
 const NO_REVOCATION: &str = "revocation lists are not supported: issue short-lived certificates, or rotate the CA";
@@ -129,25 +130,21 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("client-crl-file", "", NO_REVOCATION),
     refused("client-cert-allowed-hostname", "", "restrict callers with --client-cert-allowed-cn"),
     same("trusted-ca-file", ""),
-    switch(refused("auto-tls", "false", "automatic certificates are not supported: give --cert-file and --key-file")),
+    switch(same("auto-tls", "refused together with flags that verify client certificates")),
     same("peer-cert-file", ""),
     same("peer-key-file", ""),
     switch(same("peer-client-cert-auth", "members always show certificates where they speak TLS")),
     same("peer-trusted-ca-file", ""),
     same("peer-cert-allowed-cn", ""),
     refused("peer-cert-allowed-hostname", "", "restrict callers with --peer-cert-allowed-cn"),
-    switch(refused(
-        "peer-auto-tls",
-        "false",
-        "automatic certificates are not supported: give --peer-cert-file and --peer-key-file",
-    )),
+    switch(same("peer-auto-tls", "refused together with flags that verify peer certificates")),
     refused("peer-client-cert-file", "", ONE_CERTIFICATE),
     refused("peer-client-key-file", "", ONE_CERTIFICATE),
     switch(moot("peer-skip-client-san-verification", "false", "the addresses in a caller's certificate do not matter")),
-    moot("self-signed-cert-validity", "1", "automatic certificates are not supported"),
+    same("self-signed-cert-validity", ""),
     refused("peer-crl-file", "", NO_REVOCATION),
     same("cipher-suites", "applies to TLS 1.2 only"),
-    moot("cors", "", "cross-origin requests are always refused"),
+    same("cors", "no origin is allowed when not given; also applies to WebSocket"),
     refused("host-whitelist", "*", "the Host header is not checked: require client certificates"),
     same("tls-min-version", "between members it is always TLS1.3"),
     same("tls-max-version", ""),
@@ -176,9 +173,9 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("proxy-read-timeout", "0", "proxy mode is not supported"),
     moot("feature-gates", "InitialCorruptCheck=true|CompactHashCheck=true", "there are no gates"),
     switch(moot("initial-corrupt-check", "true|false", HASHES)),
-    moot("corrupt-check-time", "0s", HASHES),
+    moot("corrupt-check-time", "0s", AUDITS),
     switch(moot("compact-hash-check-enabled", "true|false", HASHES)),
-    moot("compact-hash-check-time", "1m|1m0s", HASHES),
+    moot("compact-hash-check-time", "1m|1m0s", AUDITS),
     switch(moot("enable-lease-checkpoint", "false", "the remaining TTL is always saved once half of it has passed")),
     switch(moot(
         "enable-lease-checkpoint-persist",

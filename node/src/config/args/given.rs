@@ -161,12 +161,10 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
     Ok(given)
 }
 
-/// Why a flag that is refused elsewhere asks for nothing beside the others. etcd warns of the first two as well.
+/// Why a flag that is refused elsewhere asks for nothing beside the others.
 fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str> {
     let given = |name: &str| values.get(name).map(|value| value.text.trim()).filter(|text| !text.is_empty());
     match name {
-        "auto-tls" if boolean(text) == Some(true) => given("cert-file").map(|_| "--cert-file is given"),
-        "peer-auto-tls" if boolean(text) == Some(true) => given("peer-cert-file").map(|_| "--peer-cert-file is given"),
         "wal-dir" => given("data-dir")
             .filter(|dir| Path::new(text).starts_with(dir))
             .map(|_| "the log lies in --data-dir anyway"),

@@ -8,6 +8,7 @@ pub(crate) mod units;
 mod yaml;
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -72,6 +73,9 @@ pub struct Args {
     /// The same under another name of etcd's
     #[arg(long, value_delimiter = ',', hide = true)]
     pub listen_client_http_urls: Vec<String>,
+    /// Origins of the web pages that may call the JSON gateway, such as https://app.example.com, or * for all [default: none]
+    #[arg(long, value_delimiter = ',', value_name = "ORIGINS")]
+    pub cors: Vec<String>,
     /// Peer URLs that other members use for this member [default: its URLs in --initial-cluster, or --listen-peer-urls]
     #[arg(long, value_delimiter = ',')]
     pub initial_advertise_peer_urls: Vec<String>,
@@ -185,6 +189,10 @@ pub struct Args {
     pub notify_socket: Option<String>,
 }
 
+/// The etcd release that members report. Clients enable features according to it.
+pub const ETCD_VERSION: &str = "3.7.3";
+static VERSION_AS_ETCD: LazyLock<String> =
+    LazyLock::new(|| format!("Version: {ETCD_VERSION}\nQuorate Version: {}", env!("CARGO_PKG_VERSION")));
 /// Who has this token was given none.
 pub(crate) const TOKEN_DEFAULT: &str = "quorate-cluster";
 /// An entry of the log holds one request and more.
@@ -218,7 +226,11 @@ impl Args {
     }
 
     fn read(words: Vec<String>, around: &Around<'_>) -> Result<Args, Error> {
-        let command = Args::command();
+        let mut command = Args::command();
+        // Installers and test frameworks parse the output of `etcd --version`.
+        if words.first().is_some_and(|program| std::path::Path::new(program).ends_with("etcd")) {
+            command = command.display_name("etcd").version(VERSION_AS_ETCD.as_str());
+        }
         let given = given::collect(&command, words, around)?;
         let matches = command.try_get_matches_from(&given.line).map_err(|error| given.explain(error))?;
         let mut args = Args::from_arg_matches(&matches)?;
@@ -235,6 +247,17 @@ impl Args {
 
     /// Leaves out what etcd has and this program has not, where a member serves well without it, and says so.
     fn make_do(&mut self) {
+        let tls = &self.tls;
+        for (prefix, is_automatic, file) in
+            [("", tls.auto_tls, &tls.cert_file), ("peer-", tls.peer_auto_tls, &tls.peer_cert_file)]
+        {
+            if is_automatic && file.is_some() {
+                self.remarks.push(format!("--{prefix}auto-tls has no effect: --{prefix}cert-file is given"));
+            }
+        }
+        for origin in self.cors.extract_if(.., |origin| origin != "*" && !origin.contains("://")) {
+            self.remarks.push(format!("--cors: {origin:?} has no effect: write an origin as https://HOST[:PORT]"));
+        }
         if self.max_request_bytes > REQUEST_BYTES_MAX {
             let asked = std::mem::replace(&mut self.max_request_bytes, REQUEST_BYTES_MAX);
             let remark =
@@ -298,8 +321,9 @@ impl Args {
             client: self.listen_client_urls.iter().chain(&self.listen_metrics_urls).collect(),
             peer: self.listen_peer_urls.iter().collect(),
             admin: self.listen_admin_urls.iter().collect(),
+            advertised: self.advertise_client_urls.iter().collect(),
         };
-        Tls::open(&self.tls, urls)
+        Tls::open(&self.tls, urls, &self.data_dir)
     }
 
     pub(crate) fn log_options(&self, boot_nonce: u64) -> quorate_log::Options {

@@ -193,7 +193,6 @@ fn what_is_refused_names_itself_its_value_and_a_remedy() {
         (&["--client-cert-auth=yes"][..], &["--client-cert-auth", "\"yes\"", "true"][..]),
         (&["--log-level=inf"], &["--log-level", "\"inf\"", "warn"]),
         (&["--wal-dir=/fast"], &["--wal-dir=/fast is refused", "--data-dir"]),
-        (&["--auto-tls"], &["--auto-tls=true", "--cert-file"]),
         (&["--client-crl-file=x"], &["--client-crl-file=x", "short-lived"]),
         (&["--discovery=https://d/1"], &["--discovery=https://d/1", "--initial-cluster"]),
         (&["--listen-client-url=http://h:1"], &["--listen-client-url", "--listen-client-urls"]),

@@ -60,8 +60,8 @@ fn the_grpc_reference_is_current() {
     let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).expect("valid descriptors");
     let mut body = String::from(
         "Members serve these services in addition to [etcd's](etcd-compatibility.md): `quorate.admin.v1` on the admin port, and \
-         `quorate.v1` on the client port.\nThe linked files document the message fields. There is no server reflection; give protoc or \
-         grpcurl the import path `node/proto/proto`.\n",
+         `quorate.v1` on the client port.\nThe linked files document the message fields. Members support server reflection; give \
+         protoc the import path `node/proto/proto`.\n",
     );
     let stream = |is_streaming: bool| if is_streaming { "stream of " } else { "" };
     for service in pool.services().filter(|service| service.full_name().starts_with("quorate.")) {

@@ -53,8 +53,8 @@ fn visit(kind: &MessageDescriptor, value: &mut Value, visitor: ScalarVisitor) ->
 
 fn normalize(field: &FieldDescriptor, value: &mut Value) -> FieldResult<()> {
     let Value::String(text) = value else { return Ok(()) };
-    // Some encoders break Base64 into lines.
-    if text.contains(['\r', '\n']) {
+    // Some encoders break Base64 into lines. Text, such as a password, must stay as it is.
+    if field.kind() != Kind::String && text.contains(['\r', '\n']) {
         text.retain(|letter| !matches!(letter, '\r' | '\n'));
     }
     // The deserializer would treat an unknown name as the default, which can invert a comparison.

@@ -36,19 +36,13 @@ pub(crate) async fn asked(
     account: &Arc<ClientAccount>,
 ) -> Result<impl Stream<Item = GrpcFrame> + Send + use<>, Status> {
     let (kind, is_single) = (method.input(), !method.is_client_streaming());
-    let bytes_max = if is_single { json_bytes_max } else { PART_BYTES_MAX };
-    let memory = account.open(BudgetKind::Requests);
-    let mut objects =
-        JsonObjects { body, read: BytesMut::new(), looked_at: 0, place: JsonPlace::default(), bytes_max, memory };
-    let first = match objects.next().await? {
-        Some(json) => message(&kind, &json)?,
-        None => grpc_frame(&DynamicMessage::new(kind.clone())),
-    };
+    let mut objects = JsonObjects::new(body, message_bytes_max(method, json_bytes_max), account);
+    let first = objects.next_message(&kind).await?.unwrap_or_else(|| grpc_frame(&DynamicMessage::new(kind.clone())));
     // curl has said all that it will say, and waits for events. Nor does a slip at the end stop what is watched already.
     let stays_open = method.full_name() == WATCH;
     let rest = stream::unfold((!is_single).then_some((objects, kind)), move |state| async move {
         let (mut objects, kind) = state?;
-        let next = objects.next().await.and_then(|json| json.map(|json| message(&kind, &json)).transpose());
+        let next = objects.next_message(&kind).await;
         match next {
             Ok(Some(frame)) => Some((Ok(Frame::data(frame)), Some((objects, kind)))),
             Ok(None) | Err(_) if stays_open => std::future::pending().await,
@@ -59,8 +53,12 @@ pub(crate) async fn asked(
     Ok(stream::once(async { Ok(Frame::data(first)) }).chain(rest))
 }
 
+pub(super) fn message_bytes_max(method: &MethodDescriptor, json_bytes_max: usize) -> usize {
+    if method.is_client_streaming() { PART_BYTES_MAX } else { json_bytes_max }
+}
+
 /// JSON objects that follow each other in a body. Each byte is looked at once, however small the parts are in which it comes.
-struct JsonObjects {
+pub(super) struct JsonObjects {
     body: Body,
     read: BytesMut,
     looked_at: usize,
@@ -101,6 +99,16 @@ impl JsonPlace {
 }
 
 impl JsonObjects {
+    pub(super) fn new(body: Body, bytes_max: usize, account: &Arc<ClientAccount>) -> JsonObjects {
+        let memory = account.open(BudgetKind::Requests);
+        JsonObjects { body, read: BytesMut::new(), looked_at: 0, place: JsonPlace::default(), bytes_max, memory }
+    }
+
+    /// The next object as a gRPC frame.
+    pub(super) async fn next_message(&mut self, kind: &MessageDescriptor) -> Result<Option<Bytes>, Status> {
+        self.next().await?.map(|json| message(kind, &json)).transpose()
+    }
+
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             while let Some(byte) = self.read.get(self.looked_at) {

@@ -5,7 +5,9 @@
 
 mod fields;
 pub(crate) mod from_json;
+mod origin;
 pub(crate) mod to_json;
+mod websocket;
 
 use std::sync::Arc;
 
@@ -13,6 +15,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, 
 use bytes::{Buf, Bytes, BytesMut};
 use futures::future::poll_fn;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use http::request::Parts;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
@@ -83,6 +86,13 @@ pub(crate) const CALLS: &[(&str, &str)] = &[
     ("election/leader", "v3electionpb.Election/Leader"),
     ("election/observe", "v3electionpb.Election/Observe"),
     ("election/resign", "v3electionpb.Election/Resign"),
+    ("register/read", "quorate.v1.Register/Read"),
+    ("register/write", "quorate.v1.Register/Write"),
+    ("transactions/execute", "quorate.v1.Transactions/Execute"),
+    ("transactions/get", "quorate.v1.Transactions/Get"),
+    ("transactions/list", "quorate.v1.Transactions/List"),
+    ("transactions/watch", "quorate.v1.Transactions/Watch"),
+    ("transactions/resolve", "quorate.v1.Transactions/Resolve"),
 ];
 /// How grpc-gateway's callers name headers of the call itself.
 const OF_CALL: &str = "grpc-metadata-";
@@ -94,74 +104,87 @@ pub(crate) fn method(uri: &Uri) -> Option<&'static str> {
     CALLS.iter().find(|(known, _)| *known == path).map(|(_, method)| *method)
 }
 
-/// Carries a call out and answers it in JSON. The time that `Grpc-Timeout` allows begins now: the server counts it as well, and would end the
-/// call with what only gRPC understands.
-pub(crate) fn carry(
-    gated: Gated,
-    method: &'static str,
-    request: Request<Body>,
-) -> impl Future<Output = Response<Body>> + Send + 'static {
-    let within =
-        request.headers().get(headers::GRPC_TIMEOUT).and_then(|value| headers::grpc_timeout(value.to_str().ok()?));
-    let end = within.map(tokio::time::sleep);
-    async move {
-        let answering = call(gated, method, request);
-        let answered = match end {
-            None => answering.await,
-            Some(end) => tokio::select! {
-                biased;
-                answered = answering => answered,
-                () = end => Err(Status::deadline_exceeded("it took longer than Grpc-Timeout allows")),
-            },
-        };
-        answered.unwrap_or_else(|refused| refusal(&refused))
-    }
+#[derive(Debug)]
+pub(crate) struct GatewayOptions {
+    /// The largest request.
+    pub json_bytes_max: usize,
+    pub allowed_origins: Vec<String>,
 }
 
-async fn call(mut gated: Gated, method: &'static str, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let (mut parts, body) = request.into_parts();
-    if parts.method != Method::POST {
-        let why = refused_json(&Status::unimplemented("call it by POST"));
-        return Ok(answer_with(StatusCode::METHOD_NOT_ALLOWED, why));
+/// Executes a call and answers it in JSON.
+pub(crate) async fn carry(gated: Gated, method: &'static str, request: Request<Body>) -> Response<Body> {
+    let is_websocket = websocket::is_requested(request.headers());
+    let trust = match origin::check(&gated.gateway.allowed_origins, request.headers(), is_websocket) {
+        Ok(trust) => trust,
+        Err(refused) => return refusal(&refused),
+    };
+    let cors = origin::response_headers(request.headers());
+    let response = match *request.method() {
+        _ if is_websocket => websocket::upgrade(gated, method, request, trust),
+        Method::POST => post(gated, method, request).await,
+        Method::OPTIONS if !cors.is_empty() => Ok(Response::default()),
+        _ => Ok(answer_with(StatusCode::METHOD_NOT_ALLOWED, refused_json(&Status::unimplemented("call it by POST")))),
+    };
+    let mut response = response.unwrap_or_else(|refused| refusal(&refused));
+    response.headers_mut().extend(cors);
+    response
+}
+
+async fn post(gated: Gated, method: &str, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let (parts, body) = request.into_parts();
+    let call = GatewayCall::admit(gated, method, parts)?;
+    let requests =
+        from_json::asked(body, &call.method, call.gated.gateway.json_bytes_max, call.memory.account()).await?;
+    call.send(Body::new(StreamBody::new(requests))).await
+}
+
+/// A gRPC call that has its memory, but no request messages yet.
+struct GatewayCall {
+    gated: Gated,
+    method: MethodDescriptor,
+    parts: Parts,
+    memory: Arc<CallMemory>,
+}
+
+impl GatewayCall {
+    fn admit(gated: Gated, name: &str, mut parts: Parts) -> Result<GatewayCall, Status> {
+        let method = described(name)?;
+        let client =
+            ClientContext { wants_json: !method.is_server_streaming(), ..ClientContext::of(&parts.extensions)? };
+        let memory = CallMemory::admit(&client.account, budget_of(&method), &parts.headers)?;
+        parts.extensions.insert(client);
+        parts.uri = Uri::try_from(format!("/{name}")).map_err(|error| Status::internal(error.to_string()))?;
+        (parts.method, parts.version, parts.headers) = (Method::POST, Version::HTTP_2, headers_of_call(&parts.headers));
+        Ok(GatewayCall { gated, method, parts, memory })
     }
-    // A page of any site could write to a member that its reader can reach.
-    if parts.headers.contains_key(header::ORIGIN) {
-        return Err(Status::permission_denied("browsers may not call from pages of other sites: nothing was done"));
-    }
-    let described = described(method)?;
-    let client =
-        ClientContext { wants_json: !described.is_server_streaming(), ..ClientContext::of(&parts.extensions)? };
-    let memory = CallMemory::admit(&client.account, budget_of(&described), &parts.headers)?;
-    let asked = from_json::asked(body, &described, gated.json_bytes_max, &client.account).await?;
-    parts.extensions.insert(client);
-    let mut call = Request::new(Body::new(StreamBody::new(asked)));
-    *call.method_mut() = Method::POST;
-    *call.uri_mut() = Uri::try_from(format!("/{method}")).map_err(|error| Status::internal(error.to_string()))?;
-    *call.version_mut() = Version::HTTP_2;
-    *call.headers_mut() = headers_of_call(&parts.headers);
-    *call.extensions_mut() = parts.extensions;
-    let Ok(()) = poll_fn(|context| gated.poll_ready(context)).await;
-    let Ok(answer) = gated.call(call).await;
-    if let Some(refused) = Status::from_header_map(answer.headers()).filter(|status| status.code() != Code::Ok) {
-        return Err(refused);
-    }
-    if described.is_server_streaming() {
-        streaming_response(answer.into_body(), described.output(), memory, gated.shared).await
-    } else {
-        unary_response(answer, described.output(), memory).await
+
+    async fn send(self, requests: Body) -> Result<Response<Body>, Status> {
+        let GatewayCall { mut gated, method, parts, memory } = self;
+        let Ok(()) = poll_fn(|context| gated.poll_ready(context)).await;
+        let Ok(answer) = gated.call(Request::from_parts(parts, requests)).await;
+        if let Some(refused) = Status::from_header_map(answer.headers()).filter(|status| status.code() != Code::Ok) {
+            return Err(refused);
+        }
+        if method.is_server_streaming() {
+            streaming_response(answer.into_body(), &method, memory, gated.shared).await
+        } else {
+            unary_response(answer, method.output(), memory).await
+        }
     }
 }
 
 /// One line per message. An error before the first message becomes the HTTP status, and a later one becomes the last line.
 async fn streaming_response(
     body: Body,
-    kind: MessageDescriptor,
+    method: &MethodDescriptor,
     memory: Arc<CallMemory>,
     shared: Arc<Shared>,
 ) -> Result<Response<Body>, Status> {
     let stopping = async move { shared.left().await };
-    let mut answers = to_json::answers(body, kind, memory.account().clone()).boxed();
-    let first = answers.next().await.transpose()?;
+    let mut answers = to_json::answers(body, method.output(), memory.account().clone()).boxed();
+    // This watch sends no confirmation, so only the HTTP status shows that it has begun.
+    let is_silent = method.full_name() == "quorate.v1.Transactions.Watch";
+    let first = if is_silent { None } else { answers.next().await.transpose()? };
     // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member stops.
     let rest = stream::unfold(Some((answers, Box::pin(stopping))), |state| async move {
         let (mut answers, mut stopping) = state?;
@@ -292,6 +315,14 @@ mod tests {
     fn every_path_stands_for_a_method_that_is_there() {
         for (path, method) in CALLS {
             assert!(described(method).is_ok(), "{path}: {method}");
+        }
+        let is_public =
+            |name: &str| name.contains("pb.") || name.ends_with(".Register") || name.ends_with(".Transactions");
+        for service in TYPES.services().filter(|service| is_public(service.full_name())) {
+            for method in service.methods().filter(|method| method.name() != "RangeStream") {
+                let name = format!("{}/{}", service.full_name(), method.name());
+                assert!(CALLS.iter().any(|(_, routed)| *routed == name), "{name} has no route");
+            }
         }
         assert_eq!(method(&Uri::from_static("/v3/kv/put")), Some("etcdserverpb.KV/Put"));
         assert_eq!(method(&Uri::from_static("/v3/kv")), None);

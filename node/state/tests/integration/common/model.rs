@@ -190,6 +190,7 @@ impl Model {
             Command::Alarm { .. } if self.cluster_version < ClusterVersion::new(0, 1) => {
                 Err(StateError::NotAllMembersCan)
             }
+            Command::CorruptAlarm { .. } => panic!("the CORRUPT alarm is tested with real members"),
             Command::Alarm { member, is_raised } => {
                 self.alarms.retain(|raised| raised != member);
                 self.alarms.extend(is_raised.then_some(*member));

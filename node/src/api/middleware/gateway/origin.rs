@@ -1,0 +1,48 @@
+//! Decides which web pages may call the gateway. Without this check, any site could use a member that its visitor can reach.
+
+use http::{HeaderMap, HeaderValue, header};
+use tonic::Status;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum OriginTrust {
+    /// Not a web page, or one that `--cors` names.
+    Full,
+    /// A page that only `--cors=*` allows. It must not act with the visitor's cookie.
+    WithoutCookies,
+}
+
+pub(super) fn check(allowed: &[String], headers: &HeaderMap, is_websocket: bool) -> Result<OriginTrust, Status> {
+    if !headers.contains_key(header::ORIGIN) {
+        return Ok(OriginTrust::Full);
+    }
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let origin = text(header::ORIGIN);
+    // Some WebSocket libraries send the server's own address. From a browser, that would be DNS rebinding, because a member
+    // serves no pages. A page cannot change the user agent of a WebSocket handshake.
+    let is_library = is_websocket
+        && origin.split_once("://").is_some_and(|(_, host)| host.trim_end_matches('/') == text(header::HOST))
+        && !text(header::USER_AGENT).starts_with("Mozilla/");
+    if is_library || allowed.iter().any(|listed| listed.trim_end_matches('/').eq_ignore_ascii_case(origin)) {
+        Ok(OriginTrust::Full)
+    } else if allowed.iter().any(|listed| listed == "*") {
+        Ok(OriginTrust::WithoutCookies)
+    } else {
+        Err(Status::permission_denied(format!(
+            "browsers may not call from pages of other sites: nothing was done. To allow the origin {origin:?}, add it to --cors"
+        )))
+    }
+}
+
+/// The CORS headers for a request that passed [`check`].
+pub(super) fn response_headers(request: &HeaderMap) -> HeaderMap {
+    let Some(origin) = request.get(header::ORIGIN) else { return HeaderMap::new() };
+    let mut headers = HeaderMap::from_iter([
+        (header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone()),
+        (header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST")),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*")),
+    ]);
+    if let Some(names) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names.clone());
+    }
+    headers
+}

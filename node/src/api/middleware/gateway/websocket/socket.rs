@@ -1,0 +1,122 @@
+//! A WebSocket whose buffers are small or charged to the client's budget.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{Sink, SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::io::{ReaderStream, StreamReader};
+use tonic::{Code, Status};
+
+use crate::system::memory::budget::{BudgetExhausted, Reservation};
+
+const READ_BYTES: usize = 2 << 10;
+/// Longer messages are fragmented, so that the library never holds a copy of a whole response.
+const FRAGMENT_BYTES: usize = 16 << 10;
+/// The charge for an idle socket.
+pub(super) const BUFFER_BYTES: usize = 2 * FRAGMENT_BYTES;
+/// The header and mask of a control frame.
+const CONTROL_OVERHEAD_BYTES: usize = 6;
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The payloads of text and binary messages. Polling it also answers pings.
+pub(super) type SocketMessages = BoxStream<'static, Result<Bytes, Status>>;
+
+pub(super) struct SocketWriter {
+    sink: Pin<Box<dyn Sink<Message, Error = Error> + Send>>,
+    is_inside_message: bool,
+}
+
+/// `memory` grows with the largest message received, as the library's buffer does.
+pub(super) async fn open(
+    connection: Upgraded,
+    message_bytes_max: usize,
+    memory: Reservation,
+) -> (SocketMessages, SocketWriter) {
+    let (reader, writer) = tokio::io::split(TokioIo::new(connection));
+    let buffered = Arc::new(AtomicUsize::new(0));
+    let received = buffered.clone();
+    let reader = StreamReader::new(ReaderStream::with_capacity(reader, READ_BYTES).map(move |chunk| {
+        let chunk = chunk?;
+        memory.grow_to(2 * (received.fetch_add(chunk.len(), Relaxed) + chunk.len())).map_err(io::Error::other)?;
+        Ok::<_, io::Error>(chunk)
+    }));
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(BUFFER_BYTES)
+        .max_frame_size(Some(message_bytes_max))
+        .max_message_size(Some(message_bytes_max));
+    let socket = WebSocketStream::from_raw_socket(tokio::io::join(reader, writer), Role::Server, Some(config)).await;
+    let (sink, stream) = socket.split();
+    let messages = stream.filter_map(move |message| {
+        std::future::ready(match message {
+            Ok(message @ (Message::Text(_) | Message::Binary(_))) => {
+                buffered.store(0, Relaxed);
+                Some(Ok(message.into_data()))
+            }
+            // A control frame can arrive between the fragments of a message.
+            Ok(control) => {
+                buffered.store(buffered.load(Relaxed).saturating_sub(control.len() + CONTROL_OVERHEAD_BYTES), Relaxed);
+                None
+            }
+            Err(error) => Some(Err(status_of(error))),
+        })
+    });
+    (messages.boxed(), SocketWriter { sink: Box::pin(sink), is_inside_message: false })
+}
+
+fn status_of(error: Error) -> Status {
+    match error {
+        Error::Capacity(error) => Status::resource_exhausted(format!("WebSocket: {error}: send smaller requests")),
+        Error::Io(error) => match error.downcast::<BudgetExhausted>() {
+            Ok(exhausted) => exhausted.into(),
+            Err(error) => Status::unavailable(error.to_string()),
+        },
+        error => Status::invalid_argument(error.to_string()),
+    }
+}
+
+impl SocketWriter {
+    /// Sends the next part of a text message.
+    pub(super) async fn send(&mut self, mut part: Bytes, ends_message: bool) -> Result<(), Status> {
+        loop {
+            let fragment = part.split_to(part.len().min(FRAGMENT_BYTES));
+            let kind = if self.is_inside_message { Data::Continue } else { Data::Text };
+            self.is_inside_message = !(ends_message && part.is_empty());
+            let frame = Frame::message(fragment, OpCode::Data(kind), !self.is_inside_message);
+            self.sink.send(Message::Frame(frame)).await.map_err(status_of)?;
+            if part.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(super) async fn ping(&mut self) -> Result<(), Status> {
+        self.sink.send(Message::Ping(Bytes::new())).await.map_err(status_of)
+    }
+
+    /// Sends a close frame. The text of an error precedes it, unless another message is incomplete.
+    pub(super) async fn close(&mut self, error: Option<(Code, String)>) -> Result<(), Status> {
+        let code = match error {
+            None => CloseCode::Normal,
+            Some((Code::Unavailable, _)) => CloseCode::Away,
+            Some(_) => CloseCode::Policy,
+        };
+        if let Some((_, text)) = error.filter(|_| !self.is_inside_message) {
+            self.send(text.into(), true).await?;
+        }
+        self.sink.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await.map_err(status_of)
+    }
+}

@@ -1,0 +1,54 @@
+//! Keeps a member from serving data that the auditor has found to differ from the majority's.
+
+use std::sync::Arc;
+
+use futures::StreamExt;
+use http::{HeaderMap, Response};
+use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::replica::handle::Shared;
+
+pub(crate) const REASON: &str = "etcdserver: this member has a CORRUPT alarm, because its data differs from the majority's: use another member, and replace this one";
+
+/// What an administrator needs to inspect and replace the member.
+const STILL_SERVED: [&str; 8] = [
+    "/etcdserverpb.Cluster/",
+    "/etcdserverpb.Auth/Authenticate",
+    "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/MoveLeader",
+    "/etcdserverpb.Maintenance/Status",
+    "/grpc.",
+    "/quorate.admin.",
+];
+/// Streams of data that have no end.
+const ENDLESS: [&str; 3] =
+    ["/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe", "/quorate.v1.Transactions/Watch"];
+
+pub(crate) fn applies(shared: &Shared) -> bool {
+    shared.state.overview().catalog().is_quarantined(shared.identity.member_id.0)
+}
+
+/// The code is `UNAVAILABLE`, so that clients try another member.
+pub(super) fn refusal(shared: &Shared, path: &str) -> Option<Status> {
+    (applies(shared) && !STILL_SERVED.iter().any(|served| path.starts_with(served)))
+        .then(|| Status::unavailable(REASON))
+}
+
+/// Ends an open stream instead of sending more data once the member is quarantined.
+pub(super) fn guard_stream(shared: Arc<Shared>, path: &str, response: Response<Body>) -> Response<Body> {
+    if !ENDLESS.contains(&path) || response.headers().contains_key(Status::GRPC_STATUS) {
+        return response;
+    }
+    let check = move |frame| {
+        if !applies(&shared) {
+            return frame;
+        }
+        let mut trailers = HeaderMap::new();
+        Status::unavailable(REASON).add_header(&mut trailers).map(|()| Frame::trailers(trailers))
+    };
+    response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).map(check))))
+}

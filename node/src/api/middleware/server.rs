@@ -1,0 +1,115 @@
+//! Serves HTTP/1 and HTTP/2 on accepted connections. tonic's own server cannot upgrade a connection to WebSocket.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::{Request, Response, Version};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::transport::server::Connected;
+use tower::ServiceExt;
+use tracing::Instrument;
+
+use super::authority::Tolerant;
+use super::budgeted::expose_rights;
+use super::gate::{Gated, is_grpc};
+use super::gateway;
+use crate::api::KEEPALIVE_EVERY;
+use crate::api::request::headers;
+use crate::system::memory::budget::{BudgetKind, ClientAccount};
+use crate::tls::AcceptedConnections;
+
+/// Far above what clients open. Without a limit, memory stays allocated after a burst.
+const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
+/// All metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
+const METADATA_BYTES_MAX: u32 = 1 << 20;
+/// Flow control windows that a large value does not have to wait for.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Calls that a client canceled before the member accepted them. After a pause of one second, the default of 20 would close a
+/// busy connection with all its watches and leases.
+const PENDING_RESETS_MAX: usize = 4_096;
+
+/// The listener's shutdown waits until every clone is dropped. HTTP/1 requests carry one for an upgraded connection to keep.
+#[derive(Clone, Debug)]
+pub(super) struct ShutdownGuard(watch::Receiver<()>);
+
+/// Serves until `leave` completes and the last connection is closed. A connection is refused unless `connection_bytes` fit its budget.
+pub(crate) async fn serve_on(
+    incoming: AcceptedConnections,
+    routes: Gated,
+    connection_bytes: usize,
+    leave: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let shutdown = watch::Sender::new(());
+    let mut incoming = Box::pin(incoming.take_until(leave));
+    while let Some(accepted) = incoming.next().await {
+        let account = ClientAccount::new(routes.shared.memory.budgets().clone());
+        if let (Ok(stream), Ok(memory)) = (accepted, account.reserve(BudgetKind::Connections, connection_bytes)) {
+            let stream = Tolerant::new(stream, routes.calls.clone(), memory);
+            tokio::spawn(serve_connection(stream, routes.clone(), ShutdownGuard(shutdown.subscribe())));
+        }
+    }
+    drop(incoming);
+    shutdown.send_replace(());
+    shutdown.closed().await;
+    Ok(())
+}
+
+async fn serve_connection(stream: Tolerant, routes: Gated, guard: ShutdownGuard) {
+    let (client, mut shutdown) = (stream.connect_info(), guard.0.clone());
+    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(client.clone());
+        if request.version() == Version::HTTP_11 {
+            request.extensions_mut().insert(guard.clone());
+        }
+        let span = tracing::debug_span!("request", path = request.uri().path());
+        Box::pin(respond(routes.clone(), expose_rights(request.map(Body::new))).instrument(span))
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new());
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .keep_alive_interval(KEEPALIVE_EVERY)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+        .max_header_list_size(METADATA_BYTES_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(None);
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let ended = tokio::select! {
+        ended = &mut connection => ended,
+        _ = shutdown.changed() => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!("a connection failed: {error}");
+    }
+}
+
+/// Applies the `grpc-timeout` header to the time until the response begins.
+async fn respond(routes: Gated, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    let timeout =
+        request.headers().get(headers::GRPC_TIMEOUT).and_then(|value| headers::grpc_timeout(value.to_str().ok()?));
+    let Some(timeout) = timeout else { return routes.oneshot(request).await };
+    let is_grpc = is_grpc(request.headers());
+    tokio::time::timeout(timeout, routes.oneshot(request)).await.unwrap_or_else(|_| {
+        Ok(if is_grpc {
+            Status::cancelled("Timeout expired").into_http()
+        } else {
+            gateway::refusal(&Status::deadline_exceeded("it took longer than Grpc-Timeout allows"))
+        })
+    })
+}

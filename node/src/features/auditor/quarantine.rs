@@ -1,0 +1,88 @@
+//! Turns the state hashes of an audit into CORRUPT alarms.
+//!
+//! A member is quarantined only if a majority of the voters agrees on another hash, so an audit never stops the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_raft::types::{MemberId, Membership};
+use quorate_state::{AlarmOrigin, Command, CorruptAlarm, Feature};
+
+use super::RoundAnswer;
+use crate::replica::handle::Handle;
+use crate::transport::frame::AuditAnswer;
+
+type StateHashes = BTreeMap<MemberId, u64>;
+
+/// The members that are quarantined after this round. Without new evidence, a member stays as it was.
+fn decide(config: &Membership, hashes: &StateHashes, before: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
+    let votes = |hash| config.voters.iter().filter(|voter| hashes.get(voter) == Some(hash)).count();
+    let agreed = hashes.values().find(|hash| 2 * votes(hash) > config.voters.len());
+    let differs = |member: &MemberId| match (hashes.get(member), agreed) {
+        (Some(own), Some(agreed)) => own != agreed,
+        _ => before.contains(member),
+    };
+    config.members.keys().copied().filter(differs).collect()
+}
+
+/// Failures are left to the next round.
+pub(super) async fn update(handle: &Handle, answers: &[RoundAnswer]) {
+    let (state, config) = (handle.overview(), handle.status().raft.committed_config.config.clone());
+    if state.require(Feature::CorruptAlarm).is_err() {
+        return;
+    }
+    let hash = |(member, _, answer): &RoundAnswer| match answer {
+        AuditAnswer::Seen { state_hash, .. } => Some((*member, (*state_hash)?)),
+        _ => None,
+    };
+    let hashes: StateHashes = answers.iter().filter_map(hash).collect();
+    let origin = AlarmOrigin::Auditor;
+    let before = state
+        .catalog()
+        .corrupt_alarms()
+        .filter(|alarm| alarm.origin == origin)
+        .map(|alarm| MemberId(alarm.member))
+        .collect();
+    let after = decide(&config, &hashes, &before);
+    for member in after.symmetric_difference(&before) {
+        let (alarm, is_raised) = (CorruptAlarm { member: member.0, origin }, after.contains(member));
+        if handle
+            .propose(&Command::CorruptAlarm { alarm, is_raised })
+            .await
+            .is_ok_and(|applied| applied.outcome.is_ok())
+        {
+            tracing::warn!(%member, "the auditor {} a CORRUPT alarm", if is_raised { "raised" } else { "cleared" });
+        }
+    }
+    // A leader would pass its state on in snapshots, and expire leases according to it.
+    let is_sound = |voter: &&MemberId| hashes.contains_key(voter) && !after.contains(voter);
+    if after.contains(&handle.identity().member_id)
+        && let Some(successor) = config.voters.iter().find(is_sound)
+        && let Err(error) = handle.transfer(*successor).await
+    {
+        tracing::warn!(%successor, "this member has a CORRUPT alarm, but cannot transfer leadership: {error}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_of_voters_quarantines_or_releases_a_member() {
+        let mut config = Membership::default();
+        config.voters.extend([1, 2, 3].map(MemberId));
+        config.members.extend([1, 2, 3, 4].map(|id| (MemberId(id), Default::default())));
+        let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<BTreeSet<_>>();
+        // The hashes of three voters and a learner; 0 is no answer.
+        for (hashes, before, after) in [
+            ([7, 5, 5, 8], &[][..], &[1, 4][..]),
+            ([7, 5, 0, 5], &[], &[]),
+            ([7, 5, 6, 0], &[1], &[1]),
+            ([0, 5, 5, 5], &[1, 2], &[1]),
+            ([0, 0, 0, 0], &[9], &[]),
+        ] {
+            let answered = (1..).map(MemberId).zip(hashes).filter(|(_, hash)| *hash != 0).collect();
+            assert_eq!(decide(&config, &answered, &ids(before)), ids(after), "{hashes:?}");
+        }
+    }
+}

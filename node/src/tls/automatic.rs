@@ -1,0 +1,90 @@
+//! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They encrypt connections, but authenticate nobody.
+
+use std::collections::BTreeSet;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
+
+use anyhow::Result;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use time::{Duration, OffsetDateTime};
+
+use super::files::Paths;
+use super::{Facts, unix_seconds};
+use crate::system::durable_file::write_durably;
+
+const RENEW_BEFORE: Duration = Duration::days(30);
+
+/// Returns the certificate in `dir`. Issues a new one if it is missing, expires soon, or lacks a host of `urls`.
+pub(super) fn provide(dir: &Path, prefix: &'static str, urls: &[&String], years: u16) -> Result<Paths> {
+    let paths = Paths { prefix, cert: dir.join("cert.pem"), key: dir.join("key.pem"), trusted: None };
+    let host = |url: &&String| Some(url.parse::<http::Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned());
+    let hosts: BTreeSet<String> = urls.iter().filter_map(host).collect();
+    if paths.key.exists() && check(&paths.cert, &hosts).is_ok() {
+        return Ok(paths);
+    }
+    let (key, mut request) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(Vec::from_iter(hosts))?);
+    let now = OffsetDateTime::now_utc();
+    (request.not_before, request.not_after) = (now - Duration::HOUR, now + Duration::days(365) * years);
+    request.distinguished_name.push(rcgen::DnType::CommonName, "quorate");
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    // A crash must not leave the old certificate beside the new key.
+    write_durably(&paths.cert, b"")?;
+    write_durably(&paths.key, key.serialize_pem().as_bytes())?;
+    write_durably(&paths.cert, request.self_signed(&key)?.pem().as_bytes())?;
+    Ok(paths)
+}
+
+fn check(path: &Path, hosts: &BTreeSet<String>) -> Result<()> {
+    let certificate = CertificateDer::from_pem_file(path)?;
+    anyhow::ensure!(Facts::of(&certificate)?.not_after > unix_seconds() + RENEW_BEFORE.whole_seconds());
+    let parsed = ParsedCertificate::try_from(&certificate)?;
+    for host in hosts {
+        rustls::client::verify_server_name(&parsed, &ServerName::try_from(host.as_str())?)?;
+    }
+    Ok(())
+}
+
+/// Accepts the certificate of any peer that holds its key.
+#[derive(Debug)]
+pub(super) struct UnverifiedPeers(pub WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for UnverifiedPeers {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
