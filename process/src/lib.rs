@@ -21,6 +21,15 @@ pub fn prepare() {
     }
 }
 
+/// Lowers the CPU priority of this thread, and of the threads and processes that it starts. On a busy core it keeps
+/// about a tenth of the time. Only Linux has priorities per thread; elsewhere this does nothing.
+pub fn lower_thread_priority() {
+    if cfg!(target_os = "linux") {
+        // A sandbox may forbid it.
+        let _ = rustix::process::nice(10);
+    }
+}
+
 /// How many files and connections this process may have open. None: as many as the machine.
 pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current

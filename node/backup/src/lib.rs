@@ -10,6 +10,7 @@ mod bolt;
 pub mod directory;
 mod extension;
 mod file;
+mod key_hash;
 mod pages;
 mod records;
 mod replay;
@@ -19,9 +20,10 @@ mod save;
 
 pub use extension::{BackupExtension, BackupOrigin};
 pub use file::{BackupError, BackupFile, Living, SavedVersion};
+pub use key_hash::KeyHash;
 pub use records::{Backup, STORAGE_VERSION};
 pub use restore::{RestoreOptions, Restored, lease_warning, restore};
-pub use save::{Contents, file_name, save, write};
+pub use save::{Contents, file_name, save, save_with_progress, write};
 
 /// The fuzzing entry point: whatever the reader accepts must install as a state that survives a checkpoint.
 ///

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use quorate_client::Connection;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -14,7 +15,6 @@ use quorate_proto::etcdserverpb::response_op::Response as AnswerOf;
 use quorate_proto::quorate::v1::BumpRevisionRequest;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_state::KeyValue;
-use tonic::transport::Channel;
 
 use crate::file::Living;
 use crate::restore::{RestoreOptions, batches, count_keys};
@@ -34,7 +34,7 @@ const LEASE_ENDED: &str = "requested lease not found";
 
 /// Returns the revision after the last write.
 pub async fn replay(
-    channel: &Channel,
+    channel: &Connection,
     living: &Living<'_>,
     options: RestoreOptions,
     mut sent: impl FnMut(usize),
@@ -75,7 +75,7 @@ fn put(kv: KeyValue) -> pb::PutRequest {
     pb::PutRequest { key: kv.key, value: kv.value, lease: kv.lease, ..Default::default() }
 }
 
-async fn bump(channel: &Channel, revision: i64) -> Result<()> {
+async fn bump(channel: &Connection, revision: i64) -> Result<()> {
     // An interrupted restore has raised it already.
     if count_keys(channel).await?.header.is_some_and(|header| header.revision >= revision) {
         return Ok(());
@@ -85,7 +85,7 @@ async fn bump(channel: &Channel, revision: i64) -> Result<()> {
     bumped.map(drop).context("cannot raise the revision; with --bump-revision 0, all clients must be restarted instead")
 }
 
-async fn grant(channel: Channel, id: i64, ttl: i64) -> Result<()> {
+async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {
     let (client, request) = (LeaseClient::new(channel), pb::LeaseGrantRequest { id, ttl });
     patiently(async || match client.clone().lease_grant(request).await {
         Err(refused) if refused.message().contains(LEASE_EXISTS) => Ok(tonic::Response::new(Default::default())),
@@ -103,7 +103,7 @@ fn size_of_put(put: &pb::PutRequest) -> usize {
 
 /// Writes these keys, and nothing else than these keys: unless it is to overwrite, none may be there. Gives the revision afterwards.
 async fn write(
-    channel: &Channel,
+    channel: &Connection,
     leases: &BTreeMap<i64, i64>,
     overwrite: bool,
     batch: Vec<pb::PutRequest>,

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use prost::Message;
+use quorate_client::Connection;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, RangeResponse};
@@ -14,7 +15,6 @@ use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_proto::quorate::v1::{InstallRequest, ReadRegisterRequest, StageRequest, WriteRegisterRequest};
 use tokio::time::{Duration, Instant};
-use tonic::transport::Channel;
 use tonic::{Code, Response};
 
 use crate::file::{BackupError, BackupFile, Living};
@@ -56,11 +56,12 @@ pub struct RestoreOptions {
 /// # Errors
 /// The cluster has data and `overwrite` is not set, the file is damaged, or the cluster refuses or fails for a minute.
 pub async fn restore(
-    channel: Channel,
+    channel: impl Into<Connection>,
     file: &BackupFile,
     options: RestoreOptions,
     mut progress: impl FnMut(usize, usize),
 ) -> Result<Restored> {
+    let channel = channel.into();
     let living = file.living()?;
     ensure!(!living.is_empty(), "there is no key in the file: nothing was restored");
     if !options.overwrite {
@@ -102,13 +103,13 @@ pub fn lease_warning(leases: usize) -> Option<String> {
     })
 }
 
-pub(crate) async fn count_keys(channel: &Channel) -> Result<RangeResponse> {
+pub(crate) async fn count_keys(channel: &Connection) -> Result<RangeResponse> {
     let every = Bytes::from_static(&[0]);
     let all = RangeRequest { key: every.clone(), range_end: every, count_only: true, ..Default::default() };
     patiently(async || KvClient::new(channel.clone()).range(all.clone()).await).await
 }
 
-async fn refuse_keys(channel: &Channel) -> Result<()> {
+async fn refuse_keys(channel: &Connection) -> Result<()> {
     let count = count_keys(channel).await?.count;
     ensure!(
         count == 0,
@@ -118,7 +119,7 @@ async fn refuse_keys(channel: &Channel) -> Result<()> {
 }
 
 struct Upload<'a> {
-    channel: Channel,
+    channel: Connection,
     lease: i64,
     file: &'a BackupFile,
     options: RestoreOptions,

@@ -8,15 +8,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_client::Connection;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use ring::digest::{self, SHA256};
 use time::OffsetDateTime;
 use tokio::time::timeout;
-use tonic::transport::Channel;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
+use crate::extension::BackupOrigin;
 use crate::file::{BackupError, BackupFile};
+use crate::key_hash::KeyHash;
 use crate::records::Backup;
 
 /// A member that is frozen never ends.
@@ -24,12 +27,18 @@ pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 /// At the end of a file's name until it is whole.
 pub const UNFINISHED: &str = ".part";
 const WRITE_BYTES: usize = 1 << 20;
+/// One large flush at the end would stall the log of a member on the same disk.
+const FLUSH_BYTES: usize = 8 << 20;
 
 /// What a backup has. Clusters whose backups have the same checksum have the same keys and values, whatever their revisions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub keys: usize,
     pub revision: i64,
+    pub key_hash: KeyHash,
+    /// Whether there is nothing to restore.
+    pub is_empty: bool,
+    pub origin: Option<BackupOrigin>,
     checksum: u64,
     versions: u64,
     bytes: u64,
@@ -44,9 +53,10 @@ impl Contents {
     /// What reading it meets.
     pub fn of(file: &BackupFile) -> Result<Contents, BackupError> {
         let living = file.living()?;
-        let mut checksum = 0;
-        for version in living.versions() {
+        let (mut checksum, mut key_hash) = (0, KeyHash::default());
+        for version in living.keys() {
             let version = version?;
+            key_hash = key_hash.with(&version);
             let mut pair = digest::Context::new(&SHA256);
             pair.update(&(version.key.len() as u64).to_le_bytes());
             pair.update(&version.key);
@@ -56,13 +66,24 @@ impl Contents {
             checksum ^= u64::from_le_bytes(begin);
         }
         let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());
-        Ok(Contents { keys, revision, checksum, versions, bytes: file.size_bytes(), warnings: file.warnings() })
+        let (is_empty, origin) = (living.is_empty(), file.extension().origin.clone());
+        Ok(Contents {
+            keys,
+            revision,
+            key_hash,
+            is_empty,
+            origin,
+            checksum,
+            versions,
+            bytes: file.size_bytes(),
+            warnings: file.warnings(),
+        })
     }
 }
 
 impl fmt::Display for Contents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Contents { keys, revision, checksum, versions, bytes, warnings: _ } = self;
+        let Contents { keys, revision, checksum, versions, bytes, .. } = self;
         write!(
             f,
             "{keys} keys at revision {revision}, checksum {checksum:016x} ({versions} versions, {} kB)",
@@ -84,8 +105,22 @@ pub fn file_name(begin: &str, now: OffsetDateTime) -> String {
 ///
 /// # Errors
 /// The member refuses or ends, or the file cannot be written.
-pub async fn save(channel: Channel, path: &Path, consistency: &str) -> Result<Contents> {
-    publish(path, fetch(channel, &partial(path), consistency).await)
+pub async fn save(channel: impl Into<Connection>, path: &Path, consistency: &str) -> Result<Contents> {
+    save_with_progress(channel.into(), path, consistency, |_, _| {}).await
+}
+
+/// Like [`save`]. `progress` receives the bytes received and the total.
+///
+/// # Errors
+/// See [`save`].
+pub async fn save_with_progress(
+    channel: Connection,
+    path: &Path,
+    consistency: &str,
+    progress: impl FnMut(u64, u64),
+) -> Result<Contents> {
+    let (fetched, path) = (fetch(channel, &partial(path), consistency, progress).await, path.to_owned());
+    tokio::task::spawn_blocking(move || publish(&path, fetched)).await?
 }
 
 /// Like [`save`], for a backup that was made in this process.
@@ -94,10 +129,10 @@ pub async fn save(channel: Channel, path: &Path, consistency: &str) -> Result<Co
 /// The file cannot be written.
 pub fn write(backup: &Backup, path: &Path) -> Result<Contents> {
     let written = create(&partial(path)).and_then(|mut file| {
-        backup.pieces(WRITE_BYTES).try_for_each(|piece| file.write_all(&piece))?;
-        file.sync_all()
+        backup.pieces(WRITE_BYTES).try_for_each(|piece| file.append(&piece))?;
+        file.finish()
     });
-    publish(path, written.context("it cannot be written"))
+    publish(path, written.map(|()| None).context("it cannot be written"))
 }
 
 fn partial(path: &Path) -> PathBuf {
@@ -115,11 +150,12 @@ pub fn reserve(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Verifies the partial file and renames it, or removes it.
-fn publish(path: &Path, written: Result<()>) -> Result<Contents> {
+/// Verifies the partial file and renames it, or removes it. `written` has the source's key hash, if it sent one.
+fn publish(path: &Path, written: Result<Option<String>>) -> Result<Contents> {
     let unfinished = partial(path);
-    let contents = written.and_then(|()| Ok(Contents::of(&BackupFile::open(&unfinished, false)?)?));
-    let contents = contents.and_then(|contents| {
+    let contents = written.and_then(|source_hash| {
+let contents = Contents::of(&BackupFile::open(&unfinished, false)?)?;
+ensure!(source_hash.is_none_or(|hash| hash == contents.key_hash.to_string()), "the keys in the file differ from the member's: back up another member");
         let has_keys = |old: BackupFile| old.versions().next().is_some();
         ensure!(
             contents.revision > 1 || !BackupFile::open(path, true).is_ok_and(has_keys),
@@ -137,23 +173,55 @@ fn publish(path: &Path, written: Result<()>) -> Result<Contents> {
 }
 
 /// Whoever reads the file reads every key and value, so it is this user's alone.
-fn create(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)
+fn create(path: &Path) -> io::Result<FlushedFile> {
+    let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    Ok(FlushedFile { file, unflushed: 0 })
 }
 
-async fn fetch(channel: Channel, path: &Path, consistency: &str) -> Result<()> {
+struct FlushedFile {
+    file: File,
+    unflushed: usize,
+}
+
+impl FlushedFile {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)?;
+        self.unflushed += bytes.len();
+        if self.unflushed >= FLUSH_BYTES {
+            self.unflushed = 0;
+            self.file.sync_data()?;
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+async fn fetch(
+    channel: Connection,
+    path: &Path,
+    consistency: &str,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<Option<String>> {
     let mut file = create(path).context("it cannot be made")?;
     let mut client = MaintenanceClient::new(channel);
     let mut request = Request::new(SnapshotRequest::default());
     let level = consistency.parse().context("--consistency: write linearizable or eventual")?;
     request.metadata_mut().insert("quorate-consistency", level);
+    request.metadata_mut().insert(KeyHash::HEADER, MetadataValue::from_static("true"));
     let asked = timeout(PIECE_WITHIN, client.snapshot(request)).await;
-    let mut pieces = asked.context("the member does not answer")?.map_err(refused)?.into_inner();
+    let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(refused)?.into_parts();
     let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member says nothing any more");
+    let mut received = 0;
     while let Some(piece) = next().await?.map_err(refused)? {
-        file.write_all(&piece.blob)?;
+        file.append(&piece.blob)?;
+        received += piece.blob.len() as u64;
+        progress(received, received.saturating_add(piece.remaining_bytes));
     }
-    Ok(file.sync_all()?)
+    file.finish()?;
+    Ok(headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned()))
 }
 
 fn refused(status: Status) -> anyhow::Error {

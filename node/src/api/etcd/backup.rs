@@ -3,19 +3,22 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_backup::{Backup, BackupExtension, STORAGE_VERSION};
+use quorate_backup::{Backup, BackupExtension, KeyHash, STORAGE_VERSION};
+use quorate_member::Consistency;
 use quorate_member::salvage::Salvaged;
 use quorate_proto::etcdserverpb::SnapshotResponse;
 use quorate_state::{Command, Feature, RestoreCommand, View};
 use tokio::runtime::Handle as Runtime;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
 use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
 
-use crate::api::request::headers::CONSISTENCY;
+use crate::api::request::headers::{self, CONSISTENCY};
 use crate::api::{Api, ForLearner};
+use crate::config::consistency;
 use crate::recovery::survivor;
+use crate::replica::handle::Handle;
 
 /// As etcd sends them.
 const PIECE_BYTES: usize = 32 << 10;
@@ -24,22 +27,22 @@ const PIECES_AHEAD: usize = 16;
 /// The state of the beginning is kept in memory until the end, so nobody may take for ever: a pause, and so much in each second.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
+/// A busy member sends one burst per interval, which is at most 64 MiB/s.
+const BURST_BYTES: usize = 64 << 10;
+const BURST_INTERVAL: Duration = Duration::from_millis(1);
+const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
+/// How much cheaper it is to hash a byte than to send it.
+const HASH_SPEEDUP: usize = 8;
 
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl Api {
     /// A backup with everything that was acknowledged before the call. Without a quorum it has what this member's log
     /// holds, unless `quorate-consistency` rules that out: etcd's clients cannot send the header.
-    pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Backup, Status> {
+    pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         self.seen_by(metadata)?;
-        let has_leader = || self.handle().status().raft.leader.is_some();
-        let requested = self.view_for(metadata, false).await.map(drop);
-        if metadata.contains_key(CONSISTENCY) || has_leader() {
-            requested?;
-        }
-        let confirmed = if has_leader() { self.confirmed_view().await } else { None };
-        let (view, registers, mut warnings) = match confirmed {
+        let (view, registers, mut warnings) = match self.confirmed_view(metadata).await? {
             Some(view) => match self.registers().export().await {
                 Ok(registers) => (view, Ok(registers), Vec::new()),
                 Err(why) => {
@@ -56,15 +59,43 @@ impl Api {
         let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
         warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
         let cluster_id = self.handle().identity().cluster_id;
-        blocking(move || {
-            Backup::of(&view, BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings))
-        })
-        .await
+        let (wants_hash, runtime) = (metadata.contains_key(KeyHash::HEADER), Runtime::current());
+        let mut pacer = BackupPacer::new(self.handle().clone());
+        let ((sender, pieces), (ready, prepared)) = (mpsc::channel(PIECES_AHEAD), oneshot::channel());
+        spawn_background(move || {
+            let hash = wants_hash.then(|| KeyHash::of(&view, |bytes| pacer.advance(bytes / HASH_SPEEDUP)));
+            let backup =
+                Backup::of(&view, BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings));
+            // While the view exists, writes copy the parts of the index that they change.
+            drop(view);
+            if ready.send(hash).is_ok() {
+                runtime.block_on(send(&backup, &sender, pacer));
+            }
+        })?;
+        let mut response = Response::new(ReceiverStream::new(pieces));
+        if let Some(hash) = prepared.await.map_err(|_| Status::internal("the backup thread failed"))? {
+            response
+                .metadata_mut()
+                .insert(KeyHash::HEADER, hash.to_string().parse().expect("digits are a valid header"));
+        }
+        Ok(response)
     }
 
-    /// A linearizable view. The first backup gives the cluster its dataset ID, by which retention recognizes its files.
-    async fn confirmed_view(&self) -> Option<Arc<View>> {
-        let overview = self.handle().linearizable_overview().await.ok()?;
+    /// A view that a quorum has confirmed, or `None` if there is no quorum and the request permits that.
+    async fn confirmed_view(&self, metadata: &MetadataMap) -> Result<Option<Arc<View>>, Status> {
+        let has_leader = || self.handle().status().raft.leader.is_some();
+        let level = headers::text(metadata, CONSISTENCY)?.map(consistency::parse);
+        let is_confirmed = match (self.view_for(metadata, false).await.map(drop), level) {
+            (Err(_), None) if !has_leader() => false,
+            (Err(refused), _) => return Err(refused),
+            (Ok(()), None | Some(Ok(Consistency::Linearizable | Consistency::Lease))) => true,
+            (Ok(()), Some(_)) => has_leader() && self.handle().linearizable_overview().await.is_ok(),
+        };
+        if !is_confirmed {
+            return Ok(None);
+        }
+        // The first backup gives the cluster its dataset ID, by which retention recognizes its files.
+        let overview = self.handle().overview();
         if overview.catalog().dataset_id().is_none()
             && overview.require(Feature::Restore).is_ok()
             && let Ok(dataset_id) = crate::random()
@@ -72,7 +103,7 @@ impl Api {
         {
             tracing::warn!("backup: retention may not recognize this file: {}", error.message());
         }
-        Some(self.handle().view())
+        Ok(Some(self.handle().view()))
     }
 
     /// The applied state alone is not enough: after a restart without a quorum it is only the last checkpoint.
@@ -88,24 +119,60 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
 }
 
-pub fn stream(backup: Backup) -> Pieces {
-    let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-    let runtime = Runtime::current();
-    tokio::task::spawn_blocking(move || {
-        let (began, whole_bytes) = (Instant::now(), backup.size_bytes());
-        let mut remaining_bytes = whole_bytes;
-        tracing::info!(bytes = remaining_bytes, "sending a backup");
-        for blob in backup.pieces(PIECE_BYTES) {
-            remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
-            let piece = SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
-            let sent_bytes = whole_bytes - remaining_bytes;
-            let end = began + PAUSE_MAX + Duration::from_secs(sent_bytes / PACE_BYTES);
-            let sent = runtime.block_on(sender.send_timeout(Ok(piece), end.saturating_duration_since(Instant::now())));
-            if sent.is_err() {
-                tracing::info!(remaining_bytes, "the client takes the backup no further, or too slowly");
-                return;
-            }
-        }
+/// Uses a thread of its own, because a pooled thread could not raise its priority again.
+fn spawn_background(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
+    let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(|| {
+        quorate_process::lower_thread_priority();
+        work();
     });
-    ReceiverStream::new(receiver)
+    spawned.map(drop).map_err(|error| Status::resource_exhausted(format!("cannot start the backup thread: {error}")))
+}
+
+async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, Status>>, mut pacer: BackupPacer) {
+    let (began, whole_bytes) = (Instant::now(), backup.size_bytes());
+    let mut remaining_bytes = whole_bytes;
+    tracing::info!(bytes = remaining_bytes, "sending a backup");
+    for blob in backup.pieces(PIECE_BYTES) {
+        pacer.advance(blob.len());
+        remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
+        let piece = SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
+        let end = began + PAUSE_MAX + Duration::from_secs((whole_bytes - remaining_bytes) / PACE_BYTES);
+        if sender.send_timeout(Ok(piece), end.saturating_duration_since(Instant::now())).await.is_err() {
+            tracing::info!(remaining_bytes, "the client takes the backup no further, or too slowly");
+            return;
+        }
+    }
+}
+
+/// Limits the rate while the cluster is written to. A low priority is not enough, because the threads that serve
+/// clients also send the pieces.
+struct BackupPacer {
+    handle: Handle,
+    burst_bytes: usize,
+    burst_began: Instant,
+    applied_index: u64,
+    busy_until: Instant,
+}
+
+impl BackupPacer {
+    fn new(handle: Handle) -> BackupPacer {
+        let (applied_index, now) = (handle.overview().applied_index(), Instant::now());
+        BackupPacer { handle, burst_bytes: 0, burst_began: now, applied_index, busy_until: now }
+    }
+
+    /// May block the thread.
+    fn advance(&mut self, bytes: usize) {
+        self.burst_bytes += bytes;
+        if self.burst_bytes < BURST_BYTES {
+            return;
+        }
+        let (applied_index, now) = (self.handle.overview().applied_index(), Instant::now());
+        if applied_index != self.applied_index {
+            (self.applied_index, self.busy_until) = (applied_index, now + BUSY_AFTER_WRITE);
+        }
+        if now < self.busy_until {
+            std::thread::sleep(BURST_INTERVAL.saturating_sub(now - self.burst_began));
+        }
+        (self.burst_bytes, self.burst_began) = (0, Instant::now());
+    }
 }

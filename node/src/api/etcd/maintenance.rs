@@ -108,7 +108,7 @@ impl Maintenance for Api {
     type SnapshotStream = backup::Pieces;
 
     async fn snapshot(&self, request: Request<pb::SnapshotRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        Ok(Response::new(backup::stream(self.backup(request.metadata()).await?)))
+        self.backup(request.metadata()).await
     }
 
     async fn move_leader(
