@@ -1,0 +1,102 @@
+//! Uploads and downloads backup files. `progress` receives the bytes done and the total.
+
+use std::path::Path;
+
+use futures::TryStreamExt;
+use jiff::Timestamp;
+use quorate_backup::{BackupFile, Contents};
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::error::FailureReason::{Corrupt, StorageUnreachable};
+use crate::error::Result;
+use crate::inventory::{BackupHealth, StoredBackup};
+use crate::manifest::{BackupManifest, BackupName, FORMAT, HistoryId, MANIFEST};
+use crate::parts::{PartWriter, StoredParts};
+use crate::store::Repository;
+
+const READ_BYTES: usize = 1 << 20;
+
+impl BackupManifest {
+    /// Describes a local file for [`Repository::upload`].
+    pub fn new(name: &BackupName, contents: &Contents, created_at: Timestamp) -> BackupManifest {
+        BackupManifest {
+            format: FORMAT,
+            name: name.as_str().to_owned(),
+            history: contents.origin.as_ref().map(HistoryId::of).unwrap_or_default(),
+            created_at,
+            revision: contents.revision,
+            keys: contents.keys,
+            empty: contents.is_empty,
+            key_hash: contents.key_hash.to_string(),
+            warnings: contents.warnings.clone(),
+            ..BackupManifest::default()
+        }
+    }
+}
+
+impl Repository {
+    /// Stores a file and then its manifest, in a new folder. It never changes an existing object.
+    pub async fn upload(
+        &self,
+        file: &Path,
+        manifest: BackupManifest,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<StoredBackup> {
+        let writer = self.writer(&format!("{}/{}", manifest.history.backups_prefix(), manifest.name));
+        let folder = writer.folder().to_owned();
+        let uploaded: Result<_> = async {
+            let manifest =
+                BackupManifest { data: copy(file, writer, progress).await?, encrypted: self.encrypts(), ..manifest };
+            let json = serde_json::to_vec(&manifest).expect("a manifest is serializable");
+            self.put(&format!("{folder}/{MANIFEST}"), json.into()).await?;
+            Ok(StoredBackup { manifest, health: BackupHealth::Unverified })
+        }
+        .await;
+        if uploaded.as_ref().is_err_and(|error| error.reason != StorageUnreachable) {
+            // The parts would keep a full bucket full. If this fails too, pruning removes them.
+            let _ = self.remove_upload(&folder).await;
+        }
+        uploaded
+    }
+
+    /// Writes a backup to `path` and checks it against the manifest. After an error, the file must be discarded.
+    pub async fn download(
+        &self,
+        manifest: &BackupManifest,
+        path: &Path,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<BackupFile> {
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path).await?;
+        let (mut parts, mut done) = (self.reader(&manifest.data), 0);
+        while let Some(part) = parts.try_next().await? {
+            file.write_all(&part).await?;
+            file.flush().await?;
+            // One large flush at the end would stall the log of a member on the same disk.
+            file.sync_data().await?;
+            done += part.len() as u64;
+            progress(done, manifest.data.bytes);
+        }
+        let (path, expected) = (path.to_owned(), (manifest.revision, manifest.key_hash.clone()));
+        crate::blocking(move || {
+            let file = BackupFile::open(&path, false)?;
+            let living = file.living()?;
+            if (living.revision(), living.key_hash()?.to_string()) != expected {
+                return Err(Corrupt.error("the data does not match its manifest; use another backup"));
+            }
+            Ok(file)
+        })
+        .await
+    }
+}
+
+async fn copy(path: &Path, mut writer: PartWriter, mut progress: impl FnMut(u64, u64)) -> Result<StoredParts> {
+    let mut file = File::open(path).await?;
+    let (total, mut done, mut buffer) = (file.metadata().await?.len(), 0, vec![0; READ_BYTES]);
+    while let count @ 1.. = file.read(&mut buffer).await? {
+        progress(done, total);
+        writer.write(&buffer[..count]).await?;
+        done += count as u64;
+    }
+    writer.finish().await.inspect(|_| progress(done, total))
+}

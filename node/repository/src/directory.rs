@@ -1,0 +1,44 @@
+//! Lists a repository in a directory.
+//!
+//! `object_store` skips entries that it cannot read, which could turn a failing volume into "no backup". It also hides
+//! the temporary files of killed writers, and fails on the `lost+found` of a volume's root.
+
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use crate::store::StoredObject;
+
+/// The entries of `folder`, which is empty or ends with a slash. Paths are relative to `root`, which must exist.
+pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Metadata)>> {
+    fs::metadata(root)?;
+    let mut found = Vec::new();
+    for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
+        let entry = entry?;
+        if entry.file_name() != "lost+found" {
+            let path = format!("{folder}{}", entry.file_name().to_string_lossy());
+            found.extend(if_present(fs::metadata(entry.path()))?.map(|metadata| (path, metadata)));
+        }
+    }
+    Ok(found)
+}
+
+pub(crate) fn walk(root: &Path, folder: &str) -> io::Result<Vec<StoredObject>> {
+    let mut objects = Vec::new();
+    for (path, metadata) in children(root, folder)? {
+        if metadata.is_dir() {
+            objects.extend(walk(root, &format!("{path}/"))?);
+        } else {
+            let modified = metadata.modified()?.try_into().map_err(io::Error::other)?;
+            objects.push(StoredObject { path, size: metadata.len(), modified });
+        }
+    }
+    Ok(objects)
+}
+
+pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}

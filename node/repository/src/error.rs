@@ -1,0 +1,149 @@
+//! Failures, each with a reason that programs can act on.
+
+use std::error::Error;
+use std::fmt::Display;
+use std::io::{self, ErrorKind};
+
+use quorate_backup::BackupError;
+use serde::Serialize;
+
+pub type Result<T, E = RepositoryError> = std::result::Result<T, E>;
+
+/// The names are part of the commands' JSON output.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub enum FailureReason {
+    InvalidConfiguration,
+    /// The storage answered and holds neither backups nor archived log. Only this permits starting empty.
+    NoBackup,
+    BackupNotFound,
+    AmbiguousHistory,
+    TargetOutsideWindow,
+    LogGap,
+    StorageUnreachable,
+    AccessDenied,
+    BucketNotFound,
+    StorageFull,
+    WrongKey,
+    Corrupt,
+    UnsupportedFormat,
+    /// The cluster is too old for the operation.
+    Unsupported,
+    VerificationFailed,
+    ClusterUnavailable,
+    LastVerifiedBackup,
+    Interrupted,
+    Failed,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, thiserror::Error)]
+#[error("{message}")]
+pub struct RepositoryError {
+    pub reason: FailureReason,
+    pub message: String,
+}
+
+impl FailureReason {
+    pub fn error(self, message: impl Into<String>) -> RepositoryError {
+        RepositoryError { reason: self, message: message.into() }
+    }
+}
+
+impl RepositoryError {
+    #[must_use]
+    pub fn about(self, subject: impl Display) -> RepositoryError {
+        self.reason.error(format!("{subject}: {}", self.message))
+    }
+
+    /// Classifies an error of the storage, as opposed to one of a local scratch file.
+    pub(crate) fn of_storage(error: &(dyn Error + 'static)) -> RepositoryError {
+        let text = describe(error);
+        let local = causes(error).find_map(|cause| reason_of_io(cause.downcast_ref::<io::Error>()?.kind()));
+        let reason = local.unwrap_or_else(|| reason_of_response(&text));
+        let summary = match reason {
+            FailureReason::StorageFull => "the storage is full; free space or raise its quota",
+            FailureReason::AccessDenied => "the storage denied access; check the credentials and their permissions",
+            FailureReason::BucketNotFound => "the bucket does not exist; create it, or check its name and the endpoint",
+            FailureReason::InvalidConfiguration => "the storage refused the request; check the region and the endpoint",
+            _ if text.contains("peer certificate") => {
+                "the storage's certificate is not trusted; check --storage-cacert"
+            }
+            _ => "the storage is unreachable or failing; check the endpoint and the network",
+        };
+        reason.error(format!("{summary} ({text})"))
+    }
+}
+
+impl From<io::Error> for RepositoryError {
+    fn from(error: io::Error) -> RepositoryError {
+        FailureReason::Failed.error(format!("cannot use a local file: {error}; check --scratch-dir and its free space"))
+    }
+}
+
+impl From<BackupError> for RepositoryError {
+    fn from(error: BackupError) -> RepositoryError {
+        match error {
+            BackupError::Io(error) => error.into(),
+            BackupError::Newer(_) => FailureReason::UnsupportedFormat.error(error.to_string()),
+            _ => FailureReason::Corrupt.error(error.to_string()),
+        }
+    }
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// The error and its causes on one line. Query strings are dropped, because they can hold tokens.
+pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
+    let mut text = error.to_string();
+    for cause in causes(error).map(ToString::to_string) {
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    // After the message, S3 can echo the signed request, including the session token.
+    let words = text.split_inclusive("</Message>").take(1).flat_map(str::split_whitespace);
+    let words = words.map(|word| word.split_once('?').filter(|(url, _)| url.contains("://")).map_or(word, |cut| cut.0));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn reason_of_io(kind: ErrorKind) -> Option<FailureReason> {
+    match kind {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge => Some(FailureReason::StorageFull),
+        ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => Some(FailureReason::AccessDenied),
+        _ => None,
+    }
+}
+
+/// `object_store` exposes the status and the body of most failed responses only as text.
+fn reason_of_response(text: &str) -> FailureReason {
+    let Some((_, response)) = text.split_once("status code: ") else {
+        let is_redirect = text.contains("redirect without LOCATION");
+        return if is_redirect { FailureReason::InvalidConfiguration } else { FailureReason::StorageUnreachable };
+    };
+    let mentions = |codes: &[&str]| codes.iter().any(|code| response.contains(code));
+    match response.get(..3).and_then(|status| status.parse::<u16>().ok()) {
+        _ if mentions(&["QuotaExceeded", "StorageFull", "cap exceeded"]) => FailureReason::StorageFull,
+        _ if mentions(&["ExpiredToken", "InvalidToken", "InvalidIdentityToken"]) => FailureReason::AccessDenied,
+        Some(507) => FailureReason::StorageFull,
+        Some(401 | 403 | 409) => FailureReason::AccessDenied,
+        Some(404) => FailureReason::BucketNotFound,
+        Some(300..=400 | 405) => FailureReason::InvalidConfiguration,
+        _ => FailureReason::StorageUnreachable,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn storage_errors_are_classified_and_reveal_no_tokens() {
+        let response = "GET https://s/?sig=SECRET - status code: 403: <Message>QuotaExceeded</Message>SECRET";
+        for error in [io::Error::other(response), ErrorKind::StorageFull.into()] {
+            let error = RepositoryError::of_storage(&error);
+            assert_eq!(error.reason, FailureReason::StorageFull);
+            assert!(!error.message.contains("SECRET"), "{error}");
+        }
+    }
+}

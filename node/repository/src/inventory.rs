@@ -1,0 +1,183 @@
+//! Reads which backups a repository has.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use jiff::Timestamp;
+
+use crate::error::FailureReason::{
+    AccessDenied, BackupNotFound, Corrupt, InvalidConfiguration, NoBackup, StorageUnreachable, UnsupportedFormat,
+};
+use crate::error::{RepositoryError, Result};
+use crate::manifest::{BackupManifest, HistoryId, MANIFEST};
+use crate::store::{CONCURRENCY, Repository, StoredObject};
+
+#[derive(Clone, Default, Debug)]
+pub struct Inventory {
+    /// Grouped by history, oldest first within each.
+    pub backups: Vec<StoredBackup>,
+    /// Backups whose manifest is damaged or too new.
+    pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
+    /// Folders without a manifest: uploads and deletions that are running or were killed.
+    pub(crate) unfinished: Vec<BackupFolder>,
+    /// The newest modification time, which is a lower bound for the clock of the storage.
+    pub(crate) modified: Timestamp,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StoredBackup {
+    pub manifest: BackupManifest,
+    pub health: BackupHealth,
+}
+
+/// The result of the latest verification. Each result is a new object, because a locked bucket refuses changes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum BackupHealth {
+    #[default]
+    Unverified,
+    Verified(Timestamp),
+    Failed(Timestamp),
+}
+
+/// One upload: `HISTORY/backups/NAME/NONCE`.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct BackupFolder {
+    pub path: String,
+    pub history: HistoryId,
+    pub name: String,
+    pub modified: Timestamp,
+    pub health: BackupHealth,
+}
+
+impl BackupHealth {
+    pub fn is_verified(self) -> bool {
+        matches!(self, BackupHealth::Verified(_))
+    }
+
+    pub fn is_failed(self) -> bool {
+        matches!(self, BackupHealth::Failed(_))
+    }
+
+    pub fn checked_at(self) -> Option<Timestamp> {
+        match self {
+            BackupHealth::Unverified => None,
+            BackupHealth::Verified(time) | BackupHealth::Failed(time) => Some(time),
+        }
+    }
+
+    pub fn label(self) -> &'static str {
+        match self {
+            BackupHealth::Unverified => "unverified",
+            BackupHealth::Verified(_) => "verified",
+            BackupHealth::Failed(_) => "failed",
+        }
+    }
+
+    pub(crate) fn marker(self) -> String {
+        format!("{}-{}", self.label(), self.checked_at().unwrap_or_default().as_millisecond())
+    }
+
+    fn of_marker(file: &str) -> Option<BackupHealth> {
+        let time = Timestamp::from_millisecond(file.split_once('-')?.1.parse().ok()?).ok()?;
+        [BackupHealth::Verified(time), BackupHealth::Failed(time)].into_iter().find(|health| health.marker() == file)
+    }
+}
+
+impl Inventory {
+    pub fn warnings(&self) -> Vec<String> {
+        self.unreadable.iter().map(|(folder, error)| format!("backup {} is unreadable: {error}", folder.name)).collect()
+    }
+
+    /// Revisions order the backups of an identified history even if a clock was wrong.
+    pub(crate) fn sort(&mut self) {
+        self.backups.sort_by_key(|StoredBackup { manifest, .. }| {
+            (manifest.history, (manifest.history.dataset_id != 0).then_some(manifest.revision), manifest.created_at)
+        });
+    }
+}
+
+impl Repository {
+    /// Reads every manifest, so it also checks the credentials and the encryption keys.
+    pub async fn inventory(&self) -> Result<Inventory> {
+        let mut inventory = Inventory::default();
+        for history in self.histories().await? {
+            let folders = folders(history, &self.list(&history.backups_prefix()).await?);
+            let reads = stream::iter(folders).map(|(folder, has_manifest)| async move {
+                match if has_manifest { self.manifest(&folder).await } else { Ok(None) } {
+                    Err(error) if !matches!(error.reason, Corrupt | UnsupportedFormat) => Err(error),
+                    manifest => Ok((folder, manifest)),
+                }
+            });
+            for (folder, manifest) in reads.buffered(CONCURRENCY).try_collect::<Vec<_>>().await? {
+                inventory.modified = inventory.modified.max(folder.modified);
+                match manifest {
+                    Ok(Some(manifest)) => inventory.backups.push(StoredBackup { manifest, health: folder.health }),
+                    Ok(None) => inventory.unfinished.push(folder),
+                    Err(error) => inventory.unreadable.push((folder, error)),
+                }
+            }
+        }
+        inventory.sort();
+        Ok(inventory)
+    }
+
+    async fn manifest(&self, folder: &BackupFolder) -> Result<Option<BackupManifest>> {
+        let Some(bytes) = self.find(&format!("{}/{MANIFEST}", folder.path)).await? else { return Ok(None) };
+        let manifest = BackupManifest::decode(&bytes)?;
+        if (&manifest.data.folder, manifest.history) != (&folder.path, folder.history) {
+            return Err(Corrupt.error("the manifest describes another folder"));
+        }
+        Ok(Some(manifest))
+    }
+
+    /// Explains why nothing restorable was found. This is the only source of [`NoBackup`].
+    pub async fn explain_absence(&self) -> RepositoryError {
+        let objects = match self.list("").await {
+            Ok(objects) => objects,
+            Err(error) => return error,
+        };
+        if let Some(object) = objects.iter().find(|object| is_trace_of_backup(&object.path)) {
+            return BackupNotFound.error(format!(
+                "the repository has no usable backup, but it contains {}: check --repository and --prefix",
+                object.path
+            ));
+        }
+        // Any web page parses as an empty listing. S3 denies this read if listing is allowed only below a prefix.
+        match self.find("absent").await {
+            Err(error) if error.reason == StorageUnreachable => error,
+            Ok(None) | Err(RepositoryError { reason: AccessDenied, .. }) => {
+                NoBackup.error("the repository has no backup")
+            }
+            _ => {
+                InvalidConfiguration.error("the endpoint does not behave like object storage: check --storage-endpoint")
+            }
+        }
+    }
+}
+
+/// Whether an object shows that data was backed up at or below this prefix. Unfinished uploads do not.
+fn is_trace_of_backup(path: &str) -> bool {
+    let file = path.rsplit('/').next().unwrap_or(path);
+    let is_in_history = path.split('/').any(|folder| folder.parse::<HistoryId>().is_ok());
+    let is_unfinished = file.starts_with("part-") || file.contains('#');
+    file == MANIFEST || file.ends_with(".db") || (is_in_history && !is_unfinished)
+}
+
+/// Groups objects by upload, and tells for each whether it has a manifest.
+fn folders(history: HistoryId, objects: &[StoredObject]) -> Vec<(BackupFolder, bool)> {
+    let mut folders = BTreeMap::new();
+    for object in objects {
+        let [_, _, name, nonce, file] = object.path.split('/').collect::<Vec<_>>()[..] else { continue };
+        let (folder, has_manifest) = folders.entry((name, nonce)).or_insert_with(|| {
+            let path = format!("{}/{name}/{nonce}", history.backups_prefix());
+            (BackupFolder { path, history, name: name.to_owned(), ..BackupFolder::default() }, false)
+        });
+        *has_manifest |= file == MANIFEST;
+        folder.modified = folder.modified.max(object.modified);
+        if let Some(health) = BackupHealth::of_marker(file).filter(|new| new.checked_at() > folder.health.checked_at())
+        {
+            folder.health = health;
+        }
+    }
+    folders.into_values().collect()
+}

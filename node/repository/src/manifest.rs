@@ -1,0 +1,135 @@
+//! The names of histories and backups, and the manifest that commits a backup.
+
+use std::fmt;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use quorate_backup::BackupOrigin;
+use serde::{Deserialize, Serialize};
+
+use crate::error::FailureReason::{Corrupt, UnsupportedFormat};
+use crate::error::Result;
+use crate::parts::StoredParts;
+
+pub(crate) const MANIFEST: &str = "manifest";
+pub(crate) const FORMAT: u64 = 1;
+
+/// The life of a cluster between two restores. Revisions are comparable only within one history.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct HistoryId {
+    /// Survives restores. 0 below cluster version 0.2.
+    pub dataset_id: u64,
+    pub incarnation: u64,
+    pub cluster_id: u64,
+}
+
+impl HistoryId {
+    pub fn of(origin: &BackupOrigin) -> HistoryId {
+        HistoryId { dataset_id: origin.dataset_id, incarnation: origin.incarnation, cluster_id: origin.cluster_id }
+    }
+
+    pub fn log_prefix(self) -> String {
+        format!("{self}/log")
+    }
+
+    pub(crate) fn backups_prefix(self) -> String {
+        format!("{self}/backups")
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{:016x}-{}", self.dataset_id, self.cluster_id, self.incarnation)
+    }
+}
+
+impl FromStr for HistoryId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<HistoryId, String> {
+        let mut fields = text.split('-');
+        let mut next = |radix| u64::from_str_radix(fields.next()?, radix).ok();
+        let mut parse = || Some(HistoryId { dataset_id: next(16)?, cluster_id: next(16)?, incarnation: next(10)? });
+        let id = parse().filter(|id| id.to_string() == text);
+        id.ok_or_else(|| format!("{text:?} is not a history: copy one from `quoratectl backup list`"))
+    }
+}
+
+impl From<HistoryId> for String {
+    fn from(id: HistoryId) -> String {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for HistoryId {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<HistoryId, String> {
+        text.parse()
+    }
+}
+
+/// A valid name for a new backup.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackupName(String);
+
+impl BackupName {
+    /// Selects the newest backup, so no backup can have this name.
+    pub const LATEST: &str = "latest";
+
+    pub fn generate(now: Timestamp) -> BackupName {
+        BackupName(format!("{}-{:04x}", now.strftime("%Y%m%dT%H%M%SZ"), u16::from_le_bytes(crate::random())))
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for BackupName {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<BackupName, Self::Err> {
+        if !crate::options::is_plain_name(text) || text.len() > 253 || text == BackupName::LATEST {
+            return Err(
+                "use up to 253 letters, digits, `.`, `_` and `-`, beginning with a letter or digit; `latest` is reserved",
+            );
+        }
+        Ok(BackupName(text.to_owned()))
+    }
+}
+
+/// Written after the data. A backup exists exactly if its manifest does.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupManifest {
+    pub format: u64,
+    pub name: String,
+    pub history: HistoryId,
+    /// The backup has every write that was acknowledged before this time.
+    pub created_at: Timestamp,
+    pub revision: i64,
+    pub keys: usize,
+    /// Whether there is nothing to restore.
+    pub empty: bool,
+    /// The source's [`quorate_backup::KeyHash`].
+    pub key_hash: String,
+    pub encrypted: bool,
+    /// The clusters that were backed up under this name at one consistent cut.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cut: Vec<String>,
+    pub data: StoredParts,
+    pub warnings: Vec<String>,
+}
+
+impl BackupManifest {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<BackupManifest> {
+        let invalid = |error| Corrupt.error(format!("the manifest is invalid: {error}"));
+        let json: serde_json::Value = serde_json::from_slice(bytes).map_err(invalid)?;
+        if json["format"].as_u64() > Some(FORMAT) {
+            return Err(UnsupportedFormat.error("a newer release wrote the manifest; use that release"));
+        }
+        serde_json::from_value(json).map_err(invalid)
+    }
+}

@@ -1,0 +1,223 @@
+//! Everything that can be restored, from backups or the log archive, and the choice among it.
+
+use jiff::Timestamp;
+use quorate_archive::{ArchiveListing, ArchiveWindow, RestoreTarget, timestamp};
+use serde::Serialize;
+
+use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, TargetOutsideWindow};
+use crate::error::Result;
+use crate::inventory::{Inventory, StoredBackup};
+use crate::manifest::{BackupName, HistoryId};
+use crate::selection::{HistoryEnd, newest_history};
+use crate::store::Repository;
+
+#[derive(clap::Args, Clone, Default, Debug)]
+pub struct RestoreSelector {
+    /// Exactly this backup, or `latest`. The default is the newest state in the backups and the log archive
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["to_revision", "to_time"])]
+    pub backup: Option<String>,
+    /// The state at this revision
+    #[arg(long, value_name = "REVISION", conflicts_with = "to_time", value_parser = clap::value_parser!(i64).range(1..))]
+    pub to_revision: Option<i64>,
+    /// The state at this time, with a time zone offset, such as 2027-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME")]
+    pub to_time: Option<Timestamp>,
+    /// Consider only this history
+    #[arg(long)]
+    pub history: Option<HistoryId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestorePoint<'a> {
+    Backup(&'a StoredBackup),
+    Archive(HistoryId, RestoreTarget),
+}
+
+/// Every revision and time in this range can be restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HistoryWindow {
+    pub history: HistoryId,
+    pub from_revision: i64,
+    pub from_time: Timestamp,
+    pub to_revision: i64,
+    pub to_time: Timestamp,
+}
+
+#[derive(Clone, Default, Debug)]
+pub struct RestorePoints {
+    pub inventory: Inventory,
+    /// The ranges of the log archive, oldest first within each history.
+    pub windows: Vec<HistoryWindow>,
+}
+
+impl HistoryWindow {
+    pub(crate) fn of_archive(history: HistoryId, window: ArchiveWindow) -> HistoryWindow {
+        let ArchiveWindow { from_revision, to_revision, from_us, to_us } = window;
+        HistoryWindow { history, from_revision, from_time: timestamp(from_us), to_revision, to_time: timestamp(to_us) }
+    }
+
+    fn of_backup(StoredBackup { manifest, .. }: &StoredBackup) -> HistoryWindow {
+        let (history, revision, time) = (manifest.history, manifest.revision, manifest.created_at);
+        HistoryWindow { history, from_revision: revision, from_time: time, to_revision: revision, to_time: time }
+    }
+}
+
+impl RestoreSelector {
+    fn target(&self) -> Option<RestoreTarget> {
+        let time = self.to_time.map(|time| RestoreTarget::Time(time.as_microsecond().try_into().unwrap_or(0)));
+        self.to_revision.map(RestoreTarget::Revision).or(time)
+    }
+
+    fn is_within(&self, window: &HistoryWindow) -> bool {
+        self.history.is_none_or(|history| history == window.history)
+            && self.to_revision.is_none_or(|revision| (window.from_revision..=window.to_revision).contains(&revision))
+            && self.to_time.is_none_or(|time| (window.from_time..=window.to_time).contains(&time))
+    }
+}
+
+impl RestorePoints {
+    /// The chosen history, or else the newest. `None` if the repository has nothing to restore.
+    pub fn history(&self, chosen: Option<HistoryId>) -> Result<Option<HistoryId>> {
+        let archived =
+            self.windows.iter().map(|w| HistoryEnd { history: w.history, revision: w.to_revision, time: w.to_time });
+        let ends: Vec<_> = self.inventory.ends().into_iter().chain(archived).collect();
+        match chosen {
+            None => newest_history(&ends),
+            Some(history) if ends.iter().any(|end| end.history == history) => Ok(chosen),
+            Some(history) => {
+                Err(BackupNotFound.error(format!("--history {history} has no backup: see `quoratectl backup list`")))
+            }
+        }
+    }
+
+    /// The newest range of the log archive. Without an archive, it is the single point of the newest backup.
+    pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
+        self.archived(history).or_else(|| self.inventory.newest(history).ok().map(HistoryWindow::of_backup))
+    }
+
+    /// Warnings for a restore of `backup`: it is not verified, or newer data was passed over.
+    pub fn cautions(
+        &self,
+        StoredBackup { manifest, health }: &StoredBackup,
+        selector: &RestoreSelector,
+    ) -> Vec<String> {
+        let status = || format!("the status of backup {} is {}", manifest.name, health.label());
+        let mut cautions = Vec::from_iter((!health.is_verified()).then(status));
+        if selector.target().is_some() || selector.backup.as_ref() == Some(&manifest.name) {
+            return cautions;
+        }
+        if let Some(newer) =
+            self.inventory.of_history(manifest.history).next_back().filter(|last| last.manifest != *manifest)
+        {
+            let why = if newer.health.is_failed() { "it failed verification" } else { "its cut is incomplete" };
+            cautions.push(format!("the newer backup {} was not used, because {why}", newer.manifest.name));
+        }
+        if let Some(window) = self.archived(manifest.history).filter(|window| window.to_revision > manifest.revision) {
+            cautions
+                .push(format!("the log archive has later writes: --to-revision {} includes them", window.to_revision));
+        }
+        cautions
+    }
+
+    fn archived(&self, history: HistoryId) -> Option<HistoryWindow> {
+        self.windows.iter().rfind(|window| window.history == history).copied()
+    }
+
+    fn newest(&self, selector: &RestoreSelector) -> Result<Option<RestorePoint<'_>>> {
+        let Some(history) = self.history(selector.history)? else {
+            return self.inventory.ensure_readable_since(Timestamp::MIN, None).map(|()| None);
+        };
+        let backup = self.inventory.newest(history);
+        // The archives of clusters that share transactions end at different points, so a cut takes precedence.
+        let is_better = |window: &HistoryWindow| {
+            backup.as_ref().ok().is_none_or(|StoredBackup { manifest, .. }| {
+                manifest.cut.is_empty()
+                    && (window.to_revision, window.to_time) > (manifest.revision, manifest.created_at)
+            })
+        };
+        let (point, time) = match self.archived(history).filter(|window| selector.backup.is_none() && is_better(window))
+        {
+            Some(window) => (RestorePoint::Archive(history, RestoreTarget::Latest), window.to_time),
+            None => backup.map(|backup| (RestorePoint::Backup(backup), backup.manifest.created_at))?,
+        };
+        self.inventory.ensure_readable_since(time, selector.history)?;
+        Ok(Some(point))
+    }
+
+    fn at(&self, selector: &RestoreSelector, target: RestoreTarget) -> Result<RestorePoint<'_>> {
+        let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
+        let backups = backups.map(|backup| (HistoryWindow::of_backup(backup), RestorePoint::Backup(backup)));
+        let archived = self.windows.iter().map(|window| (*window, RestorePoint::Archive(window.history, target)));
+        let mut matching = backups.chain(archived).filter(|(window, _)| selector.is_within(window));
+        let Some((best, point)) = matching.next_back() else {
+            // The replay explains whether the target is in a gap or outside the archive.
+            let history = self.history(selector.history)?.filter(|history| self.archived(*history).is_some());
+            return history.map(|history| RestorePoint::Archive(history, target)).ok_or_else(|| {
+                TargetOutsideWindow
+                    .error(format!("{target} is in no backup or archived log: see `quoratectl backup list`"))
+            });
+        };
+        matching.find(|(other, _)| other.history != best.history).map_or(Ok(point), |(other, _)| {
+            let (one, other) = (best.history, other.history);
+            Err(AmbiguousHistory.error(format!("{target} is in histories {one} and {other}: choose with --history")))
+        })
+    }
+}
+
+impl Repository {
+    pub async fn restore_points(&self) -> Result<RestorePoints> {
+        let mut points = RestorePoints { inventory: self.inventory().await?, windows: Vec::new() };
+        for history in self.histories().await? {
+            let objects = self.list(&history.log_prefix()).await?;
+            let listing = ArchiveListing::new(objects.iter().filter_map(|object| object.path.rsplit('/').next()));
+            points
+                .windows
+                .extend(listing.windows().into_iter().map(|window| HistoryWindow::of_archive(history, window)));
+        }
+        Ok(points)
+    }
+
+    /// A selector that names a backup, a history or a target never fails with `NoBackup`.
+    pub async fn select<'a>(&self, points: &'a RestorePoints, selector: &RestoreSelector) -> Result<RestorePoint<'a>> {
+        if let Some(name) = selector.backup.as_deref().filter(|name| *name != BackupName::LATEST) {
+            return points.inventory.named(name, selector.history).map(RestorePoint::Backup);
+        }
+        if let Some(target) = selector.target() {
+            return points.at(selector, target);
+        }
+        match points.newest(selector)? {
+            Some(RestorePoint::Backup(backup)) if !backup.manifest.cut.is_empty() => {
+                self.newest_complete_cut(&points.inventory, backup).await.map(RestorePoint::Backup)
+            }
+            Some(point) => Ok(point),
+            None => Err(self.explain_absence().await),
+        }
+    }
+
+    /// A process that was killed between two uploads leaves a cut that only some of its clusters have.
+    async fn newest_complete_cut<'a>(
+        &self,
+        inventory: &'a Inventory,
+        newest: &StoredBackup,
+    ) -> Result<&'a StoredBackup> {
+        let mut siblings = Vec::new();
+        for cluster in &newest.manifest.cut {
+            siblings.push((cluster, self.sibling(cluster).inventory().await?));
+        }
+        let is_complete = |StoredBackup { manifest, health }: &&StoredBackup| {
+            let is_same_cut = |other: &StoredBackup| {
+                (&other.manifest.name, other.manifest.created_at) == (&manifest.name, manifest.created_at)
+                    && !other.health.is_failed()
+            };
+            let mut members = siblings.iter().filter(|(cluster, _)| manifest.cut.contains(cluster));
+            !manifest.cut.is_empty()
+                && !health.is_failed()
+                && members.all(|(_, theirs)| theirs.backups.iter().any(is_same_cut))
+        };
+        inventory.of_history(newest.manifest.history).rfind(is_complete).ok_or_else(|| {
+            let clusters = newest.manifest.cut.join(", ");
+            BackupNotFound.error(format!("no cut is complete in the folders of {clusters}: give the cluster's folder as --prefix, or choose with --backup"))
+        })
+    }
+}

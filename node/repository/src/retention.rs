@@ -1,0 +1,141 @@
+//! Decides which backups and unfinished uploads to remove.
+
+use std::num::NonZeroUsize;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::inventory::{BackupFolder, Inventory, StoredBackup};
+use crate::manifest::HistoryId;
+
+/// A running upload adds a part far more often.
+const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
+/// A full bucket gets no new objects that would show its time, so the local clock must decide eventually.
+const CLOCK_ERROR_MAX: SignedDuration = SignedDuration::from_hours(23);
+
+// A backup stays if either flag keeps it. Without flags, all stay.
+#[derive(clap::Args, Clone, Copy, Default, Debug)]
+pub struct RetentionPolicy {
+    /// Keep this many of the newest backups of the history
+    #[arg(long, value_name = "COUNT")]
+    pub keep: Option<NonZeroUsize>,
+    /// Keep the backups of this period, such as 30d. The last verified backup is always kept
+    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    pub keep_for: Option<Duration>,
+}
+
+impl RetentionPolicy {
+    /// The backups of one history that are no longer needed, oldest first.
+    pub(crate) fn expired(self, inventory: &Inventory, history: HistoryId, now: Timestamp) -> Vec<&StoredBackup> {
+        if self.keep.is_none() && self.keep_for.is_none() {
+            return Vec::new();
+        }
+        let all: Vec<_> = inventory.of_history(history).collect();
+        // Below cluster version 0.2, only a falling revision reveals that the cluster was replaced.
+        let backups = all.chunk_by(|a, b| a.manifest.revision <= b.manifest.revision).next_back().unwrap_or_default();
+        let newest = |count, matches: fn(&StoredBackup) -> bool| {
+            (0..backups.len()).rev().filter(move |index| matches(backups[*index])).take(count)
+        };
+        let count = self.keep.map_or(1, NonZeroUsize::get);
+        // A worse backup never displaces a better one.
+        let kept: Vec<_> = newest(count, |backup| backup.health.is_verified())
+            .chain(newest(count, |backup| !backup.health.is_failed()))
+            .chain(newest(1, |backup| backup.health.is_verified() && backup.manifest.keys > 0))
+            .chain(newest(1, |backup| !backup.health.is_failed() && backup.manifest.keys > 0))
+            .chain(newest(1, |backup| backup.health.is_verified() && !backup.manifest.cut.is_empty()))
+            .chain(newest(1, |_| true))
+            .collect();
+        let is_recent = |backup: &StoredBackup| {
+            let age = Duration::try_from(now.duration_since(backup.manifest.created_at)).unwrap_or_default();
+            self.keep_for.is_some_and(|period| age <= period)
+        };
+        let unprotected = (0..backups.len()).filter(|index| !kept.contains(index));
+        unprotected.map(|index| backups[index]).filter(|backup| !is_recent(backup)).collect()
+    }
+}
+
+/// Unfinished uploads that are old by both the local clock and that of the storage.
+pub(crate) fn abandoned(inventory: &Inventory, now: Timestamp) -> Vec<&BackupFolder> {
+    let now = inventory.modified.clamp(now - CLOCK_ERROR_MAX, now);
+    inventory.unfinished.iter().filter(|folder| now.duration_since(folder.modified) > ABANDONED_AFTER).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BackupHealth, BackupManifest};
+
+    const HISTORY: HistoryId = HistoryId { dataset_id: 7, incarnation: 1, cluster_id: 1 };
+
+    fn hour(number: i64) -> Timestamp {
+        Timestamp::from_second(number * 3_600).unwrap()
+    }
+
+    /// One backup per hour: verified, unverified, failed, empty, of a cut, or of another history.
+    fn hourly(kinds: &str) -> Inventory {
+        let backup = |(revision, kind)| StoredBackup {
+            manifest: BackupManifest {
+                history: HistoryId { incarnation: if kind == 'o' { 2 } else { 1 }, ..HISTORY },
+                revision,
+                created_at: hour(revision),
+                keys: usize::from(kind != 'e'),
+                cut: Vec::from_iter((kind == 'c').then(String::new)),
+                ..BackupManifest::default()
+            },
+            health: match kind {
+                'u' => BackupHealth::Unverified,
+                'f' => BackupHealth::Failed(hour(revision)),
+                _ => BackupHealth::Verified(hour(revision)),
+            },
+        };
+        Inventory { backups: (0..).zip(kinds.chars()).map(backup).collect(), ..Inventory::default() }
+    }
+
+    fn expired(mut inventory: Inventory, history: HistoryId, keep: usize, hours: Option<u64>) -> Vec<i64> {
+        inventory.sort();
+        let policy = RetentionPolicy { keep: NonZeroUsize::new(keep), keep_for: hours.map(Duration::from_hours) };
+        policy.expired(&inventory, history, hour(4)).iter().map(|backup| backup.manifest.revision).collect()
+    }
+
+    #[test]
+    fn retention_removes_only_what_better_backups_replace() {
+        for (kinds, keep, hours, removed) in [
+            ("vvvv", 0, None, &[][..]),
+            ("vvvv", 2, None, &[0, 1]),
+            ("vvvv", 1, Some(3), &[0]),
+            ("vvvv", 3, Some(1), &[0]),
+            ("vvvv", 0, Some(0), &[0, 1, 2]),
+            ("vuuu", 1, None, &[1, 2]),
+            ("uuuu", 2, None, &[0, 1]),
+            ("vvff", 2, None, &[2]),
+            ("vvee", 1, None, &[0, 2]),
+            ("ccvv", 1, None, &[0, 2]),
+            ("ovoo", 1, None, &[]),
+        ] {
+            assert_eq!(expired(hourly(kinds), HISTORY, keep, hours), removed, "{kinds} {keep} {hours:?}");
+        }
+    }
+
+    #[test]
+    fn a_backup_dated_in_the_future_does_not_displace_later_ones() {
+        let mut inventory = hourly("vv");
+        inventory.backups[0].manifest.created_at = hour(1_000);
+        assert_eq!(expired(inventory, HISTORY, 1, None), [0]);
+    }
+
+    #[test]
+    fn a_recreated_unidentified_cluster_keeps_the_backups_of_its_predecessor() {
+        let mut inventory = hourly("vvvv");
+        for (backup, revision) in inventory.backups.iter_mut().zip([50, 60, 2, 70]) {
+            (backup.manifest.history, backup.manifest.revision) = (HistoryId::default(), revision);
+        }
+        assert_eq!(expired(inventory, HistoryId::default(), 1, None), [2]);
+    }
+
+    #[test]
+    fn a_fast_local_clock_does_not_expire_a_running_upload() {
+        let unfinished = [0, 5].map(|number| BackupFolder { modified: hour(number), ..BackupFolder::default() }).into();
+        let inventory = Inventory { unfinished, modified: hour(5), ..Inventory::default() };
+        assert_eq!(abandoned(&inventory, hour(20)).iter().map(|folder| folder.modified).collect::<Vec<_>>(), [hour(0)]);
+    }
+}

@@ -1,0 +1,125 @@
+//! Chooses a history and a backup. If the choice is not certain, the user must make it.
+
+use jiff::Timestamp;
+
+use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, VerificationFailed};
+use crate::error::Result;
+use crate::inventory::{Inventory, StoredBackup};
+use crate::manifest::HistoryId;
+
+/// A point that a history is known to have reached, from a backup or the archived log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct HistoryEnd {
+    pub history: HistoryId,
+    pub revision: i64,
+    pub time: Timestamp,
+}
+
+impl HistoryEnd {
+    fn continues(&self, older: &HistoryEnd) -> bool {
+        let (new, old) = (self.history, older.history);
+        let is_restored = new.incarnation > old.incarnation.max(1);
+        match old.dataset_id {
+            0 => is_restored || ([0, new.cluster_id].contains(&old.cluster_id) && self.revision >= older.revision),
+            dataset_id => new == old || (dataset_id == new.dataset_id && is_restored),
+        }
+    }
+}
+
+/// The history that was active last. It must descend from all others that ever held a key.
+pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
+    // An empty replacement of a lost cluster must not hide the backups of that cluster.
+    let is_written = |end: &HistoryEnd| end.revision > 1;
+    let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
+    match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
+        None => Ok(Some(newest.history)),
+        Some(other) => Err(AmbiguousHistory.error(format!(
+            "the repository has data of different clusters, in history {} (revision {} at {:.0}) and history {} (revision {} at {:.0}): choose with --history or --backup",
+            newest.history, newest.revision, newest.time, other.history, other.revision, other.time
+        ))),
+    }
+}
+
+impl Inventory {
+    /// Oldest first.
+    pub fn of_history(&self, history: HistoryId) -> impl DoubleEndedIterator<Item = &StoredBackup> {
+        self.backups.iter().filter(move |backup| backup.manifest.history == history)
+    }
+
+    pub(crate) fn ends(&self) -> Vec<HistoryEnd> {
+        let manifests = self.backups.iter().map(|backup| &backup.manifest);
+        manifests.map(|m| HistoryEnd { history: m.history, revision: m.revision, time: m.created_at }).collect()
+    }
+
+    pub fn last_verified(&self, history: HistoryId) -> Option<&StoredBackup> {
+        self.of_history(history).rfind(|backup| backup.health.is_verified())
+    }
+
+    /// The newest backup of a history that has not failed verification.
+    pub fn newest(&self, history: HistoryId) -> Result<&StoredBackup> {
+        match self.of_history(history).rfind(|backup| !backup.health.is_failed()) {
+            Some(backup) => Ok(backup),
+            None if self.of_history(history).next().is_some() => Err(VerificationFailed.error(format!(
+                "every backup of history {history} failed verification: choose with --history or --backup"
+            ))),
+            None => Err(BackupNotFound.error(format!("history {history} has no backup: see `quoratectl backup list`"))),
+        }
+    }
+
+    /// Fails if an unreadable backup may be newer than `time`.
+    pub fn ensure_readable_since(&self, time: Timestamp, history: Option<HistoryId>) -> Result<()> {
+        let mut relevant = self.unreadable.iter().filter(|(folder, _)| history.is_none_or(|id| id == folder.history));
+        relevant.find(|(folder, _)| folder.modified >= time).map_or(Ok(()), |(folder, error)| {
+            Err(error.clone().about(format!("backup {} may be the newest, so choose with --backup", folder.name)))
+        })
+    }
+
+    /// A retried upload can leave several backups with one name. This prefers a verified one.
+    pub fn named(&self, name: &str, history: Option<HistoryId>) -> Result<&StoredBackup> {
+        let matches = |other: &str, id| other == name && history.is_none_or(|history| history == id);
+        let found = self.backups.iter().filter(|backup| matches(&backup.manifest.name, backup.manifest.history));
+        let Some(best) = found.clone().max_by_key(|backup| (backup.health.is_verified(), !backup.health.is_failed()))
+        else {
+            return Err(match self.unreadable.iter().find(|(folder, _)| matches(&folder.name, folder.history)) {
+                Some((_, error)) => error.clone(),
+                None => {
+                    BackupNotFound.error(format!("there is no backup named {name:?}: see `quoratectl backup list`"))
+                }
+            });
+        };
+        match found.map(|backup| backup.manifest.history).find(|id| *id != best.manifest.history) {
+            None => Ok(best),
+            Some(other) => Err(AmbiguousHistory.error(format!(
+                "histories {} and {other} both have a backup named {name:?}: choose with --history",
+                best.manifest.history
+            ))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_history_must_descend_from_the_others() {
+        // Dataset, incarnation and revision, in the order of time.
+        for (case, points, expected) in [
+            ("restored", [(7, 1, 10), (7, 99, 99)], Some(1)),
+            ("upgraded from 0.1", [(0, 0, 10), (7, 1, 20)], Some(1)),
+            ("replaced by an empty cluster", [(7, 1, 10), (8, 1, 1)], Some(0)),
+            ("replaced and written to", [(7, 1, 10), (8, 1, 20)], None),
+            ("the original outlives its clone", [(7, 99, 99), (7, 1, 20)], None),
+            ("recreated at 0.1", [(0, 0, 10), (0, 0, 2)], None),
+        ] {
+            let end = |(second, (dataset_id, incarnation, revision))| HistoryEnd {
+                history: HistoryId { dataset_id, incarnation, cluster_id: incarnation },
+                revision,
+                time: Timestamp::from_second(second).unwrap(),
+            };
+            let ends: Vec<_> = (0..).zip(points).map(end).collect();
+            let expected = expected.map(|index: usize| Some(ends[index].history)).ok_or(AmbiguousHistory);
+            assert_eq!(newest_history(&ends).map_err(|error| error.reason), expected, "{case}");
+        }
+    }
+}

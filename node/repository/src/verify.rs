@@ -1,0 +1,159 @@
+//! Verifies a backup: downloads it, restores a scratch member from it, loads that member's data, and compares.
+//!
+//! The scratch member never opens a socket. If it ran, it would expire leases, and it would contact the real
+//! participants of the transactions that were open at the time of the backup.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use quorate_backup::BackupFile;
+use quorate_state::RestoreRefusal;
+use quorate_state::transaction::describe_transactions;
+use tokio::process::Command;
+
+use crate::error::FailureReason::{Corrupt, InvalidConfiguration, VerificationFailed};
+use crate::error::Result;
+use crate::inventory::{BackupHealth, StoredBackup};
+use crate::manifest::BackupManifest;
+use crate::scratch::Scratch;
+use crate::store::Repository;
+
+/// A step hangs if it takes longer than this plus a second per MiB.
+const STEP_TIMEOUT: Duration = Duration::from_mins(10);
+
+#[derive(Debug)]
+pub struct Verifier {
+    node: PathBuf,
+    exporter: PathBuf,
+    scratch_dir: PathBuf,
+}
+
+/// Finds a program next to the running one, or on `PATH`.
+pub fn find_program(name: &str) -> Result<PathBuf> {
+    let sibling = std::env::current_exe().map(|own| own.with_file_name(name));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let mut candidates = sibling.into_iter().chain(std::env::split_paths(&path).map(|dir| dir.join(name)));
+    candidates.find(|program| program.is_file()).ok_or_else(|| {
+        InvalidConfiguration.error(format!("this command needs {name}: install it next to this program or on PATH"))
+    })
+}
+
+impl Verifier {
+    pub fn new(scratch_dir: PathBuf) -> Result<Verifier> {
+        Ok(Verifier { node: find_program("quorate-node")?, exporter: find_program("quorate-backup")?, scratch_dir })
+    }
+
+    /// Verifies a backup and records the result in the repository and in `backup`. A failure that is not the backup's
+    /// fault, such as a full scratch disk, is not recorded.
+    pub async fn verify(
+        &self,
+        repository: &Repository,
+        backup: &mut StoredBackup,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<()> {
+        let checked = self.check(repository, &backup.manifest, progress).await;
+        let checked = checked.map_err(|error| error.about(format!("cannot verify backup {}", backup.manifest.name)));
+        // The latest result must sort last even if an earlier one came from a faster clock.
+        let previous = backup.health.checked_at().unwrap_or_default().as_millisecond();
+        let now =
+            Timestamp::from_millisecond(Timestamp::now().as_millisecond().max(previous + 1)).unwrap_or(Timestamp::MAX);
+        let (health, detail) = match &checked {
+            Ok(()) => (BackupHealth::Verified(now), Bytes::new()),
+            Err(error) if error.reason == Corrupt => (BackupHealth::Failed(now), error.message.clone().into()),
+            Err(_) => return checked,
+        };
+        backup.health = health;
+        let recorded = repository.put(&format!("{}/{}", backup.manifest.data.folder, health.marker()), detail).await;
+        checked.map_err(|error| VerificationFailed.error(error.message))?;
+        recorded.map_err(|error| error.about("the backup passed verification, but the result cannot be recorded"))
+    }
+
+    async fn check(
+        &self,
+        repository: &Repository,
+        manifest: &BackupManifest,
+        progress: impl FnMut(u64, u64),
+    ) -> Result<()> {
+        let scratch = Scratch::create(&self.scratch_dir)?;
+        let (file, member) = (scratch.join("backup.db"), scratch.join("member"));
+        let expected =
+            RestoredState::of(&repository.download(manifest, &file, progress).await?, manifest.key_hash.clone());
+        if manifest.empty {
+            // A member refuses to restore nothing.
+            return Ok(());
+        }
+        let limit = STEP_TIMEOUT + Duration::from_secs(manifest.data.bytes >> 20);
+        let mut restore = Command::new(&self.node);
+        restore.args(["--restore-only", "--log-level=error", "--restore-from"]).arg(&file);
+        run(&mut restore, &member, limit).await?;
+        tokio::fs::remove_file(&file).await?;
+        run(Command::new(&self.exporter).arg("save").arg(&file), &member, limit).await?;
+        crate::blocking(move || {
+            let restored = BackupFile::open(&file, true)?;
+            Ok(RestoredState::of(&restored, restored.living()?.key_hash()?.to_string()))
+        })
+        .await
+        .map_err(|error| VerificationFailed.error(format!("cannot read the scratch member's data: {error}")))?
+        .ensure_equal(&expected)
+    }
+}
+
+async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<()> {
+    let program = command.as_std().get_program().display().to_string();
+    let failed = |why: String| {
+        VerificationFailed.error(format!(
+            "{program} {why}; verification needs the memory of a member and disk space for two copies of the data"
+        ))
+    };
+    // Variables such as ETCD_NAME would configure the scratch member.
+    let output = command.arg("--data-dir").arg(data_dir).env_clear().stdin(Stdio::null()).kill_on_drop(true).output();
+    let output =
+        tokio::time::timeout(limit, output).await.map_err(|_| failed(format!("did not finish in {limit:?}")))?;
+    let output = output.map_err(|error| failed(format!("cannot be started: {error}")))?;
+    match String::from_utf8_lossy(&output.stderr).trim() {
+        _ if output.status.success() => Ok(()),
+        log if log.contains(RestoreRefusal::Invalid.message()) => Err(Corrupt.error(log)),
+        log => Err(failed(format!("failed with {}: {log}", output.status))),
+    }
+}
+
+/// What a restore must preserve.
+struct RestoredState {
+    key_hash: String,
+    leases: BTreeMap<i64, i64>,
+    settings: BTreeMap<Bytes, Bytes>,
+    registers: BTreeMap<Bytes, Bytes>,
+    transactions: Vec<String>,
+}
+
+impl RestoredState {
+    fn of(file: &BackupFile, key_hash: String) -> RestoredState {
+        let mut extension = file.extension().clone();
+        extension.registers.retain(|_, value| !value.is_empty());
+        RestoredState {
+            key_hash,
+            leases: file.leases().iter().map(|(id, ttl)| (*id, (*ttl).max(1))).collect(),
+            settings: extension.settings,
+            registers: extension.registers,
+            transactions: describe_transactions(&extension.transactions).unwrap_or_default(),
+        }
+    }
+
+    fn ensure_equal(&self, source: &RestoredState) -> Result<()> {
+        let sections = [
+            ("keys", self.key_hash == source.key_hash),
+            ("leases", self.leases == source.leases),
+            ("settings", self.settings == source.settings),
+            ("registers", self.registers == source.registers),
+            ("open transactions", self.transactions == source.transactions),
+        ];
+        match sections.iter().find(|(_, is_equal)| !is_equal) {
+            Some((section, _)) => Err(Corrupt.error(format!("the restored {section} differ from the source's"))),
+            None => Ok(()),
+        }
+    }
+}
