@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::invocation::Invocation;
 use crate::output::OutputFailed;
-use crate::{ConnectionArgs, OutputFormat, cluster, history, kv, lease, lock, register, settings, tx, watch};
+use crate::{ConnectionArgs, OutputFormat, backup, cluster, history, kv, lease, lock, register, settings, tx, watch};
 
 pub(crate) const EXIT_UNKNOWN: u8 = 3;
 const EXIT_APPLIED: u8 = 4;
@@ -73,6 +73,9 @@ enum CtlCommand {
     Settings(settings::SettingsArgs),
     #[command(flatten)]
     Cluster(cluster::ClusterCommand),
+    /// Create, verify and restore backups
+    #[command(subcommand)]
+    Backup(Box<backup::BackupCommand>),
     /// Check a recorded history for consistency violations
     CheckHistory(history::HistoryArgs),
     /// Print a shell completion script
@@ -104,6 +107,9 @@ impl CtlCommand {
             CtlCommand::Tx(command) => command.run(invocation).await?,
             CtlCommand::Settings(args) => args.run(invocation).await?,
             CtlCommand::Cluster(command) => command.run(invocation).await?,
+            CtlCommand::Backup(command) => {
+                backup::run(&command, &invocation.connection, invocation.format, None).await?
+            }
             CtlCommand::CheckHistory(args) => return args.run(invocation.format),
             CtlCommand::Completion { shell } => {
                 let mut script = Vec::new();

@@ -1,5 +1,6 @@
 //! The commands of `quoratectl`, shared with `quorate-tx`, `quorate-backup` and the kubectl plugin.
 
+pub mod backup;
 mod cli;
 mod cluster;
 mod connection;

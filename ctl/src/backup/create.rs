@@ -1,0 +1,101 @@
+//! `backup create`.
+
+use std::path::Path;
+
+use anyhow::Result;
+use jiff::Timestamp;
+use quorate_backup::{Contents, save_with_progress};
+use quorate_client::Connection;
+use quorate_process::note;
+use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration};
+use quorate_repository::{BackupManifest, BackupName, RetentionPolicy, Scratch, Verifier};
+
+use super::job::{BackupJobArgs, progress};
+use super::report::CommandReport;
+use crate::ConnectionArgs;
+
+/// Enough to outlast an election or the restart of one member.
+const SNAPSHOT_ATTEMPTS: usize = 3;
+
+#[derive(clap::Args, Debug)]
+pub struct CreateBackupArgs {
+    /// Name of the backup. If the cluster's history already has it, that backup is used [default: the time]
+    #[arg(long)]
+    name: Option<BackupName>,
+    /// Do not restore the backup into a scratch member
+    #[arg(long)]
+    no_verify: bool,
+    #[command(flatten)]
+    retention: RetentionPolicy,
+    #[command(flatten)]
+    pub job: BackupJobArgs,
+}
+
+impl CreateBackupArgs {
+    pub async fn create(&self, connection: &ConnectionArgs) -> Result<CommandReport> {
+        quorate_process::lower_thread_priority();
+        let repository = self.job.repository.open()?;
+        let verifier = (!self.no_verify).then(|| Verifier::new(self.job.scratch_dir())).transpose()?;
+        let inventory = repository.inventory().await?;
+
+        // The snapshot goes to disk first, so that slow storage cannot make the member hold on to old state.
+        let scratch = Scratch::create(&self.job.scratch_dir())?;
+        let (file, started) = (scratch.join("backup.db"), Timestamp::now());
+        let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));
+        let manifest = BackupManifest::new(&name, &snapshot(connect(connection).await?, &file).await?, started);
+        let history = manifest.history;
+        // Abandoned uploads may occupy the space that this one needs.
+        let cleaned = repository.prune(&inventory, history, RetentionPolicy::default(), false).await;
+        let existing = inventory.named(name.as_str(), Some(history)).ok().filter(|backup| !backup.health.is_failed());
+        let mut backup = match existing {
+            Some(backup) => backup.clone(),
+            None => repository.upload(&file, manifest, progress("uploading")).await?,
+        };
+        drop(scratch);
+        if let Some(verifier) = verifier {
+            verifier.verify(&repository, &mut backup, progress("verifying")).await?;
+        }
+
+        let mut report = CommandReport::of_backup(&backup);
+        report.warnings.extend(existing.map(|old| {
+            format!("no new backup was stored, because this name exists since {:.0}", old.manifest.created_at)
+        }));
+        match repository.restore_points().await {
+            Ok(points) => {
+                let mut pruned = repository.prune(&points.inventory, history, self.retention, false).await;
+                pruned.leftovers += cleaned.leftovers;
+                report.add_pruned(&pruned, "removed");
+                report.add_history(&points, history);
+                report.warnings.extend(
+                    points.history(None).err().map(|error| format!("a restore cannot choose by itself: {error}")),
+                );
+            }
+            Err(error) => report.warnings.push(format!("retention was not applied: {error}")),
+        }
+        Ok(report)
+    }
+}
+
+pub async fn connect(connection: &ConnectionArgs) -> Result<Connection> {
+    let config = connection.config().map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
+    Ok(Connection::open(config).await.map_err(|error| ClusterUnavailable.error(error.to_string()))?)
+}
+
+async fn snapshot(connection: Connection, file: &Path) -> Result<Contents> {
+    let mut attempt = 1;
+    loop {
+        let error = match save_with_progress(connection.clone(), file, "linearizable", progress("reading")).await {
+            Ok(contents) => return Ok(contents),
+            Err(error) if error.is::<std::io::Error>() => return Err(error.context("check the space in --scratch-dir")),
+            Err(error) => error,
+        };
+        // The first context is the name of the scratch file.
+        let cause = error.chain().skip(1).map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        if attempt == SNAPSHOT_ATTEMPTS {
+            return Err(ClusterUnavailable.error(format!("cannot read a snapshot from the cluster: {cause}")).into());
+        }
+        note(&format!("retrying: {cause}"));
+        connection.fail_over();
+        attempt += 1;
+    }
+}

@@ -1,0 +1,116 @@
+//! `backup fetch` and `backup restore`.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+use quorate_backup::RestoreOptions;
+use quorate_process::note;
+use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
+use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
+
+use super::job::{BackupJobArgs, progress};
+use super::report::CommandReport;
+use super::{create, files};
+use crate::ConnectionArgs;
+
+#[derive(clap::Args, Debug)]
+pub struct FetchBackupArgs {
+    /// The file to write. It appears only when it is complete and checked
+    file: PathBuf,
+    #[command(flatten)]
+    selector: RestoreSelector,
+    /// Succeed without writing a file if the repository is reachable and has no backup at all
+    #[arg(long)]
+    if_exists: bool,
+    #[command(flatten)]
+    pub job: BackupJobArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct RestoreBackupArgs {
+    /// The file, or a directory of backup files to take the newest from. Omit it to restore from --repository
+    #[arg(value_name = "FILE|DIRECTORY", required_unless_present = "repository", conflicts_with = "RestoreSelector")]
+    file: Option<PathBuf>,
+    /// Accept a file without a checksum, such as member/snap/db from a data directory of etcd
+    #[arg(long, requires = "file")]
+    skip_hash_check: bool,
+    #[command(flatten)]
+    options: RestoreOptions,
+    #[command(flatten)]
+    selector: RestoreSelector,
+    #[command(flatten)]
+    pub job: BackupJobArgs,
+}
+
+impl FetchBackupArgs {
+    pub async fn fetch(&self) -> Result<CommandReport> {
+        let path = std::path::absolute(&self.file)?;
+        let parent = path.parent().filter(|_| path.is_file() || !path.exists());
+        let parent = parent
+            .ok_or_else(|| InvalidConfiguration.error(format!("{path:?} is not a regular file: give a file name")))?;
+        let scratch = Scratch::create(parent)?;
+        let partial = scratch.join("backup.db");
+        let report = match download(&self.job, &self.selector, &partial).await {
+            Err(RepositoryError { reason: NoBackup, message }) if self.if_exists => {
+                return Ok(CommandReport { text: message, found: Some(false), ..CommandReport::default() });
+            }
+            report => report?,
+        };
+        let published = fs::rename(partial, &path).and_then(|()| File::open(parent)?.sync_all());
+        published.with_context(|| path.display().to_string())?;
+        let (keys, revision) = report.keys.zip(report.revision).unwrap_or_default();
+        let text = format!("{}: {keys} keys at revision {revision}, from {}", self.file.display(), report.text);
+        Ok(CommandReport { text, ..report })
+    }
+}
+
+impl RestoreBackupArgs {
+    pub async fn restore(&self, connection: &ConnectionArgs) -> Result<CommandReport> {
+        let scratch;
+        let (mut report, backup) = if let Some(file) = &self.file {
+            let (path, backup) = files::open(file, self.skip_hash_check)?;
+            (CommandReport { text: path.display().to_string(), ..CommandReport::default() }, backup)
+        } else {
+            scratch = Scratch::create(&self.job.scratch_dir())?;
+            let path = scratch.join("backup.db");
+            (download(&self.job, &self.selector, &path).await?, files::open(&path, false)?.1)
+        };
+        let sent = |sent, all| note(&format!("{sent} of {all} keys are sent"));
+        let restored = quorate_backup::restore(create::connect(connection).await?, &backup, self.options, sent).await?;
+        report.warnings.retain(|warning| !restored.warnings.contains(warning));
+        report.warnings.extend(restored.warnings);
+        let text = format!("{}: {} keys are restored, at revision {}", report.text, restored.keys, restored.revision);
+        Ok(CommandReport { text, keys: Some(restored.keys), revision: Some(restored.revision), ..report })
+    }
+}
+
+/// Writes the selected state to a backup file. The text of the report names the source.
+async fn download(
+    job: &BackupJobArgs,
+    selector: &RestoreSelector,
+    path: &Path,
+) -> Result<CommandReport, RepositoryError> {
+    let repository = job.repository.open()?;
+    let points = repository.restore_points().await?;
+    let mut report = match repository.select(&points, selector).await? {
+        RestorePoint::Backup(backup) => {
+            let manifest = &backup.manifest;
+            repository.download(manifest, path, progress("downloading")).await?;
+            let mut report = CommandReport::of_backup(backup);
+            report.warnings.extend(points.cautions(backup, selector));
+            CommandReport {
+                text: format!("backup {}", manifest.name),
+                history: Some(manifest.history),
+                revision: Some(manifest.revision),
+                time: Some(manifest.created_at),
+                keys: Some(manifest.keys),
+                empty: Some(manifest.empty),
+                ..report
+            }
+        }
+        RestorePoint::Archive(..) => return Err(InvalidConfiguration.error("this build cannot replay the log archive")),
+    };
+    report.warnings.extend(points.inventory.warnings());
+    Ok(CommandReport { found: Some(true), ..report })
+}

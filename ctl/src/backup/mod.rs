@@ -1,0 +1,63 @@
+//! `quoratectl backup`, which is also the program `quorate-backup`.
+
+mod create;
+mod fetch;
+mod files;
+mod job;
+mod manage;
+mod report;
+
+use anyhow::Result;
+use clap::Subcommand;
+
+use crate::{ConnectionArgs, OutputFormat};
+
+pub use files::DataDirectoryReader;
+
+#[derive(Subcommand, Debug)]
+pub enum BackupCommand {
+    /// Store a backup in a repository, verify it, and apply retention
+    Create(create::CreateBackupArgs),
+    /// List the backups and restorable windows of a repository
+    List(manage::ListBackupsArgs),
+    /// Verify a backup in a repository by restoring it into a scratch member
+    Verify(manage::VerifyBackupArgs),
+    /// Remove expired backups and abandoned uploads from a repository
+    Prune(manage::PruneBackupsArgs),
+    /// Remove one backup from a repository
+    Delete(manage::DeleteBackupArgs),
+    /// Write a backup or a point in time from a repository to a file
+    Fetch(fetch::FetchBackupArgs),
+    /// Install a backup in a running cluster, from a file or a repository
+    Restore(fetch::RestoreBackupArgs),
+    /// Write a backup to a file. The file appears only when it is complete and checked
+    Save(files::SaveArgs),
+    /// Check a backup file and summarize it
+    Check(files::FileArgs),
+    /// Show what a stopped member's data directory, or a backup file, would restore
+    Inspect(files::InspectArgs),
+}
+
+/// Runs a command. A failed repository command reports its reason and exits the process.
+///
+/// Without `reader`, commands on data directories are passed to `quorate-backup`.
+pub async fn run(
+    command: &BackupCommand,
+    connection: &ConnectionArgs,
+    format: OutputFormat,
+    reader: Option<DataDirectoryReader>,
+) -> Result<()> {
+    quorate_process::prepare();
+    match command {
+        BackupCommand::Create(args) => args.job.run(format, args.create(connection)).await,
+        BackupCommand::List(args) => args.job.run(format, args.list()).await,
+        BackupCommand::Verify(args) => args.job.run(format, args.verify()).await,
+        BackupCommand::Prune(args) => args.job.run(format, args.prune()).await,
+        BackupCommand::Delete(args) => args.job.run(format, args.delete()).await,
+        BackupCommand::Fetch(args) => args.job.run(format, args.fetch()).await,
+        BackupCommand::Restore(args) => args.job.run(format, args.restore(connection)).await,
+        BackupCommand::Save(args) => args.save(connection, format, reader).await,
+        BackupCommand::Check(args) => args.check(format),
+        BackupCommand::Inspect(args) => args.inspect(format, reader),
+    }
+}

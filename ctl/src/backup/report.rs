@@ -1,0 +1,149 @@
+//! The result of a repository command. The operator and scripts read its JSON form.
+
+use jiff::Timestamp;
+use quorate_repository::{
+    FailureReason, HistoryId, HistoryWindow, PruneOutcome, RepositoryError, RestorePoints, StoredBackup,
+};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// Kubernetes cuts a termination message at 4,096 bytes.
+const COMPACT_BYTES: usize = 4_000;
+
+#[derive(Default, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CommandReport {
+    /// The output without `--json`.
+    #[serde(skip)]
+    pub text: String,
+    #[serde(flatten)]
+    pub failure: Option<RepositoryError>,
+    pub backup: Option<ReportedBackup>,
+    pub backups: Option<Vec<ReportedBackup>>,
+    pub last_verified: Option<ReportedBackup>,
+    pub window: Option<HistoryWindow>,
+    pub windows: Option<Vec<HistoryWindow>>,
+    pub found: Option<bool>,
+    pub empty: Option<bool>,
+    pub history: Option<HistoryId>,
+    pub revision: Option<i64>,
+    pub time: Option<Timestamp>,
+    pub keys: Option<usize>,
+    pub pruned: Option<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ReportedBackup {
+    /// Set if one command backs up several clusters.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    pub name: String,
+    pub history: HistoryId,
+    pub revision: i64,
+    pub keys: usize,
+    pub size_bytes: u64,
+    pub created_at: Timestamp,
+    pub status: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verified_at: Option<Timestamp>,
+    pub encrypted: bool,
+}
+
+impl From<&StoredBackup> for ReportedBackup {
+    fn from(StoredBackup { manifest, health }: &StoredBackup) -> ReportedBackup {
+        ReportedBackup {
+            cluster: None,
+            name: manifest.name.clone(),
+            history: manifest.history,
+            revision: manifest.revision,
+            keys: manifest.keys,
+            size_bytes: manifest.data.bytes,
+            created_at: manifest.created_at,
+            status: health.label(),
+            verified_at: health.checked_at().filter(|_| health.is_verified()),
+            encrypted: manifest.encrypted,
+        }
+    }
+}
+
+impl CommandReport {
+    pub fn of_failure(error: &anyhow::Error) -> CommandReport {
+        let reason = error.downcast_ref::<RepositoryError>().map_or(FailureReason::Failed, |known| known.reason);
+        CommandReport { failure: Some(reason.error(format!("{error:#}"))), ..CommandReport::default() }
+    }
+
+    pub fn of_backup(backup: &StoredBackup) -> CommandReport {
+        let reported = ReportedBackup::from(backup);
+        let ReportedBackup { name, keys, revision, status, .. } = &reported;
+        let text = format!("{name}: {keys} keys at revision {revision}, {status}");
+        CommandReport {
+            text,
+            backup: Some(reported),
+            warnings: backup.manifest.warnings.clone(),
+            ..CommandReport::default()
+        }
+    }
+
+    pub fn add_line(&mut self, line: &str) {
+        self.text.extend([if self.text.is_empty() { "" } else { "\n" }, line]);
+    }
+
+    pub fn add_history(&mut self, points: &RestorePoints, history: HistoryId) {
+        self.last_verified = points.inventory.last_verified(history).map(Into::into);
+        self.window = points.window(history);
+        self.warnings.extend(points.inventory.warnings());
+    }
+
+    /// `verb` tells a dry run from a real one.
+    pub fn add_pruned(&mut self, PruneOutcome { backups, leftovers, failures }: &PruneOutcome, verb: &str) {
+        self.pruned = Some(json!({"backups": backups.len(), "leftovers": leftovers, "failed": failures.len()}));
+        backups.iter().for_each(|name| self.add_line(&format!("{verb} {name}")));
+        if *leftovers > 0 {
+            self.add_line(&format!("{verb} {leftovers} abandoned uploads"));
+        }
+        self.warnings.extend(failures.iter().map(ToString::to_string));
+    }
+
+    pub fn json(&self) -> Value {
+        let mut json = json!(self);
+        json["ok"] = self.failure.is_none().into();
+        json.as_object_mut().expect("a struct is an object").retain(|_, value| !value.is_null());
+        json
+    }
+
+    /// Shortens the fields of unbounded size, least important first, until the JSON fits a termination message.
+    pub fn compact(&self) -> String {
+        let mut json = self.json();
+        for field in ["warnings", "windows", "backups", "message"] {
+            while json.to_string().len() > COMPACT_BYTES {
+                match json.get_mut(field) {
+                    Some(Value::Array(items)) if !items.is_empty() => items.truncate(items.len() * 3 / 4),
+                    Some(Value::String(text)) if !text.is_empty() => {
+                        text.truncate(text.floor_char_boundary(text.len() / 2))
+                    }
+                    _ => break,
+                }
+                json["truncated"] = true.into();
+            }
+        }
+        json.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_failure_keeps_its_reason_in_a_termination_message() {
+        let error = anyhow::Error::new(FailureReason::WrongKey.error("é\"".repeat(9_000))).context("context");
+        let compact =
+            CommandReport { warnings: vec!["w".repeat(500); 50], ..CommandReport::of_failure(&error) }.compact();
+        let json: Value = serde_json::from_str(&compact).unwrap();
+        assert!(compact.len() <= COMPACT_BYTES);
+        assert_eq!((&json["ok"], &json["reason"]), (&json!(false), &json!("WrongKey")));
+    }
+}

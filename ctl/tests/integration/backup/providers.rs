@@ -1,0 +1,81 @@
+//! The requests that each storage client sends, recorded by a server with one fixed response.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use std::sync::mpsc::{Receiver, channel};
+
+use quorate_testbed::Testbed;
+
+use super::BackupShell;
+
+const S3: [(&str, &str); 3] =
+    [("QUORATE_REPOSITORY", "s3://bucket"), ("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
+
+/// Returns the URL and the head of each request.
+fn serve(status: &'static str, body: &'static str) -> (String, Receiver<String>) {
+    let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().flatten() {
+            let mut reader = BufReader::new(&socket);
+            let head: Vec<_> =
+                reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+            let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            let _ = reader.read_exact(&mut vec![0; length.unwrap_or(0)]);
+            let _ = sender.send(head.join("\n"));
+            let headers = format!("connection: close\r\netag: 1\r\ncontent-length: {}", body.len());
+            let _ = write!(socket, "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}");
+        }
+    });
+    (url, requests)
+}
+
+#[test]
+fn a_web_page_is_not_an_empty_bucket_and_uploads_have_no_optional_checksums() {
+    let ((url, requests), cluster) = (serve("200 OK", "<html><body>Sign in</body></html>"), Testbed::start(1, &[]));
+    let shell = BackupShell::new().with(S3).with([("QUORATE_STORAGE_ENDPOINT", url)]).cluster(&cluster);
+    shell.fails("fetch out.db --if-exists", "InvalidConfiguration");
+    shell.fails("create", "VerificationFailed");
+    let upload = requests.try_iter().find(|request| request.starts_with("PUT /bucket/")).unwrap();
+    assert!(["checksum", "chunked", "trailer", "if-none-match"].iter().all(|word| !upload.contains(word)), "{upload}");
+}
+
+#[test]
+fn workload_identity_is_used_only_on_request() {
+    let (storage, requests) = serve("403 Forbidden", "");
+    let (agent, logins) = serve(
+        "200 OK",
+        r#"{"AccessKeyId":"POD","SecretAccessKey":"s","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#,
+    );
+    let shell = BackupShell::new().with([
+        ("QUORATE_REPOSITORY", "s3://bucket"),
+        ("QUORATE_STORAGE_ENDPOINT", &storage),
+        ("AWS_METADATA_ENDPOINT", &agent),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &agent),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "key"),
+    ]);
+    assert!(shell.fails("list", "InvalidConfiguration").contains("AWS_ACCESS_KEY_ID"));
+    assert_eq!(logins.try_iter().count(), 0);
+    let authority = quorate_testbed::TestAuthority::generate();
+    shell.with([("SSL_CERT_FILE", authority.ca())]).fails("list --workload-identity", "AccessDenied");
+    assert!(requests.try_recv().unwrap().contains("Credential=POD/"));
+}
+
+#[test]
+fn google_and_azure_use_the_endpoint_and_report_denial() {
+    let (url, requests) = serve("403 Forbidden", "");
+    let account = r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
+    let shell = BackupShell::new().with([
+        ("QUORATE_STORAGE_ENDPOINT", url.as_str()),
+        ("GOOGLE_SERVICE_ACCOUNT_KEY", account),
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_STORAGE_SAS_KEY", "?sig=SECRET\n"),
+    ]);
+    for scheme in ["gs", "az"] {
+        let message =
+            shell.fails(&format!("fetch out.db --if-exists --repository {scheme}://bucket/a"), "AccessDenied");
+        assert!(!message.contains("SECRET"), "{message}");
+        let request = requests.try_recv().unwrap();
+        assert!(request.starts_with("GET /bucket?") && request.contains("prefix=a%2F"), "{request}");
+    }
+}

@@ -1,0 +1,86 @@
+//! A real S3 server, working and failing.
+
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use quorate_testbed::s3::{S3Server, SECRET_KEY};
+use quorate_testbed::{TestAuthority, Testbed};
+
+use super::{BackupShell, get, put};
+
+/// Writes enough for a backup of two parts, and returns the value of each key.
+async fn fill(cluster: &Testbed) -> String {
+    let value = "v".repeat(1 << 20);
+    for key in 0..9 {
+        put(cluster, &key.to_string(), &value).await;
+    }
+    value
+}
+
+#[tokio::test]
+async fn an_encrypted_backup_returns_from_a_bucket_with_a_private_ca() {
+    let authority = TestAuthority::generate();
+    let (server, source, target) = (S3Server::start_tls(&authority), Testbed::start(1, &[]), Testbed::start(1, &[]));
+    let shell = BackupShell::new().bucket(&server).cluster(&source).with([("QUORATE_ENCRYPTION_KEY_FILE", "key")]);
+    shell.fails("fetch out.db", "NoBackup");
+    let value = fill(&source).await;
+    assert_eq!(shell.ok("create")["backup"]["status"], "verified");
+    drop(source);
+
+    let untidy =
+        [("AWS_SECRET_ACCESS_KEY", format!("{SECRET_KEY}\r\n")), ("QUORATE_REPOSITORY", server.url("/shop//orders/"))];
+    assert_eq!(shell.with(untidy).cluster(&target).ok("restore")["keys"], 9);
+    assert!(get(&target, "8").await == value);
+
+    let fetch = "fetch out.db --if-exists";
+    shell.with([("AWS_SECRET_ACCESS_KEY", "wrong")]).fails(fetch, "AccessDenied");
+    shell.with(server.env_denying("s3:GetObject", "*")).fails(fetch, "AccessDenied");
+    shell.with(server.env_denying("s3:ListBucket", "*")).fails(fetch, "AccessDenied");
+    shell.with([("QUORATE_REPOSITORY", "s3://missing/shop")]).fails(fetch, "BucketNotFound");
+    shell.with([("QUORATE_REPOSITORY", server.url("shop"))]).fails(fetch, "BackupNotFound");
+    shell.with([("QUORATE_REPOSITORY", server.url("shop/order"))]).fails("fetch out.db", "NoBackup");
+    assert!(
+        shell.with([("QUORATE_STORAGE_CACERT", "")]).fails(fetch, "InvalidConfiguration").contains("--storage-cacert")
+    );
+    let other = TestAuthority::generate();
+    shell.with([("QUORATE_STORAGE_CACERT", other.ca())]).fails("list --storage-timeout 1s", "StorageUnreachable");
+}
+
+#[tokio::test]
+async fn failing_storage_and_killed_commands_lose_no_backup_and_block_no_write() {
+    let (server, cluster) = (S3Server::start(), Testbed::start(1, &[]));
+    let shell = BackupShell::new().bucket(&server).cluster(&cluster);
+    put(&cluster, "k", "v").await;
+    shell.ok("create --name locked");
+    shell.ok("create --name old");
+    fill(&cluster).await;
+
+    server.set_quota(1 << 20);
+    shell.fails("create --keep 1", "StorageFull");
+    server.set_quota(0);
+    shell.with(server.env_denying("s3:PutObject", "*/manifest")).fails("create --name denied --keep 1", "AccessDenied");
+    assert!(!server.request("GET", "backups", "").unwrap().contains("/denied/"), "the parts are removed");
+
+    for signal in ["-TERM", "-KILL"] {
+        let mut child = shell.command("create --name killed").stderr(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().starts_with("uploading")));
+        server.freeze();
+        put(&cluster, "during", signal).await;
+        assert!(Command::new("sh").args(["-c", &format!("kill {signal} {}", child.id())]).status().unwrap().success());
+        assert!(!child.wait().unwrap().success());
+        if signal == "-TERM" {
+            assert_eq!(shell.result()["reason"], "Interrupted");
+            shell.fails("fetch out.db --if-exists --storage-timeout 500ms", "StorageUnreachable");
+        }
+        server.resume();
+    }
+    assert_eq!(shell.ok("verify --backup old")["lastVerified"]["name"], "old");
+    assert_eq!(shell.files("scratch", "").len(), 0, "the killed command's unencrypted copy is removed");
+
+    let locked = shell.with(server.env_denying("s3:DeleteObject", "*/locked/*"));
+    assert_eq!(locked.ok("create --name killed --keep 1")["pruned"]["failed"], 1);
+    locked.fails("prune --keep 1", "AccessDenied");
+    assert_eq!(shell.names(), ["killed", "locked"]);
+    shell.ok("verify --backup locked");
+}

@@ -1,0 +1,3 @@
+//! The command-line programs against member processes.
+
+mod backup;
