@@ -27,6 +27,9 @@ pub struct LoadArgs {
     clients: usize,
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
+    /// Run until standard input is closed
+    #[arg(long, conflicts_with = "seconds")]
+    until_eof: bool,
 }
 
 /// What one client did.
@@ -58,7 +61,11 @@ pub async fn run(args: LoadArgs) -> Result<()> {
     let started = Instant::now();
     let caller = |n: usize| LoadClient::new(&args.call, channels[n % connections].clone(), written.clone());
     let workers: Vec<_> = (0..args.clients).map(|n| tokio::spawn(client(caller(n), n, stop.clone()))).collect();
-    tokio::time::sleep(Duration::from_secs_f64(args.seconds)).await;
+    if args.until_eof {
+        tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
+    } else {
+        tokio::time::sleep(Duration::from_secs_f64(args.seconds)).await;
+    }
     stop.store(true, Ordering::Relaxed);
     let (mut latencies_us, mut failed, mut error) = (Vec::new(), 0, None);
     for worker in workers {

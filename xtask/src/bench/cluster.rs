@@ -106,13 +106,13 @@ impl BenchCluster {
     }
 
     pub fn rss_mib(&self) -> Result<f64> {
-        let mut kib = 0.0;
-        for member in &self.members.0 {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", member.id()))?;
-            let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
-            kib += line.trim().trim_end_matches(" kB").parse::<f64>()?;
-        }
-        Ok(kib / 1024.0)
+        (0..self.members.0.len()).map(|member| self.member_rss_mib(member)).sum()
+    }
+
+    pub fn member_rss_mib(&self, member: usize) -> Result<f64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.members.0[member].id()))?;
+        let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
+        Ok(line.trim().trim_end_matches(" kB").parse::<f64>()? / 1024.0)
     }
 }
 

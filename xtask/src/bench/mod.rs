@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: how fast the members are, beside others and by what is asked of them.
 
+mod backup;
 mod beside;
 mod cluster;
 mod control_plane;
@@ -44,6 +45,8 @@ pub struct BenchArgs {
 
 #[derive(Subcommand, Debug)]
 enum Subject {
+    /// Put latency and member memory during a backup, compared with the same load alone
+    Backup(backup::BackupBenchOptions),
     /// How long nothing can be written when a leader is killed, moved or stopped, beside etcd; needs root
     Failover(chaos::FailoverArgs),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
@@ -65,6 +68,7 @@ fn programs_in(dir: Option<&Path>) -> Result<cmd::Programs> {
 
 pub fn bench(args: &BenchArgs) -> Result<()> {
     match &args.what {
+        Some(Subject::Backup(options)) => return backup::run(options),
         Some(Subject::Failover(args)) => return chaos::failover(args),
         Some(Subject::ControlPlane(options)) => return control_plane::run(options),
         None => {}
