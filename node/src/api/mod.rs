@@ -26,6 +26,7 @@ use quorate_proto::etcdserverpb::lease_server::LeaseServer;
 use quorate_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_proto::etcdserverpb::watch_server::WatchServer;
 use quorate_proto::health::v1::health_server::HealthServer;
+use quorate_proto::quorate::v1::archive_server::ArchiveServer;
 use quorate_proto::quorate::v1::participant_server::ParticipantServer;
 use quorate_proto::quorate::v1::register_server::RegisterServer;
 use quorate_proto::quorate::v1::restore_server::RestoreServer;
@@ -369,6 +370,7 @@ fn client_routes(api: &Api) -> Routes {
         .add_service(server!(TransactionsServer, api.clone()))
         .add_service(server!(ParticipantServer, api.clone()))
         .add_service(server!(RegisterServer, api.clone()))
+        .add_service(server!(ArchiveServer, api.clone()))
         .add_service(server!(RestoreServer, api.clone()))
         .add_service(server!(HealthServer, api.clone()));
     with_http(reflection::add_to(routes, api), api)

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender};
 
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
-use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Token};
+use quorate_proto::quorate::v1::LogMark;
+use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Time, Token};
 use quorate_state::{
     Applied, ClusterVersion, Command, KeyValue, Machine, RestoreCommand, StateTurn, StateWriter, View,
 };
@@ -18,10 +19,12 @@ use tokio::sync::oneshot;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput, EventBatch};
 use crate::mailbox::inbox::Inbox;
+use crate::replica::journal;
 use crate::replica::shared::Shared;
 use crate::replica::transaction_news::TransactionNews;
 use crate::storage::checkpoints::{Checkpoint, Staged, beside};
 use crate::storage::versions;
+use crate::system::clock;
 
 /// What an entry occupies in memory besides its command.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
@@ -148,17 +151,28 @@ impl Applier {
             return;
         }
         match input {
-            ApplyInput::Entries(entries) => {
-                for entry in entries {
-                    // After a start the core commits again what the engine holds already.
-                    if entry.index > turn.machine().applied_index() && !self.is_too_old {
-                        self.apply(entry, turn, owed);
-                    }
-                }
-            }
+            ApplyInput::Entries(entries) => self.apply_batch(entries, turn, owed),
             ApplyInput::ReadAt { index, sender } => self.reads.push(ReadAt { index, sender }),
             ApplyInput::CheckpointDone => self.is_checkpointing = false,
             ApplyInput::Install(_) => unreachable!("a turn ends before a snapshot"),
+        }
+    }
+
+    fn apply_batch(&mut self, entries: Vec<Entry>, turn: &mut StateTurn<'_>, owed: &mut Owed) {
+        let (before, committed_us) = (turn.machine().applied_index(), journal::unix_us());
+        let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
+        self.shared.journal.lock().begin(clock::now(), before, complete_us, &entries);
+        for entry in entries {
+            // After a start the core commits again what the engine holds already.
+            if entry.index > turn.machine().applied_index() && !self.is_too_old {
+                self.apply(entry, turn, owed);
+            }
+        }
+        let machine = turn.machine();
+        let (index, revision, state_hash) = (machine.applied_index(), machine.revision(), machine.state_hash());
+        if index > before && !self.is_too_old {
+            let mark = LogMark { index, term: self.term, revision, state_hash, committed_us, complete_us };
+            self.shared.journal.lock().finish(mark);
         }
     }
 

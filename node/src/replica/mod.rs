@@ -5,6 +5,7 @@ pub(crate) mod checkpoint_thread;
 pub(crate) mod driver;
 pub(crate) mod findings;
 pub mod handle;
+pub(crate) mod journal;
 pub(crate) mod log_thread;
 pub(crate) mod repair;
 mod shared;

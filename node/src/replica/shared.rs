@@ -11,6 +11,7 @@ use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
 
 use super::findings::AuditFindings;
+use super::journal::SharedJournal;
 use super::status::{Identity, KeyChanges, NodeStatus};
 use super::transaction_news::TransactionNews;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
@@ -61,6 +62,7 @@ pub(crate) struct Shared {
     pub snapshots: Arc<Snapshots>,
     pub audit: AuditFindings,
     pub key_changes: KeyChanges,
+    pub journal: SharedJournal,
 }
 
 /// One read that waits.
@@ -121,6 +123,7 @@ impl Shared {
             snapshots: Snapshots::open(volume.join("shared")).expect("an empty volume").snapshots,
             audit: AuditFindings::default(),
             key_changes: KeyChanges::default(),
+            journal: SharedJournal::default(),
         }
     }
 

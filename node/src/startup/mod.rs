@@ -325,6 +325,7 @@ impl Origin<'_> {
             snapshots: snapshots.clone(),
             audit: AuditFindings::default(),
             key_changes: KeyChanges::default(),
+            journal: Default::default(),
         })
     }
 

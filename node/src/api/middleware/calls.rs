@@ -21,7 +21,7 @@ const FROM_SERVER: &str = "server_stream";
 const BOTH_WAYS: &str = "bidi_stream";
 
 /// Only what is listed is counted: a label that a stranger chooses would have no bound.
-const METHODS: [(&str, &[&str], &str); 19] = [
+const METHODS: [(&str, &[&str], &str); 20] = [
     ("etcdserverpb.KV", &["Range", "Put", "DeleteRange", "Txn", "Compact"], UNARY),
     ("etcdserverpb.KV", &["RangeStream"], FROM_SERVER),
     ("etcdserverpb.Watch", &["Watch"], BOTH_WAYS),
@@ -64,6 +64,7 @@ const METHODS: [(&str, &[&str], &str); 19] = [
     ("quorate.v1.Transactions", &["Watch"], FROM_SERVER),
     ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate", "Inspect"], UNARY),
     ("quorate.v1.Register", &["Read", "Write"], UNARY),
+    ("quorate.v1.Archive", &["Snapshot", "ReadLog", "ReadRegisters"], FROM_SERVER),
     ("quorate.v1.Restore", &["BumpRevision", "Stage", "Install"], UNARY),
     ("grpc.health.v1.Health", &["Check"], UNARY),
     ("grpc.health.v1.Health", &["Watch"], FROM_SERVER),

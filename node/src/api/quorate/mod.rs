@@ -1,6 +1,7 @@
 //! Quorate's own services.
 
 pub(crate) mod admin;
+mod archive;
 pub(crate) mod fault_admin;
 pub(crate) mod register;
 mod restore;

@@ -1,0 +1,189 @@
+//! `quorate.v1.Archive`: the state, the committed log and the registers, for point-in-time restore.
+//!
+//! A reader never delays the truncation of the log. One that falls too far behind must take a new snapshot.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream, StreamExt};
+use quorate_log::MissingEntries;
+use quorate_proto::quorate::v1::archive_server::Archive;
+use quorate_proto::quorate::v1::{
+    ArchiveSnapshotRequest, ArchiveSnapshotResponse, ArchivedRegister, CommittedEntry, LogHistory, LogMark,
+    ReadLogRequest, ReadLogResponse, ReadRegistersRequest, ReadRegistersResponse,
+};
+use quorate_raft::types::{Entry, Index, Payload};
+use quorate_state::{Command, Feature, RestoreCommand, View};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::api::request::status;
+use crate::api::{Api, ForLearner};
+use crate::mailbox::channels::DriverInput;
+use crate::replica::journal::unix_us;
+use crate::system::clock;
+
+/// A message ends with the entry or record that reaches this size.
+const MESSAGE_BYTES: usize = 256 << 10;
+const MESSAGE_ENTRIES: u64 = 512;
+/// A snapshot pins its state in memory, so the client must keep this pace after an initial allowance.
+const PACE_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+type ArchiveStream<T> = BoxStream<'static, Result<T, Status>>;
+
+#[tonic::async_trait]
+impl Archive for Api {
+    type SnapshotStream = ArchiveStream<ArchiveSnapshotResponse>;
+    type ReadLogStream = ArchiveStream<ReadLogResponse>;
+    type ReadRegistersStream = ArchiveStream<ReadRegistersResponse>;
+
+    async fn snapshot(
+        &self,
+        request: Request<ArchiveSnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        let (history, mark, view) = self.archive_position(request.metadata()).await?;
+        let (sender, receiver) = mpsc::channel(2);
+        let runtime = tokio::runtime::Handle::current();
+        tokio::task::spawn_blocking(move || {
+            let mut deadline = Instant::now() + PAUSE_MAX;
+            for chunk in view.snapshot_chunks(b"").of_bytes(MESSAGE_BYTES) {
+                deadline += Duration::from_secs_f64(chunk.len() as f64 / PACE_BYTES_PER_SECOND);
+                let sending = sender.send(ArchiveSnapshotResponse { chunk, ..Default::default() });
+                if !matches!(runtime.block_on(timeout_at(deadline, sending)), Ok(Ok(()))) {
+                    return tracing::info!("the client stopped reading an archive snapshot");
+                }
+            }
+        });
+        let first = ArchiveSnapshotResponse { history: Some(history), mark: Some(mark), chunk: Bytes::new() };
+        Ok(Response::new(stream::iter([first]).chain(ReceiverStream::new(receiver)).map(Ok).boxed()))
+    }
+
+    async fn read_log(&self, request: Request<ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
+        let (history, end, _) = self.archive_position(request.metadata()).await?;
+        let request = request.into_inner();
+        if let Some(after) = request.after {
+            let missing = || Status::invalid_argument("history: required with after: send the one received with it");
+            if request.history.ok_or_else(missing)? != history {
+                return Err(Status::aborted("the cluster was restored or replaced: take a new snapshot"));
+            }
+            self.check_continues(after, end).await?;
+        }
+        let start = (self.clone(), Some(request.after.unwrap_or(end).index));
+        let messages = stream::try_unfold(start, move |(api, after)| async move {
+            let Some(after) = after else { return Ok(None) };
+            let message = api.log_message(history, after, end).await?;
+            let next = message.entries.last().map(|entry| entry.index).filter(|index| *index < end.index);
+            Ok(Some((message, (api, next))))
+        });
+        Ok(Response::new(messages.boxed()))
+    }
+
+    async fn read_registers(
+        &self,
+        request: Request<ReadRegistersRequest>,
+    ) -> Result<Response<Self::ReadRegistersStream>, Status> {
+        let (history, ..) = self.archive_position(request.metadata()).await?;
+        let mut first = ReadRegistersResponse { history: Some(history), ..Default::default() };
+        let registers = match self.registers().export().await {
+            Ok(registers) => registers,
+            Err(why) => {
+                first.warnings.push(format!("the registers are one member's copy and may be stale: {why}"));
+                self.registers().export_local().await.map_err(|why| Status::unavailable(why.to_string()))?
+            }
+        };
+        first.time_us = unix_us();
+        let rest = registers.into_iter().map(|(key, value)| ReadRegistersResponse {
+            registers: vec![ArchivedRegister { key, value }],
+            ..Default::default()
+        });
+        Ok(Response::new(stream::iter([first].into_iter().chain(rest).map(Ok)).boxed()))
+    }
+}
+
+impl Api {
+    /// A linearizable view and its position. Assigns the dataset ID, which tells a cluster from its replacement.
+    async fn archive_position(&self, metadata: &MetadataMap) -> Result<(LogHistory, LogMark, Arc<View>), Status> {
+        self.admit(metadata, ForLearner::Allowed)?;
+        let (handle, complete_us) = (self.handle(), unix_us());
+        let overview = handle.linearizable_overview().await.map_err(status::of_call)?;
+        if overview.require(Feature::Restore).is_err() {
+            let refusal = status::not_all_members_can("reading the log", Feature::Restore, overview.cluster_version());
+            return Err(Status::unimplemented(refusal.message()));
+        }
+        let bytes_max = usize::try_from(handle.memory().bounds().checkpoint_bytes()).unwrap_or(usize::MAX);
+        handle.shared.journal.lock().retain_entries(clock::now(), bytes_max);
+        if overview.catalog().dataset_id().is_none() {
+            let dataset_id = crate::random().map_err(|error| Status::internal(error.to_string()))?;
+            self.propose(&Command::Restore(RestoreCommand::Identify { dataset_id })).await?;
+        }
+        let view = handle.view();
+        let (source, index) = (view.image_source(), view.applied_index());
+        let cluster_id = handle.identity().cluster_id;
+        let recorded = handle.shared.journal.lock().marks(index, index).pop();
+        let mark = LogMark {
+            index,
+            term: view.applied_term(),
+            revision: view.revision(),
+            state_hash: view.state_hash(),
+            committed_us: recorded.map_or_else(unix_us, |mark| mark.committed_us),
+            complete_us,
+        };
+        Ok((LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id }, mark, view))
+    }
+
+    /// Detects a cluster that kept its identity but lost entries, as when all volumes are rolled back.
+    async fn check_continues(&self, after: LogMark, end: LogMark) -> Result<(), Status> {
+        let recorded = self.handle().shared.journal.lock().marks(after.index, after.index).pop();
+        let agrees = match recorded.or((end.index == after.index).then_some(end)) {
+            _ if after.index > end.index => false,
+            Some(own) => (own.term, own.state_hash) == (after.term, after.state_hash),
+            None => self.committed_entries(after.index, after.index).await?[0].term == after.term,
+        };
+        let index = after.index;
+        let differs = || Status::aborted(format!("the cluster's log differs at entry {index}: take a new snapshot"));
+        agrees.then_some(()).ok_or_else(differs)
+    }
+
+    async fn log_message(&self, history: LogHistory, after: Index, end: LogMark) -> Result<ReadLogResponse, Status> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        if after < end.index {
+            for entry in self.committed_entries(after + 1, end.index.min(after + MESSAGE_ENTRIES)).await? {
+                let proposal = match entry.payload {
+                    Payload::Data(data) => data,
+                    Payload::Noop | Payload::Config(_) => Bytes::new(),
+                };
+                bytes += proposal.len();
+                entries.push(CommittedEntry { index: entry.index, term: entry.term, proposal });
+                if bytes >= MESSAGE_BYTES {
+                    break;
+                }
+            }
+        }
+        let last = after + entries.len() as u64;
+        let mut marks = self.handle().shared.journal.lock().marks(after, last);
+        marks.retain(|mark| mark.index < end.index);
+        marks.extend((last == end.index).then_some(end));
+        Ok(ReadLogResponse { history: Some(history), entries, marks, is_leader: self.handle().term_led().is_some() })
+    }
+
+    /// At least one entry, starting at `first`. `last` must be applied.
+    async fn committed_entries(&self, first: Index, last: Index) -> Result<Vec<Entry>, Status> {
+        let mut entries = self.handle().shared.journal.lock().entries(first, last);
+        if entries.is_empty() {
+            let (sender, receiver) = oneshot::channel();
+            let input = DriverInput::Entries { range: MissingEntries { first, last }, sender };
+            self.handle().inbox.send(input).map_err(status::of_call)?;
+            entries = receiver.await.map_err(|_| Status::unavailable("the member is stopping"))?;
+        }
+        if entries.is_empty() {
+            let remedy = "ask another member or take a new snapshot";
+            return Err(Status::out_of_range(format!("this member no longer has log entry {first}: {remedy}")));
+        }
+        Ok(entries)
+    }
+}

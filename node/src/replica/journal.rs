@@ -1,0 +1,129 @@
+//! When recent entries were applied and which state they produced, for the log archive.
+//!
+//! Marks are always recorded, so an archiver that returns late still learns when each write happened. Entries are kept
+//! only while an archiver is active: under load, the Raft log is truncated faster than an archiver can change members.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::SystemTime;
+
+use quorate_proto::quorate::v1::LogMark;
+use quorate_raft::types::{Entry, Index, Time};
+
+use crate::system::clock;
+
+/// 3 MiB.
+const MARKS_MAX: usize = 1 << 16;
+/// How long entries are kept after the last request of an archiver.
+const RETAIN_US: u64 = 15 * 60 * 1_000_000;
+
+pub(crate) fn unix_us() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
+}
+
+/// The wall-clock time of a reading of the driver's clock, rounded down. 0 stays 0.
+pub(super) fn unix_us_at(time: Time) -> u64 {
+    if time.0 == 0 { 0 } else { unix_us().saturating_sub(clock::now().since(time)) }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SharedJournal(Mutex<ApplyJournal>);
+
+impl SharedJournal {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, ApplyJournal> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ApplyJournal {
+    marks: VecDeque<LogMark>,
+    /// Ascending. Installing a snapshot leaves a gap.
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    bytes_max: usize,
+    retain_until_us: u64,
+}
+
+fn memory_of(entry: &Entry) -> usize {
+    entry.size_bytes() + size_of::<Entry>()
+}
+
+impl ApplyJournal {
+    pub(crate) fn retain_entries(&mut self, now: Time, bytes_max: usize) {
+        (self.retain_until_us, self.bytes_max) = (now.0 + RETAIN_US, bytes_max);
+    }
+
+    /// Called before `entries` are applied to the state at `applied`, which was still current at `complete_us`.
+    pub(super) fn begin(&mut self, now: Time, applied: Index, complete_us: u64, entries: &[Entry]) {
+        if let Some(last) = self.marks.back_mut().filter(|last| last.index == applied) {
+            last.complete_us = complete_us;
+        }
+        if now.0 >= self.retain_until_us {
+            (self.entries, self.bytes) = (VecDeque::new(), 0);
+            return;
+        }
+        for entry in entries.iter().filter(|entry| entry.index > applied) {
+            self.bytes += memory_of(entry);
+            self.entries.push_back(entry.clone());
+        }
+        while let Some(oldest) = self.entries.pop_front_if(|_| self.bytes > self.bytes_max) {
+            self.bytes -= memory_of(&oldest);
+        }
+    }
+
+    pub(super) fn finish(&mut self, mark: LogMark) {
+        if self.marks.len() == MARKS_MAX {
+            self.marks.pop_front();
+        }
+        self.marks.push_back(mark);
+    }
+
+    pub(crate) fn marks(&self, first: Index, last: Index) -> Vec<LogMark> {
+        let start = self.marks.partition_point(|mark| mark.index < first);
+        self.marks.range(start..).take_while(|mark| mark.index <= last).copied().collect()
+    }
+
+    /// Consecutive entries from `first`. Empty if that one is not kept.
+    pub(crate) fn entries(&self, first: Index, last: Index) -> Vec<Entry> {
+        let kept = self.entries.range(self.entries.partition_point(|entry| entry.index < first)..);
+        kept.zip(first..=last).map_while(|(entry, index)| (entry.index == index).then(|| entry.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::types::Payload;
+
+    use super::*;
+
+    fn entry(index: Index) -> Entry {
+        Entry { term: 1, index, payload: Payload::Noop }
+    }
+
+    fn apply(journal: &mut ApplyJournal, now: u64, index: Index) {
+        journal.begin(Time(now), index - 1, now, &[entry(index)]);
+        journal.finish(LogMark { index, ..LogMark::default() });
+    }
+
+    #[test]
+    fn entries_are_kept_on_request_within_a_size_and_a_time() {
+        let mut journal = ApplyJournal::default();
+        apply(&mut journal, 1, 1);
+        assert_eq!(journal.entries(1, 9), []);
+        journal.retain_entries(Time(1), 2 * memory_of(&entry(1)));
+        (2..=4).for_each(|index| apply(&mut journal, 2, index));
+        assert_eq!((journal.entries(2, 9), journal.entries(3, 9)), (vec![], vec![entry(3), entry(4)]));
+        (5..=70_000).for_each(|index| apply(&mut journal, 1 + RETAIN_US, index));
+        assert_eq!((journal.entries.len(), journal.marks.len()), (0, MARKS_MAX));
+    }
+
+    #[test]
+    fn nothing_is_claimed_across_an_installed_snapshot() {
+        let mut journal = ApplyJournal::default();
+        journal.retain_entries(Time(0), usize::MAX);
+        [(10, 1), (20, 2), (30, 8)].into_iter().for_each(|(now, index)| apply(&mut journal, now, index));
+        assert_eq!(journal.entries(2, 8), [entry(2)]);
+        assert_eq!(Vec::from_iter(journal.marks(1, 8).iter().map(|mark| mark.complete_us)), [20, 0, 0]);
+    }
+}
