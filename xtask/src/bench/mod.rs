@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: how fast the members are, beside others and by what is asked of them.
 
+mod archive;
 mod backup;
 mod beside;
 mod cluster;
@@ -45,6 +46,8 @@ pub struct BenchArgs {
 
 #[derive(Subcommand, Debug)]
 enum Subject {
+    /// The cost and lag of log archiving under load, and the speed of replay
+    Archive(archive::ArchiveBenchOptions),
     /// Put latency and member memory during a backup, compared with the same load alone
     Backup(backup::BackupBenchOptions),
     /// How long nothing can be written when a leader is killed, moved or stopped, beside etcd; needs root
@@ -68,6 +71,7 @@ fn programs_in(dir: Option<&Path>) -> Result<cmd::Programs> {
 
 pub fn bench(args: &BenchArgs) -> Result<()> {
     match &args.what {
+        Some(Subject::Archive(options)) => return archive::run(options),
         Some(Subject::Backup(options)) => return backup::run(options),
         Some(Subject::Failover(args)) => return chaos::failover(args),
         Some(Subject::ControlPlane(options)) => return control_plane::run(options),

@@ -1,0 +1,140 @@
+//! `cargo xtask bench archive`: what log archiving costs, how far it lags, and how fast the log is replayed.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde_json::Value;
+
+use super::cluster::{BenchCluster, BenchSetup};
+use super::load::{median, wait_for};
+use crate::cmd::{self, Programs};
+
+const BASE_PORT: u16 = 22_790;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const FIGURES: [&str; 5] = [
+    "put rate, relative to no archiver",
+    "put p99, relative to no archiver",
+    "member RSS above no archiver, MiB",
+    "largest lag, seconds",
+    "revisions replayed per second",
+];
+
+#[derive(Args, Debug)]
+pub struct ArchiveBenchOptions {
+    /// Length of each period of load
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(5..))]
+    seconds: u64,
+    /// Concurrent clients that write without pause
+    #[arg(long, default_value = "64")]
+    clients: NonZeroUsize,
+    /// Number of paired rounds; the output shows medians
+    #[arg(long, default_value = "3")]
+    rounds: NonZeroUsize,
+    /// Use the programs in this directory instead of building them
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+struct BenchArchiver {
+    child: Child,
+    address: String,
+}
+
+impl BenchArchiver {
+    fn start(mut command: Command) -> Result<BenchArchiver> {
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+        let child = command.args(["--listen-status", &address]).spawn()?;
+        let (archiver, started) = (BenchArchiver { child, address }, Instant::now());
+        while !archiver.status().is_ok_and(|status| status["window"].is_object()) {
+            ensure!(started.elapsed() < START_TIMEOUT, "the archiver stored no base");
+            std::thread::sleep(SAMPLE_INTERVAL);
+        }
+        Ok(archiver)
+    }
+
+    fn status(&self) -> Result<Value> {
+        let (mut socket, mut response) = (TcpStream::connect(&self.address)?, String::new());
+        socket.write_all(b"GET /status HTTP/1.0\r\n\r\n")?;
+        socket.read_to_string(&mut response)?;
+        Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("no status")?.1)?)
+    }
+}
+
+impl Drop for BenchArchiver {
+    fn drop(&mut self) {
+        // Both fail only if it has exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn number(json: &Value, name: &str) -> Result<f64> {
+    json[name].as_f64().with_context(|| format!("no {name} in {json}"))
+}
+
+pub fn run(options: &ArchiveBenchOptions) -> Result<()> {
+    let (programs, mut rounds) = (super::programs_in(options.programs.as_deref())?, Vec::new());
+    for _ in 0..options.rounds.get() {
+        let [base_rate, base_p99, base_rss, ..] = measure(options, &programs, false)?;
+        let [rate, p99, rss, lag, replay] = measure(options, &programs, true)?;
+        rounds.push([rate / base_rate, p99 / base_p99, rss - base_rss, lag, replay]);
+    }
+    println!("3 members, {} clients, median of {} rounds", options.clients, options.rounds);
+    for (column, name) in FIGURES.iter().enumerate() {
+        println!("{name:<36}{:>12.2}", median(rounds.iter().map(|round| round[column]).collect()));
+    }
+    Ok(())
+}
+
+/// The absolute values of [`FIGURES`] on a new cluster.
+fn measure(options: &ArchiveBenchOptions, programs: &Programs, archives: bool) -> Result<[f64; 5]> {
+    let dir = tempfile::tempdir()?;
+    let cluster = BenchCluster::start(&BenchSetup {
+        program: &programs.node(),
+        dir: dir.path().join("members"),
+        names: (0..3).map(|n| format!("m{n}")).collect(),
+        base_port: BASE_PORT,
+        flags: &["--auto-compaction-retention=2s"],
+        distance: None,
+    })?;
+    let endpoints = [format!("--endpoints={}", cluster.endpoints.join(","))];
+    wait_for(&programs.e2e(), &cluster, &endpoints, "the cluster")?;
+    let backup = |subcommand: &str| {
+        let mut command = Command::new(programs.backup());
+        command
+            .env_clear()
+            .args([subcommand, "--prefix=repository", "--json", "--repository"])
+            .arg(dir.path())
+            .args(&endpoints);
+        command
+    };
+    let archiver = archives.then(|| BenchArchiver::start(backup("archive"))).transpose()?;
+    let mut load = Command::new(programs.e2e());
+    load.args(["load", "--until-eof", &format!("--clients={}", options.clients)]).args(&endpoints);
+    let load = load.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let (started, mut lag, mut replay_rate) = (Instant::now(), 0.0, 0.0);
+    while started.elapsed().as_secs() < options.seconds {
+        std::thread::sleep(SAMPLE_INTERVAL);
+        if let Some(status) = archiver.as_ref().map(BenchArchiver::status).transpose()? {
+            ensure!(status["gaps"] == 0, "the archiver did not keep up: {status}");
+            lag = number(&status, "lagSeconds")?.max(lag);
+        }
+    }
+    let rss = cluster.rss_mib()? / 3.0;
+    let result: Value = serde_json::from_slice(&load.wait_with_output()?.stdout)?;
+    ensure!(result["failed"] == 0, "writes failed: {result}");
+    drop((archiver, cluster));
+    if archives {
+        let started = Instant::now();
+        let fetched = serde_json::from_str(&cmd::output(backup("fetch").arg(dir.path().join("fetched.db")))?)?;
+        replay_rate = number(&fetched, "revision")? / started.elapsed().as_secs_f64();
+    }
+    Ok([number(&result, "ratePerSecond")?, number(&result, "p99Us")?, rss, lag, replay_rate])
+}
