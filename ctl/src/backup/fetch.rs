@@ -109,7 +109,20 @@ async fn download(
                 ..report
             }
         }
-        RestorePoint::Archive(..) => return Err(InvalidConfiguration.error("this build cannot replay the log archive")),
+        RestorePoint::Archive(history, target) => {
+            note("replaying the log archive");
+            let replayed = repository.replay(history, target, path).await?;
+            CommandReport {
+                text: "the log archive".to_owned(),
+                history: Some(history),
+                revision: Some(replayed.contents.revision),
+                time: jiff::Timestamp::from_microsecond(replayed.time_us.cast_signed()).ok(),
+                keys: Some(replayed.contents.keys),
+                empty: Some(replayed.contents.is_empty),
+                warnings: replayed.contents.warnings,
+                ..CommandReport::default()
+            }
+        }
     };
     report.warnings.extend(points.inventory.warnings());
     Ok(CommandReport { found: Some(true), ..report })

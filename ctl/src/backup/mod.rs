@@ -1,6 +1,8 @@
 //! `quoratectl backup`, which is also the program `quorate-backup`.
 
+mod archive;
 mod create;
+mod cut;
 mod fetch;
 mod files;
 mod job;
@@ -18,6 +20,10 @@ pub use files::DataDirectoryReader;
 pub enum BackupCommand {
     /// Store a backup in a repository, verify it, and apply retention
     Create(create::CreateBackupArgs),
+    /// Back up clusters that share transactions at one consistent cut
+    Cut(cut::CutBackupArgs),
+    /// Archive the log continuously, for point-in-time restore
+    Archive(archive::ArchiveLogArgs),
     /// List the backups and restorable windows of a repository
     List(manage::ListBackupsArgs),
     /// Verify a backup in a repository by restoring it into a scratch member
@@ -50,6 +56,8 @@ pub async fn run(
     quorate_process::prepare();
     match command {
         BackupCommand::Create(args) => args.job.run(format, args.create(connection)).await,
+        BackupCommand::Cut(args) => args.job.run(format, args.cut(connection)).await,
+        BackupCommand::Archive(args) => args.run(connection, format).await,
         BackupCommand::List(args) => args.job.run(format, args.list()).await,
         BackupCommand::Verify(args) => args.job.run(format, args.verify()).await,
         BackupCommand::Prune(args) => args.job.run(format, args.prune()).await,

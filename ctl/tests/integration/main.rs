@@ -1,3 +1,4 @@
 //! The command-line programs against member processes.
 
+mod archive;
 mod backup;

@@ -3,6 +3,7 @@
 //! [`Repository`] stores checksummed and optionally encrypted objects. An [`Inventory`] lists the backups in it. The
 //! choice of a backup and [`RetentionPolicy`] are pure functions of the inventory.
 
+mod archive;
 mod backends;
 mod backups;
 mod directory;
@@ -20,6 +21,7 @@ mod selection;
 mod store;
 mod verify;
 
+pub use archive::{ArchiveOptions, Archiver, ArchiverStatus, CutCluster, ReplayedBackup, save_cut};
 pub use error::{FailureReason, RepositoryError, Result};
 pub use inventory::{BackupHealth, Inventory, StoredBackup};
 pub use manifest::{BackupManifest, BackupName, HistoryId};

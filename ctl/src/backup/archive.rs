@@ -1,0 +1,65 @@
+//! `backup archive`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Result;
+use axum::extract::State;
+use axum::routing::get;
+use axum::{Json, Router};
+use quorate_process::note;
+use quorate_repository::FailureReason::{Interrupted, InvalidConfiguration};
+use quorate_repository::{ArchiveOptions, Archiver};
+use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::job::BackupJobArgs;
+use super::report::CommandReport;
+use crate::{ConnectionArgs, OutputFormat};
+
+#[derive(clap::Args, Debug)]
+pub struct ArchiveLogArgs {
+    #[command(flatten)]
+    options: ArchiveOptions,
+    /// Serve /status and /metrics over HTTP at this address, such as 0.0.0.0:2390
+    #[arg(long, value_name = "IP:PORT")]
+    listen_status: Option<SocketAddr>,
+    #[command(flatten)]
+    job: BackupJobArgs,
+}
+
+impl ArchiveLogArgs {
+    pub async fn run(&self, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
+        // A signal cancels a job, but the archiver must upload its last segment first.
+        let result = Box::pin(self.archive(connection)).await;
+        self.job.run(format, async { result }).await
+    }
+
+    async fn archive(&self, connection: &ConnectionArgs) -> Result<CommandReport> {
+        let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        let config = connection.config().map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
+        config.urls().map_err(|error| InvalidConfiguration.error(error.to_string()))?;
+        let archiver = Arc::new(Archiver::new(self.job.repository.open()?, config, self.options, note));
+        if let Some(address) = self.listen_status {
+            let unusable = |error| {
+                InvalidConfiguration.error(format!("--listen-status {address}: {error}; choose another address"))
+            };
+            let listener = TcpListener::bind(address).await.map_err(unusable)?;
+            let routes = Router::new()
+                .route("/status", get(async |archiver: State<Arc<Archiver>>| Json(archiver.status())))
+                .route("/metrics", get(async |archiver: State<Arc<Archiver>>| archiver.status().metrics()));
+            tokio::spawn(axum::serve(listener, routes.with_state(archiver.clone())).into_future());
+        }
+        let stop = async {
+            tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+        };
+        let is_complete = archiver.run(stop).await;
+        let status = archiver.status();
+        let Some(window) = status.window.filter(|_| is_complete) else {
+            let error = status.error.unwrap_or_else(|| Interrupted.error("start the archiver again to continue"));
+            return Err(error.about("stopped before the latest writes were archived").into());
+        };
+        let text = format!("archived up to revision {}", window.to_revision);
+        Ok(CommandReport { text, window: Some(window), ..CommandReport::default() })
+    }
+}

@@ -1,0 +1,250 @@
+//! `backup cut`.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
+use quorate_backup::Contents;
+use quorate_client::decode_text;
+use quorate_process::note;
+use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration, LogGap};
+use quorate_repository::{
+    BackupManifest, BackupName, CutCluster, Repository, RetentionPolicy, Scratch, StoredBackup, Verifier, save_cut,
+};
+
+use super::job::{BackupJobArgs, progress};
+use super::report::{CommandReport, ReportedBackup};
+use crate::ConnectionArgs;
+
+/// Enough to outlast an election or the restart of one member.
+const CUT_ATTEMPTS: usize = 3;
+
+#[derive(clap::Args, Debug)]
+pub struct CutBackupArgs {
+    /// A cluster, as name=NAME,endpoints=URL,URL. Its backup goes to the folder NAME. The optional keys secret-dir, cacert,
+    /// cert, key, tls-server-name, user and password-file override the connection flags. Repeat for each cluster
+    #[arg(long, required = true, value_name = "KEY=VALUE,...")]
+    source: Vec<CutSourceArg>,
+    /// Name of the backups. If all clusters already have a cut of this name, that cut is used [default: the time]
+    #[arg(long)]
+    name: Option<BackupName>,
+    /// Do not restore the backups into scratch members
+    #[arg(long)]
+    no_verify: bool,
+    #[command(flatten)]
+    retention: RetentionPolicy,
+    #[command(flatten)]
+    pub job: BackupJobArgs,
+}
+
+#[derive(Clone, Debug)]
+struct CutSourceArg {
+    name: String,
+    connection: ConnectionArgs,
+    password_file: Option<String>,
+}
+
+impl FromStr for CutSourceArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<CutSourceArg, String> {
+        let (mut name, mut password_file, mut connection) = (None, None, ConnectionArgs::default());
+        let mut previous = "";
+        for field in text.split(',').map(str::trim).filter(|field| !field.is_empty()) {
+            let pair = field.split_once('=').or((previous == "endpoints").then_some((previous, field)));
+            let (key, value) =
+                pair.filter(|(_, value)| !value.is_empty()).ok_or(format!("{field:?}: use KEY=VALUE"))?;
+            previous = key;
+            let slot = match key {
+                "endpoints" => {
+                    connection.endpoints.push(value.to_owned());
+                    continue;
+                }
+                "name" => &mut name,
+                "secret-dir" => &mut connection.secret_dir,
+                "cacert" => &mut connection.cacert,
+                "cert" => &mut connection.cert,
+                "key" => &mut connection.key,
+                "tls-server-name" => &mut connection.tls_server_name,
+                "user" => &mut connection.user,
+                "password-file" => &mut password_file,
+                _ => return Err(format!("unknown key {key:?}: see --help for the keys")),
+            };
+            if slot.replace(value.to_owned()).is_some() {
+                return Err(format!("{key} is given twice: use one --source for each cluster"));
+            }
+        }
+        let name = name.ok_or("add name=NAME")?;
+        name.parse::<BackupName>().map_err(|why| format!("name {name:?}: {why}"))?;
+        if connection.endpoints.is_empty() && connection.secret_dir.is_none() {
+            return Err("add endpoints=URL or secret-dir=DIRECTORY".to_owned());
+        }
+        Ok(CutSourceArg { name, connection, password_file })
+    }
+}
+
+impl CutSourceArg {
+    fn cluster(&self, defaults: &ConnectionArgs, scratch: &Scratch) -> Result<CutCluster> {
+        let (own, defaults) = (self.connection.clone(), defaults.clone());
+        let read = |path: &String| std::fs::read(path).with_context(|| format!("cannot read password-file {path}"));
+        let password = self.password_file.as_ref().map(read).transpose()?;
+        let password = password.map(|bytes| decode_text(&bytes).trim_end_matches(['\r', '\n']).to_owned());
+        let connection = ConnectionArgs {
+            secret_dir: own.secret_dir.or(defaults.secret_dir),
+            cacert: own.cacert.or(defaults.cacert),
+            cert: own.cert.or(defaults.cert),
+            key: own.key.or(defaults.key),
+            tls_server_name: own.tls_server_name.or(defaults.tls_server_name),
+            user: own.user.or(defaults.user),
+            password: password.or(defaults.password),
+            endpoints: own.endpoints,
+            ..defaults
+        };
+        let mut config = connection.config()?;
+        if connection.endpoints.is_empty() {
+            // The Secret names this cluster; QUORATE_ENDPOINTS may name another.
+            config.endpoints.clear();
+        }
+        Ok(CutCluster { name: self.name.clone(), config, file: scratch.join(&format!("{}.db", self.name)) })
+    }
+}
+
+impl CutBackupArgs {
+    pub async fn cut(&self, defaults: &ConnectionArgs) -> Result<CommandReport> {
+        quorate_process::lower_thread_priority();
+        let scratch = Scratch::create(&self.job.scratch_dir())?;
+        let clusters =
+            self.clusters(defaults, &scratch).map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
+        let root = self.job.repository.open()?;
+        let verifier = (!self.no_verify).then(|| Verifier::new(self.job.scratch_dir())).transpose()?;
+        let mut report = CommandReport::default();
+        let mut backups = self.store(&root, &clusters, &mut report.warnings).await?;
+        drop(scratch);
+        if let Some(verifier) = verifier {
+            for (CutCluster { name, .. }, backup) in clusters.iter().zip(&mut backups) {
+                let verified = verifier.verify(&root.child(name), backup, progress("verifying")).await;
+                verified.map_err(|error| error.about(format_args!("cluster {name}")))?;
+            }
+        }
+        // Older cuts are removed only now that this one is complete.
+        for (CutCluster { name, .. }, backup) in clusters.into_iter().zip(&backups) {
+            let (repository, mut own) = (root.child(&name), CommandReport::of_backup(backup));
+            match repository.inventory().await {
+                Ok(inventory) => own.add_pruned(
+                    &repository.prune(&inventory, backup.manifest.history, self.retention, false).await,
+                    "removed",
+                ),
+                Err(error) => own.warnings.push(format!("retention was not applied: {error}")),
+            }
+            own.text.lines().for_each(|line| report.add_line(&format!("{name}: {line}")));
+            report.warnings.extend(own.warnings.iter().map(|warning| format!("{name}: {warning}")));
+            report.backups.get_or_insert_default().push(ReportedBackup { cluster: Some(name), ..backup.into() });
+        }
+        Ok(report)
+    }
+
+    fn clusters(&self, defaults: &ConnectionArgs, scratch: &Scratch) -> Result<Vec<CutCluster>> {
+        ensure!(self.source.len() > 1, "--source is given once: name every cluster, or use `backup create`");
+        let mut names = BTreeSet::new();
+        let cluster = |source: &CutSourceArg| {
+            ensure!(
+                names.insert(source.name.clone()),
+                "--source name={} is given twice: use distinct names",
+                source.name
+            );
+            source.cluster(defaults, scratch)
+        };
+        self.source.iter().map(cluster).collect()
+    }
+
+    /// The backups of one cut share their name and creation time.
+    async fn store(
+        &self,
+        root: &Repository,
+        clusters: &[CutCluster],
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<StoredBackup>> {
+        let mut inventories = Vec::new();
+        for cluster in clusters {
+            inventories.push(root.child(&cluster.name).inventory().await?);
+        }
+        let started = Timestamp::now();
+        let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));
+        let cut = Vec::from_iter(BTreeSet::from_iter(clusters.iter().map(|cluster| cluster.name.clone())));
+        let manifest = |contents| BackupManifest { cut: cut.clone(), ..BackupManifest::new(&name, &contents, started) };
+        let manifests: Vec<_> = read_clusters(clusters).await?.into_iter().map(manifest).collect();
+
+        let existing = inventories
+            .iter()
+            .zip(&manifests)
+            .map(|(inventory, new)| inventory.named(&new.name, Some(new.history)).ok());
+        let existing: Vec<_> = existing.collect();
+        if existing.iter().flatten().any(|old| old.manifest.cut != cut) {
+            let message =
+                format!("--name {} belongs to a backup of other clusters: choose another name", name.as_str());
+            return Err(InvalidConfiguration.error(message).into());
+        }
+        let taken_at =
+            |old: &Option<&StoredBackup>| old.filter(|old| !old.health.is_failed()).map(|old| old.manifest.created_at);
+        if let Some(time) =
+            taken_at(&existing[0]).filter(|time| existing.iter().all(|old| taken_at(old) == Some(*time)))
+        {
+            warnings.push(format!("no new cut was stored, because this name exists since {time:.0}"));
+            return Ok(existing.into_iter().flatten().cloned().collect());
+        }
+        // The remains of an interrupted attempt must not be restored together with this one.
+        for (cluster, old) in clusters.iter().zip(existing) {
+            if let Some(old) = old.filter(|old| !old.health.is_verified()) {
+                let removed =
+                    root.child(&cluster.name).delete_backup(name.as_str(), Some(old.manifest.history), false).await;
+                warnings.extend(removed.err().map(|error| format!("an incomplete cut of this name remains: {error}")));
+            }
+        }
+        let mut backups = Vec::new();
+        for ((cluster, manifest), inventory) in clusters.iter().zip(manifests).zip(&inventories) {
+            let repository = root.child(&cluster.name);
+            // Abandoned uploads may occupy the space that this one needs.
+            repository.prune(inventory, manifest.history, RetentionPolicy::default(), false).await;
+            backups.push(repository.upload(&cluster.file, manifest, progress("uploading")).await?);
+        }
+        Ok(backups)
+    }
+}
+
+async fn read_clusters(clusters: &[CutCluster]) -> Result<Vec<Contents>> {
+    note(&format!("reading {} clusters", clusters.len()));
+    let mut attempt = 1;
+    loop {
+        match save_cut(clusters).await {
+            Err(error) if attempt < CUT_ATTEMPTS && matches!(error.reason, ClusterUnavailable | LogGap) => {
+                note(&format!("retrying: {error}"))
+            }
+            result => return Ok(result?),
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        attempt += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sources_accept_endpoint_lists_and_explain_mistakes() {
+        let source: CutSourceArg = "endpoints=a:1, b:2,name=x,endpoints=c:3,\n".parse().unwrap();
+        assert_eq!(source.connection.endpoints, ["a:1", "b:2", "c:3"]);
+        for (text, expected) in [
+            ("a:1", "KEY=VALUE"),
+            ("endpoints=a:1", "add name"),
+            ("name=x", "add endpoints"),
+            ("name=x,endpoints=", "KEY=VALUE"),
+            ("name=../x,endpoints=a:1", "letters"),
+            ("name=x,name=y", "twice"),
+            ("name=x,endpoint=a:1", "unknown key"),
+        ] {
+            assert!(text.parse::<CutSourceArg>().unwrap_err().contains(expected), "{text}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The archiver's main loop: it continues the newest timeline in the repository, or begins a new one.
+//!
+//! It takes no lock. Objects are immutable and segments may overlap, so several archivers can run at once.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use quorate_archive::{ArchiveListing, ArchiveName, RestoreTarget};
+use quorate_client::ClientConfig;
+use quorate_proto::quorate::v1::LogMark;
+use tokio::time::{sleep, timeout};
+
+use super::folder::ArchiveFolder;
+use super::locked;
+use super::shipping::TimelineWriter;
+use super::source::ArchiveSource;
+use super::status::{ArchiverActivity, ArchiverState, ArchiverStatus};
+use crate::error::FailureReason::Corrupt;
+use crate::error::Result;
+use crate::manifest::HistoryId;
+use crate::store::Repository;
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// For the last read and upload when the archiver stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct ArchiveOptions {
+    /// Longest time that a write may stay unarchived. Segments are uploaded three times as often
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = period)]
+    pub max_lag: Duration,
+    /// Keep what is needed to restore to any point in this period
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = period)]
+    pub keep_for: Duration,
+    /// Store the complete state this often. A shorter interval makes restores faster
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = period)]
+    pub base_every: Duration,
+    /// Copy the registers this often, if they have changed
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = period)]
+    pub registers_every: Duration,
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    let duration = quorate_duration::parse(text).map_err(|error| error.to_string())?;
+    let is_valid = (1..=36_500 * 24 * 3600).contains(&duration.as_secs());
+    is_valid.then_some(duration).ok_or_else(|| "use a duration from 1s to 36500d".to_owned())
+}
+
+#[derive(Debug)]
+pub struct Archiver {
+    pub(super) options: ArchiveOptions,
+    pub(super) source: Arc<ArchiveSource>,
+    pub(super) log: fn(&str),
+    repository: Repository,
+    state: Mutex<ArchiverState>,
+    started: Instant,
+}
+
+/// A position from which the cluster could not continue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct TimelineEnd {
+    history: HistoryId,
+    timeline: u64,
+    index: u64,
+}
+
+impl Archiver {
+    pub fn new(repository: Repository, cluster: ClientConfig, options: ArchiveOptions, log: fn(&str)) -> Archiver {
+        let source = ArchiveSource::new(cluster);
+        Archiver { options, source, log, repository, state: Mutex::default(), started: Instant::now() }
+    }
+
+    pub fn status(&self) -> ArchiverStatus {
+        self.state().status(self.started.elapsed(), self.options.max_lag)
+    }
+
+    /// Archives until `stop` completes, and retries every failure.
+    /// Returns whether all writes acknowledged before the stop are archived.
+    pub async fn run(&self, stop: impl Future<Output = ()>) -> bool {
+        let (mut stop, mut ended) = (std::pin::pin!(stop), None);
+        loop {
+            let writer = tokio::select! {
+                writer = self.open(ended) => writer,
+                () = &mut stop => return false,
+            };
+            let mut writing = std::pin::pin!(writer.run());
+            tokio::select! {
+                index = &mut writing => {
+                    ended = Some(TimelineEnd { history: writer.folder.history, timeline: writer.timeline, index });
+                }
+                () = &mut stop => {
+                    let stopped = writer.stop();
+                    // The state says how far it got.
+                    let _ = timeout(SHUTDOWN_TIMEOUT, writing).await;
+                    return self.state().archived_at >= Some(stopped);
+                }
+            }
+        }
+    }
+
+    async fn open(&self, ended: Option<TimelineEnd>) -> TimelineWriter<'_> {
+        self.state().failures.clear();
+        loop {
+            if let Some(writer) = self.report(ArchiverActivity::Starting, self.try_open(ended).await) {
+                return writer;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn try_open(&self, ended: Option<TimelineEnd>) -> Result<TimelineWriter<'_>> {
+        self.state().waits_for_cluster = true;
+        let (history, now) = self.source.survey().await?;
+        self.state().waits_for_cluster = false;
+        let folder = ArchiveFolder { repository: self.repository.clone(), history };
+        let listing = folder.list().await?;
+        let resumed = match folder.last_position(&listing).await {
+            Err(error) if error.reason == Corrupt => {
+                (self.log)(&format!("the archive cannot be continued: {error}"));
+                None
+            }
+            found => found?
+                .filter(|(end, _)| ended != Some(TimelineEnd { history, timeline: end.timeline, index: end.index })),
+        };
+        let (timeline, start) = if let Some((end, mark)) = resumed {
+            (self.log)(&format!("history {history}: resuming after revision {}", mark.revision));
+            (end.timeline, mark)
+        } else {
+            // This fails if the backups in the repository have another encryption key.
+            self.repository.inventory().await?;
+            (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
+            (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)
+        };
+        let mut state = self.state();
+        state.gaps += u64::from(resumed.is_none() && !listing.windows().is_empty());
+        (state.history, state.listing, state.needs_base) = (Some(history), listing, resumed.is_none());
+        Ok(TimelineWriter::new(self, folder, timeline, start))
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, ArchiverState> {
+        locked(&self.state)
+    }
+
+    /// Records the result of an activity, and logs it if the reason has changed.
+    pub(super) fn report<T>(&self, activity: ArchiverActivity, result: Result<T>) -> Option<T> {
+        let previous = match &result {
+            Ok(_) => self.state().failures.remove(&activity),
+            Err(error) => self.state().failures.insert(activity, error.clone()),
+        };
+        match (&result, previous.map(|error| error.reason)) {
+            (Ok(_), Some(_)) => (self.log)(&format!("{activity:?}: recovered")),
+            (Err(error), reason) if reason != Some(error.reason) => {
+                (self.log)(&format!("{activity:?}: {error}; retrying"))
+            }
+            _ => {}
+        }
+        result.ok()
+    }
+}
+
+impl ArchiveFolder {
+    /// The end of the newest window. `None` if there is none, or if a gap follows it.
+    async fn last_position(&self, listing: &ArchiveListing) -> Result<Option<(ArchiveName, LogMark)>> {
+        let Some(plan) = listing.plans(RestoreTarget::Latest).ok().and_then(|mut plans| plans.next()) else {
+            return Ok(None);
+        };
+        let mark = match plan.segments.iter().max() {
+            Some(last) => self.segment(*last).await?.end(),
+            None => self.base(plan.base).await?.mark,
+        };
+        Ok(Some((plan.end, LogMark { complete_us: plan.end.time_us, ..mark })))
+    }
+}

@@ -1,0 +1,53 @@
+//! Typed access to the archived objects of one history.
+
+use prost::Message;
+use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, LogSegment, decode_object, encode_object};
+
+use crate::error::FailureReason::Corrupt;
+use crate::error::{RepositoryError, Result};
+use crate::manifest::HistoryId;
+use crate::store::Repository;
+
+#[derive(Clone)]
+pub(super) struct ArchiveFolder {
+    pub repository: Repository,
+    pub history: HistoryId,
+}
+
+impl ArchiveFolder {
+    fn path(&self, name: ArchiveName) -> String {
+        format!("{}/{name}", self.history.log_prefix())
+    }
+
+    pub async fn list(&self) -> Result<ArchiveListing> {
+        let objects = self.repository.list(&self.history.log_prefix()).await?;
+        Ok(ArchiveListing::new(objects.iter().map(|object| object.path.as_str())))
+    }
+
+    pub async fn put(&self, name: ArchiveName, message: &impl Message) -> Result<()> {
+        self.repository.put(&self.path(name), encode_object(message)).await
+    }
+
+    pub async fn get<M: Message + Default>(&self, name: ArchiveName) -> Result<M> {
+        let path = self.path(name);
+        decode_object(&self.repository.get(&path).await?).map_err(|error| RepositoryError::from(error).about(path))
+    }
+
+    pub async fn delete(&self, name: ArchiveName) -> Result<()> {
+        self.repository.delete(&self.path(name)).await
+    }
+
+    pub async fn segment(&self, name: ArchiveName) -> Result<LogSegment> {
+        let segment: LogSegment = self.get(name).await?;
+        segment.check(&name)?;
+        Ok(segment)
+    }
+
+    pub async fn base(&self, name: ArchiveName) -> Result<BaseManifest> {
+        let manifest: BaseManifest = self.get(name).await?;
+        let matches = ArchiveName::base(name.timeline, &manifest.mark) == name;
+        matches
+            .then_some(manifest)
+            .ok_or_else(|| Corrupt.error(format!("the contents of {name} do not match its name")))
+    }
+}

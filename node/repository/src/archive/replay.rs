@@ -1,0 +1,116 @@
+//! Turns a point in the archive into a backup file.
+
+use std::path::Path;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use quorate_archive::{
+    ArchiveListing, ArchiveName, ArchiveObjectKind, BaseLoader, BasePart, LogReplay, ReplayPlan, ReplayedState,
+    RestoreTarget, backup_of, timestamp,
+};
+use quorate_backup::{Backup, Contents};
+use quorate_proto::quorate::v1::ReadRegistersResponse;
+
+use super::folder::ArchiveFolder;
+use crate::error::FailureReason::{Corrupt, Failed};
+use crate::error::Result;
+use crate::manifest::HistoryId;
+use crate::store::{CONCURRENCY, Repository};
+
+#[derive(Debug)]
+pub struct ReplayedBackup {
+    pub contents: Contents,
+    /// The point in time that the file represents, in Unix microseconds.
+    pub time_us: u64,
+}
+
+impl Repository {
+    /// Replays the archive to `target` and writes an ordinary backup file. It holds the whole state in memory.
+    pub async fn replay(&self, history: HistoryId, target: RestoreTarget, path: &Path) -> Result<ReplayedBackup> {
+        let folder = ArchiveFolder { repository: self.clone(), history };
+        let listing = folder.list().await?;
+        let mut warnings = Vec::new();
+        for plan in listing.plans(target)? {
+            let replay = match folder.load_base(plan.base, target).await {
+                Err(error) if error.reason == Corrupt => {
+                    warnings.push(format!("a base of the archive is unusable: {error}"));
+                    continue;
+                }
+                loaded => loaded?,
+            };
+            let ReplayedState { view, time_us, warnings: of_replay } = folder.apply_segments(replay, plan).await?;
+            warnings.extend(of_replay);
+            let (registers, path) = (folder.registers(listing, time_us).await?, path.to_owned());
+            let write = move || write_backup(&backup_of(&view, history.cluster_id, registers, warnings), &path);
+            return Ok(ReplayedBackup { contents: crate::blocking(write).await?, time_us });
+        }
+        Err(Corrupt.error(warnings.join("; ")))
+    }
+}
+
+pub(super) fn write_backup(backup: &Backup, path: &Path) -> Result<Contents> {
+    quorate_backup::write(backup, path).map_err(|error| Failed.error(format!("{error:#}")))
+}
+
+impl ArchiveFolder {
+    async fn load_base(&self, name: ArchiveName, target: RestoreTarget) -> Result<LogReplay> {
+        let (manifest, mut loader) = (self.base(name).await?, BaseLoader::default());
+        let mut parts = stream::iter(0..manifest.parts).map(|number| self.get(name.part(number))).buffered(2);
+        while let Some(BasePart { chunks }) = parts.try_next().await? {
+            chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
+        }
+        crate::blocking(move || Ok(LogReplay::new(loader.finish(&manifest.mark)?, manifest.mark, target))).await
+    }
+
+    async fn apply_segments(&self, mut replay: LogReplay, plan: ReplayPlan) -> Result<ReplayedState> {
+        let mut segments = stream::iter(plan.segments)
+            .map(|name| async move { (name, self.segment(name).await) })
+            .buffered(CONCURRENCY);
+        // An unreadable segment matters only if the target needs it and no other segment has its entries.
+        let mut unreadable = Vec::new();
+        while !replay.is_done()
+            && let Some((name, segment)) = segments.next().await
+        {
+            match segment {
+                Ok(segment) if !unreadable.is_empty() && segment.start.index > replay.position().index => break,
+                Ok(segment) => replay.push(&segment)?,
+                Err(error) if error.reason == Corrupt => unreadable.push((name, error)),
+                Err(error) => return Err(error),
+            }
+        }
+        let reached = replay.position();
+        if !replay.has_reached_target()
+            && let Some((_, error)) = unreadable.iter().find(|(name, _)| name.index > reached.index)
+        {
+            return Err(error
+                .clone()
+                .about(format_args!("the archive is intact only up to revision {}", reached.revision)));
+        }
+        let mut state = replay.finish(&plan.end)?;
+        state
+            .warnings
+            .extend(unreadable.first().map(|(_, error)| format!("a segment that was not needed is damaged: {error}")));
+        Ok(state)
+    }
+
+    /// The newest readable copy made by `time_us`. Clocks differ between members, so the first copy always qualifies.
+    async fn registers(&self, mut listing: ArchiveListing, time_us: u64) -> Result<ReadRegistersResponse> {
+        listing.names.retain(|name| name.kind == ArchiveObjectKind::Registers);
+        let time_us = listing.names.first().map_or(time_us, |first| first.time_us.max(time_us));
+        let mut warnings = Vec::new();
+        while let Some(name) = listing.registers_at(time_us) {
+            match self.get::<ReadRegistersResponse>(name).await {
+                Ok(mut copy) => {
+                    let time = timestamp(name.time_us);
+                    let age = format!("registers are not in the log: they have the values copied at {time:.0}");
+                    copy.warnings.extend(warnings.into_iter().chain((!copy.registers.is_empty()).then_some(age)));
+                    return Ok(copy);
+                }
+                Err(error) if error.reason == Corrupt => warnings.push(error.message),
+                Err(error) => return Err(error),
+            }
+            listing.names.remove(&name);
+        }
+        warnings.push("registers are not included, as the archive has no readable copy of them".to_owned());
+        Ok(ReadRegistersResponse { warnings, ..Default::default() })
+    }
+}

@@ -1,0 +1,197 @@
+//! Reads the log and uploads it in segments. The two run concurrently, so a stall of one does not delay the other.
+
+use std::ops::ControlFlow;
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use quorate_archive::{ArchiveName, LogSegment};
+use quorate_proto::quorate::v1::{CommittedEntry, LogMark, ReadLogResponse};
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::archiver::{Archiver, RETRY_PAUSE};
+use super::folder::ArchiveFolder;
+use super::locked;
+use super::status::ArchiverActivity;
+use crate::error::FailureReason::{LogGap, StorageUnreachable};
+use crate::error::Result;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
+/// The first time limit for a read or an upload. It doubles with each failure, so slow links still make progress.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A segment of this size is uploaded at once.
+const SEGMENT_BYTES: usize = 4 << 20;
+/// Reading pauses while this much waits for the storage.
+const BUFFER_BYTES: usize = 32 << 20;
+
+pub(super) struct TimelineWriter<'a> {
+    pub archiver: &'a Archiver,
+    pub folder: ArchiveFolder,
+    pub timeline: u64,
+    pub shipped: watch::Sender<ShippedLog>,
+    pub upload_now: Notify,
+    buffer: Mutex<UnshippedLog>,
+    stopped: OnceLock<Instant>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct ShippedLog {
+    pub index: u64,
+    pub read_at: Option<Instant>,
+    pub is_final: bool,
+}
+
+struct UnshippedLog {
+    segment: LogSegment,
+    bytes: usize,
+    /// The start of the last read that reached the end of the log.
+    read_at: Option<Instant>,
+    is_final: bool,
+}
+
+impl UnshippedLog {
+    /// Entries after the last mark cannot be uploaded yet. The member's log bounds their size.
+    fn is_full(&self) -> bool {
+        self.bytes >= BUFFER_BYTES && !self.segment.marks.is_empty()
+    }
+}
+
+fn patience(failures: u32) -> Duration {
+    FIRST_TIMEOUT * (1 << failures.min(8))
+}
+
+impl TimelineWriter<'_> {
+    pub fn new(archiver: &Archiver, folder: ArchiveFolder, timeline: u64, start: LogMark) -> TimelineWriter<'_> {
+        let buffer =
+            Mutex::new(UnshippedLog { segment: LogSegment::after(start), bytes: 0, read_at: None, is_final: false });
+        let shipped = watch::Sender::new(ShippedLog { index: start.index, read_at: None, is_final: false });
+        TimelineWriter {
+            archiver,
+            folder,
+            timeline,
+            shipped,
+            upload_now: Notify::new(),
+            buffer,
+            stopped: OnceLock::new(),
+        }
+    }
+
+    /// Runs until the cluster cannot continue this timeline, or until it is stopped. Returns the last archived index.
+    pub async fn run(&self) -> u64 {
+        tokio::join!(self.read(), self.upload(), self.maintain());
+        self.shipped.borrow().index
+    }
+
+    /// Makes [`TimelineWriter::run`] return once everything acknowledged before the returned instant is uploaded.
+    pub fn stop(&self) -> Instant {
+        self.upload_now.notify_one();
+        *self.stopped.get_or_init(Instant::now)
+    }
+
+    async fn read(&self) {
+        let (mut surveyed, mut failures) = (Instant::now(), 0);
+        while self.stopped.get().is_none_or(|stopped| locked(&self.buffer).read_at < Some(*stopped)) {
+            let result = async {
+                if failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
+                    self.archiver.source.survey().await?;
+                    surveyed = Instant::now();
+                }
+                self.read_once(patience(failures)).await
+            };
+            match result.await {
+                // A gap is final only after a new survey, which may find a member that has the entries.
+                Err(error) if error.reason == LogGap && failures > 0 => {
+                    (self.archiver.log)(&format!("the log cannot be continued: {error}"));
+                    break;
+                }
+                // Changing to another member is not a failure of the archive.
+                Err(_) if failures == 0 => failures = 1,
+                result => {
+                    failures = self.archiver.report(ArchiverActivity::Reading, result).map_or(failures + 1, |()| 0);
+                    sleep(RETRY_PAUSE.min(POLL_INTERVAL * failures.max(1))).await;
+                }
+            }
+        }
+        locked(&self.buffer).is_final = true;
+        self.upload_now.notify_one();
+    }
+
+    async fn read_once(&self, patience: Duration) -> Result<()> {
+        if locked(&self.buffer).is_full() {
+            return Ok(());
+        }
+        let (began, after) = (Instant::now(), locked(&self.buffer).segment.end());
+        let reading =
+            self.archiver.source.read_log(self.folder.history, after, patience, |message| self.receive(message));
+        if reading.await?.is_continue() {
+            locked(&self.buffer).read_at = Some(began);
+        }
+        Ok(())
+    }
+
+    fn receive(&self, ReadLogResponse { entries, marks, .. }: ReadLogResponse) -> Result<ControlFlow<()>> {
+        let mut buffer = locked(&self.buffer);
+        // A slice would keep the whole receive buffer of its call.
+        let copy = |entry: CommittedEntry| CommittedEntry { proposal: entry.proposal.to_vec().into(), ..entry };
+        buffer.bytes +=
+            entries.iter().map(|entry| entry.proposal.len() + size_of::<(CommittedEntry, LogMark)>()).sum::<usize>();
+        let extended = buffer.segment.extend(entries.into_iter().map(copy).collect(), &marks);
+        extended.map_err(|_| LogGap.error("the member's log contradicts the entries received earlier"))?;
+        if buffer.bytes >= SEGMENT_BYTES {
+            self.upload_now.notify_one();
+        }
+        Ok(if buffer.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    async fn upload(&self) {
+        let (mut previous, mut sealed) = (None::<ArchiveName>, Instant::now());
+        while !self.shipped.borrow().is_final {
+            self.archiver.state().waits_for_cluster = true;
+            let pause = (self.archiver.options.max_lag / 3).saturating_sub(sealed.elapsed());
+            tokio::select! { () = sleep(pause) => {}, () = self.upload_now.notified() => {} }
+            sealed = Instant::now();
+            let (segment, read_at, is_final) = {
+                let mut buffer = locked(&self.buffer);
+                buffer.bytes = 0;
+                (buffer.segment.seal(), buffer.read_at, buffer.is_final)
+            };
+            let name = segment.name(self.timeline);
+            if previous.is_none_or(|previous| (previous.index, previous.time_us) < (name.index, name.time_us)) {
+                self.archiver.state().waits_for_cluster = false;
+                self.store(name, &segment).await;
+                if let Some(stamp) = previous.replace(name).filter(ArchiveName::is_idle_stamp) {
+                    self.archiver.state().listing.names.remove(&stamp);
+                    let folder = self.folder.clone();
+                    // If this fails, retention removes the stamp.
+                    tokio::spawn(async move { folder.delete(stamp).await });
+                }
+            }
+            self.shipped.send_replace(ShippedLog { index: name.index, read_at, is_final });
+            self.update_lag();
+        }
+    }
+
+    pub fn update_lag(&self) {
+        let mut state = self.archiver.state();
+        if !state.needs_base {
+            state.archived_at = state.archived_at.max(self.shipped.borrow().read_at);
+        }
+    }
+
+    async fn store(&self, name: ArchiveName, segment: &LogSegment) {
+        // One more second for each MiB.
+        let allowance = Duration::from_secs((prost::Message::encoded_len(segment) >> 20) as u64);
+        for failures in 0.. {
+            let limit = patience(failures) + allowance;
+            let slow =
+                |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
+            let result = timeout(limit, self.folder.put(name, segment)).await.unwrap_or_else(slow);
+            if self.archiver.report(ArchiverActivity::Uploading, result).is_some() {
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        self.archiver.state().listing.names.insert(name);
+    }
+}

@@ -1,0 +1,215 @@
+//! The client of a cluster's `Archive` service.
+//!
+//! It keeps a connection to every member. Each member that it contacts retains recent entries, so another can continue
+//! at once when one fails.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_client::{ClientConfig, Connection, Reason};
+use quorate_proto::quorate::v1::archive_client::ArchiveClient;
+use quorate_proto::quorate::v1::{
+    ArchiveSnapshotRequest, ArchiveSnapshotResponse, LogHistory, LogMark, ReadLogRequest, ReadLogResponse,
+    ReadRegistersRequest, ReadRegistersResponse,
+};
+use quorate_state::snapshot::{self, RunPosition};
+use tokio::time::timeout;
+use tonic::{Code, Status, Streaming};
+
+use super::locked;
+use crate::error::FailureReason::{AccessDenied, ClusterUnavailable, InvalidConfiguration, LogGap, Unsupported};
+use crate::error::{RepositoryError, Result};
+use crate::manifest::HistoryId;
+
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a survey waits for further members once one has answered.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
+/// For each message of a snapshot or of the registers.
+const BULK_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct ArchiveSource {
+    config: ClientConfig,
+    connections: Mutex<BTreeMap<String, Connection>>,
+    /// The members that answered the last survey. The leader is first, because it learns of commits first.
+    responsive: Mutex<Vec<String>>,
+}
+
+pub(super) struct BaseDownload {
+    pub mark: LogMark,
+    messages: Streaming<ArchiveSnapshotResponse>,
+    position: RunPosition,
+}
+
+fn of_client(error: &quorate_client::Error) -> RepositoryError {
+    match (error.reason(), error.status().code()) {
+        (Reason::Configuration, _) => InvalidConfiguration.error(error.to_string()),
+        (Reason::Unauthenticated | Reason::PermissionDenied, _) => {
+            AccessDenied.error(format!("{error}: connect as a user with the root role, or to the admin port"))
+        }
+        (Reason::Unsupported, _) => Unsupported.error(format!(
+            "reading the log needs release 0.3 and cluster version 0.2 or later: finish the upgrade ({error})"
+        )),
+        (_, Code::OutOfRange | Code::Aborted) => LogGap.error(error.message()),
+        _ => ClusterUnavailable.error(error.to_string()),
+    }
+}
+
+async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T> {
+    let result =
+        timeout(limit, call).await.map_err(|_| ClusterUnavailable.error(format!("no response within {limit:?}")))?;
+    result.map_err(|status| of_client(&status.into()))
+}
+
+fn incomplete() -> RepositoryError {
+    ClusterUnavailable.error("the member's response is incomplete")
+}
+
+fn wire(HistoryId { dataset_id, incarnation, cluster_id }: HistoryId) -> Option<LogHistory> {
+    Some(LogHistory { cluster_id, incarnation, dataset_id })
+}
+
+fn check_history(found: Option<LogHistory>, expected: HistoryId) -> Result<()> {
+    if found == wire(expected) { Ok(()) } else { Err(LogGap.error("the cluster was restored or replaced")) }
+}
+
+impl ArchiveSource {
+    pub fn new(config: ClientConfig) -> Arc<ArchiveSource> {
+        Arc::new(ArchiveSource { config, connections: Mutex::default(), responsive: Mutex::default() })
+    }
+
+    /// Contacts all members, and returns the cluster's history and current position.
+    pub async fn survey(self: &Arc<Self>) -> Result<(HistoryId, LogMark)> {
+        let urls = self.config.urls().map_err(|error| of_client(&error))?;
+        locked(&self.connections).retain(|url, _| urls.contains(url));
+        let ask = |url: String| {
+            let source = self.clone();
+            // A task, so that a slow member is connected by the next survey.
+            tokio::spawn(async move { (source.position(&url).await, url) })
+        };
+        let mut calls: FuturesUnordered<_> = urls.into_iter().map(ask).collect();
+        let (mut answers, mut errors, mut wait) = (Vec::new(), Vec::new(), Duration::MAX);
+        while let Ok(Some(Ok((result, url)))) = timeout(wait, calls.next()).await {
+            match result {
+                Ok(answer) => {
+                    answers.push((answer, url));
+                    wait = STRAGGLER_WAIT;
+                }
+                Err(error) => errors.push(error.about(url)),
+            }
+        }
+        answers.sort_by_key(|((.., is_leader), _)| !is_leader);
+        let Some(&((history, mark, _), ref url)) = answers.first() else {
+            let most_specific =
+                errors.into_iter().min_by_key(|error| (error.reason == ClusterUnavailable, error.message.clone()));
+            return Err(most_specific.unwrap_or_else(incomplete));
+        };
+        if let Some((_, other)) = answers.iter().find(|((other, ..), _)| other.cluster_id != history.cluster_id) {
+            return Err(InvalidConfiguration
+                .error(format!("{url} and {other} are different clusters: give the endpoints of one")));
+        }
+        *locked(&self.responsive) = answers.into_iter().map(|(_, url)| url).collect();
+        Ok((history, mark))
+    }
+
+    /// The history, the current mark, and whether the member leads.
+    async fn position(&self, url: &str) -> Result<(HistoryId, LogMark, bool)> {
+        let mut client = self.client(url).await?;
+        let call = async {
+            let mut messages = client.read_log(ReadLogRequest::default()).await?.into_inner();
+            let first = messages.message().await?;
+            messages.trailers().await.map(|_| first)
+        };
+        let answer = within(SURVEY_TIMEOUT, call).await?.unwrap_or_default();
+        let (LogHistory { cluster_id, incarnation, dataset_id }, mark) =
+            answer.history.zip(answer.marks.last()).ok_or_else(incomplete)?;
+        Ok((HistoryId { dataset_id, incarnation, cluster_id }, *mark, answer.is_leader))
+    }
+
+    async fn client(&self, url: &str) -> Result<ArchiveClient<Connection>> {
+        let known = locked(&self.connections).get(url).cloned();
+        let connection = if let Some(connection) = known {
+            connection
+        } else {
+            let config = ClientConfig { endpoints: vec![url.to_owned()], ..self.config.clone() };
+            let opened =
+                within(SURVEY_TIMEOUT + config.dial_timeout, async { Ok(Connection::open(config).await) }).await?;
+            let connection = opened.map_err(|error| of_client(&error))?;
+            locked(&self.connections).insert(url.to_owned(), connection.clone());
+            connection
+        };
+        Ok(ArchiveClient::new(connection).max_decoding_message_size(2 * snapshot::CHUNK_BYTES_MAX))
+    }
+
+    /// A follower, if there is one, to keep large reads off the leader.
+    async fn bulk_client(&self) -> Result<ArchiveClient<Connection>> {
+        let url = locked(&self.responsive).last().cloned().ok_or_else(incomplete)?;
+        self.client(&url).await
+    }
+
+    /// Passes the entries after `after` to `receive`, possibly with repeats, until the log ends or `receive` breaks.
+    /// Fails with `LogGap` only if no responsive member can continue from there.
+    pub async fn read_log(
+        &self,
+        history: HistoryId,
+        mut after: LogMark,
+        patience: Duration,
+        mut receive: impl FnMut(ReadLogResponse) -> Result<ControlFlow<()>>,
+    ) -> Result<ControlFlow<()>> {
+        let (urls, mut result) = (locked(&self.responsive).clone(), Err(incomplete()));
+        for url in urls {
+            let reading = async {
+                let request = ReadLogRequest { history: wire(history), after: Some(after) };
+                let mut messages = within(patience, self.client(&url).await?.read_log(request)).await?.into_inner();
+                while let Some(message) = within(patience, messages.message()).await? {
+                    after = message.marks.last().copied().unwrap_or(after);
+                    if receive(message)?.is_break() {
+                        return Ok(ControlFlow::Break(()));
+                    }
+                }
+                Ok(ControlFlow::Continue(()))
+            };
+            result = reading.await.map_err(|error: RepositoryError| error.about(&url));
+            if !result.as_ref().is_err_and(|error| error.reason == LogGap) {
+                break;
+            }
+        }
+        result
+    }
+
+    pub async fn snapshot(&self, history: HistoryId) -> Result<BaseDownload> {
+        let mut client = self.bulk_client().await?;
+        let mut messages = within(BULK_TIMEOUT, client.snapshot(ArchiveSnapshotRequest {})).await?.into_inner();
+        let first = within(BULK_TIMEOUT, messages.message()).await?.ok_or_else(incomplete)?;
+        check_history(first.history, history)?;
+        Ok(BaseDownload { mark: first.mark.ok_or_else(incomplete)?, messages, position: RunPosition::default() })
+    }
+
+    pub async fn registers(&self, history: HistoryId) -> Result<ReadRegistersResponse> {
+        let mut client = self.bulk_client().await?;
+        let mut messages = within(BULK_TIMEOUT, client.read_registers(ReadRegistersRequest {})).await?.into_inner();
+        let mut copy = within(BULK_TIMEOUT, messages.message()).await?.ok_or_else(incomplete)?;
+        check_history(copy.history, history)?;
+        while let Some(message) = within(BULK_TIMEOUT, messages.message()).await? {
+            copy.registers.extend(message.registers);
+        }
+        Ok(copy)
+    }
+}
+
+impl BaseDownload {
+    /// The next chunk, with its checksum and position checked. `None` only after the last.
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>> {
+        let Some(message) = within(BULK_TIMEOUT, self.messages.message()).await? else {
+            return if self.position.is_over { Ok(None) } else { Err(incomplete()) };
+        };
+        let checked = snapshot::check(&message.chunk).and_then(|header| self.position.take(&header));
+        checked.map_err(|why| ClusterUnavailable.error(format!("the member sent a damaged chunk: {why}")))?;
+        Ok(Some(message.chunk))
+    }
+}

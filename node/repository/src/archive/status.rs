@@ -1,0 +1,101 @@
+//! What the archiver reports about itself.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use quorate_archive::ArchiveListing;
+use serde::Serialize;
+
+use crate::error::FailureReason::{ClusterUnavailable, StorageUnreachable};
+use crate::error::RepositoryError;
+use crate::manifest::HistoryId;
+use crate::restore_points::HistoryWindow;
+
+/// The status shows the failure of the first activity that has one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum ArchiverActivity {
+    Starting,
+    Uploading,
+    Reading,
+    Base,
+    Registers,
+    Retention,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ArchiverState {
+    pub history: Option<HistoryId>,
+    pub listing: ArchiveListing,
+    /// Every write acknowledged before this instant can be restored.
+    pub archived_at: Option<Instant>,
+    pub waits_for_cluster: bool,
+    /// Whether the current timeline lacks a base, so that its segments cannot be restored yet.
+    pub needs_base: bool,
+    pub failures: BTreeMap<ArchiverActivity, RepositoryError>,
+    pub gaps: u64,
+}
+
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiverStatus {
+    pub history: Option<HistoryId>,
+    /// The newest range without gaps.
+    pub window: Option<HistoryWindow>,
+    /// No unarchived write is older than this.
+    pub lag_seconds: f64,
+    /// How often this process could not continue the log of a history.
+    pub gaps: u64,
+    pub error: Option<RepositoryError>,
+}
+
+impl ArchiverState {
+    pub fn status(&self, uptime: Duration, max_lag: Duration) -> ArchiverStatus {
+        let window =
+            self.history.zip(self.listing.windows().pop()).map(|(id, window)| HistoryWindow::of_archive(id, window));
+        let age_of_window = || Timestamp::now().duration_since(window?.to_time).try_into().ok();
+        let lag = self.archived_at.map(|at| at.elapsed()).or_else(age_of_window).unwrap_or(uptime);
+        let overdue = (lag.min(uptime) > max_lag && !self.needs_base).then(|| {
+            let (reason, cause) =
+                if self.waits_for_cluster { (ClusterUnavailable, "cluster") } else { (StorageUnreachable, "storage") };
+            reason.error(format!("the archive is more than {max_lag:?} behind and is waiting for the {cause}"))
+        });
+        let error = self.failures.values().next().cloned().or(overdue);
+        ArchiverStatus { history: self.history, window, lag_seconds: lag.as_secs_f64(), gaps: self.gaps, error }
+    }
+}
+
+impl ArchiverStatus {
+    /// The Prometheus text format.
+    pub fn metrics(&self) -> String {
+        let gauge = |name: &str, help: &str, labels: &str, value: f64| {
+            let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{labels} {value}\n")
+        };
+        let reason = self.error.as_ref().map(|error| format!("{{reason=\"{:?}\"}}", error.reason)).unwrap_or_default();
+        let mut metrics = vec![
+            gauge("quorate_archive_lag_seconds", "Upper bound on the age of unarchived writes.", "", self.lag_seconds),
+            gauge("quorate_archive_gaps_total", "Times the log could not be continued.", "", self.gaps as f64),
+            gauge(
+                "quorate_archive_failing",
+                "Whether the archiver has an error.",
+                &reason,
+                self.error.is_some().into(),
+            ),
+        ];
+        if let Some(HistoryWindow { from_revision, from_time, to_revision, to_time, .. }) = self.window {
+            let bounds = [
+                ("quorate_archive_window_start_revision", "Earliest restorable revision.", from_revision),
+                ("quorate_archive_window_end_revision", "Latest restorable revision.", to_revision),
+                (
+                    "quorate_archive_window_start_timestamp_seconds",
+                    "Earliest restorable time.",
+                    from_time.as_second() + 1,
+                ),
+                ("quorate_archive_window_end_timestamp_seconds", "Latest restorable time.", to_time.as_second()),
+            ];
+            metrics.extend(bounds.map(|(name, help, value)| gauge(name, help, "", value as f64)));
+        }
+        metrics.concat()
+    }
+}
