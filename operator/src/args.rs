@@ -35,7 +35,7 @@ pub enum Command {
     Run(RunArgs),
     /// Run the cluster of one manifest on this machine, with members as processes
     Local(LocalArgs),
-    /// Print the CustomResourceDefinition as YAML
+    /// Print the CustomResourceDefinitions as YAML
     Crd,
     /// Print a completion script, such as `source <(quorate-operator completions bash)`
     Completions {

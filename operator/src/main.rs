@@ -34,7 +34,10 @@ fn run_command(command: Command, log: &Log) -> Result<()> {
     match command {
         Command::Run(args) => run(args, log),
         Command::Local(args) => run_local(args, log),
-        Command::Crd => Ok(quorate_process::print(&quorate_api::crd_yaml())?),
+        Command::Crd => {
+            let documents: Vec<String> = quorate_api::definitions().into_iter().map(|crd| crd.yaml).collect();
+            Ok(quorate_process::print(&documents.join("---\n"))?)
+        }
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "quorate-operator", &mut script);

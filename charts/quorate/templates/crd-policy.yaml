@@ -22,7 +22,10 @@ matchConstraints:
     - apiGroups: [apiextensions.k8s.io]
       apiVersions: [v1]
       resources: [customresourcedefinitions]
-      resourceNames: [consistentclusters.quorate.dev, consistentrecoveries.quorate.dev]
+      resourceNames:
+        {{- range include "quorate.resources" . | splitList ", " }}
+        - {{ . }}.quorate.dev
+        {{- end }}
       operations: [UPDATE]
 matchConditions:
   # Applying an older file can leave the annotation in place, so a missing spec field also counts.

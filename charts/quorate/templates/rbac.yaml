@@ -115,7 +115,7 @@ metadata:
   {{- end }}
 rules:
 - apiGroups: [quorate.dev]
-  resources: [consistentclusters, consistentrecoveries]
+  resources: [{{ include "quorate.resources" $ }}]
   verbs: {{ toJson $allowed }}
 {{- if eq $role "edit" }}
 - apiGroups: [quorate.dev]

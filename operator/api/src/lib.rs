@@ -42,18 +42,22 @@ pub use transactions::{ClusterTransactions, ParticipantCertificates, Participant
 
 use kube::CustomResourceExt;
 
-/// The CustomResourceDefinition as YAML, as it lies in `crds/`.
-pub fn crd_yaml() -> String {
-    definition::<ConsistentCluster>()
+/// A generated CustomResourceDefinition.
+#[derive(Debug, Clone)]
+pub struct GeneratedCrd {
+    pub kind: String,
+    pub plural: String,
+    pub yaml: String,
 }
 
-/// The same for `ConsistentRecovery`.
-pub fn recovery_crd_yaml() -> String {
-    definition::<ConsistentRecovery>()
+/// Every custom resource. `crds/`, the chart's CRDs, its admission policies and its aggregated roles are generated from this list.
+pub fn definitions() -> Vec<GeneratedCrd> {
+    vec![definition::<ConsistentCluster>(), definition::<ConsistentRecovery>()]
 }
 
-fn definition<K: CustomResourceExt>() -> String {
-    let crd = serde_json::to_value(K::crd()).expect("a generated definition is plain data");
-    let body = serde_yaml_ng::to_string(&crd).expect("plain data has a YAML form");
-    format!("# Generated from operator/api. `cargo xtask crds` writes it anew.\n{body}")
+fn definition<K: CustomResourceExt>() -> GeneratedCrd {
+    let crd = K::crd();
+    let body = serde_yaml_ng::to_string(&serde_json::json!(crd)).expect("plain data has a YAML form");
+    let yaml = format!("# Generated from operator/api. `cargo xtask crds` writes it anew.\n{body}");
+    GeneratedCrd { kind: crd.spec.names.kind, plural: crd.spec.names.plural, yaml }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::FutureExt;
 use futures::stream::{BoxStream, Stream, StreamExt};
@@ -31,6 +31,8 @@ use crate::args::RunArgs;
 
 /// A watch is begun anew this often, so that a connection that died without a word is noticed not much later.
 const WATCH_SECONDS: u32 = 25;
+/// Limits the warnings about a watch that keeps failing, for example because its CRD is not installed.
+const WARN_EVERY: Duration = Duration::from_secs(300);
 
 /// Objects that were touched. Errors are told and left out: one kind that may not be watched does not end the other watches.
 pub(super) type Touched<K> = BoxStream<'static, Result<K, watcher::Error>>;
@@ -78,8 +80,7 @@ impl Backoff for FixedBackoff {
 
 pub(super) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     let ours = watcher::Config::default().labels(&format!("{}={}", names::LABEL_MANAGED_BY, names::MANAGED_BY));
-    let guarded = watched(scoped::<DeserializeGuard<ConsistentCluster>>(client, args), watcher::Config::default());
-    let (clusters, of_clusters) = kept(guarded.filter_map(readable), |_| ());
+    let (clusters, of_clusters) = custom(client, args);
     let (sets, of_sets) = reflected(scoped(client, args), ours.clone(), slim_set);
     let (pods, of_pods) = reflected(scoped(client, args), ours.clone(), slim_pod);
     let (services, of_services) = reflected(scoped(client, args), ours.clone(), slim_service);
@@ -90,7 +91,7 @@ pub(super) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     // Kubernetes' own bear the labels of our Services.
     let of_leaders = format!("{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}");
     let (slices, of_slices) = reflected(scoped(client, args), watcher::Config::default().labels(&of_leaders), |_| ());
-    let (recoveries, of_recoveries) = reflected(scoped(client, args), watcher::Config::default(), |_| ());
+    let (recoveries, of_recoveries) = custom(client, args);
     let watches = Watches {
         clusters: (clusters.clone(), of_clusters),
         sets: of_sets,
@@ -105,7 +106,17 @@ pub(super) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     (Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries }, watches)
 }
 
-fn scoped<K>(client: &Client, args: &RunArgs) -> Api<K>
+/// Watches a custom resource. While its CRD is not installed, the stream is silent and the store is not ready.
+pub(super) fn custom<K>(client: &Client, args: &RunArgs) -> (Store<K>, Touched<K>)
+where
+    K: Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
+    K: Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + Sync + 'static,
+{
+    let guarded = watched(scoped::<DeserializeGuard<K>>(client, args), watcher::Config::default());
+    kept(guarded.filter_map(readable), |_| ())
+}
+
+pub(super) fn scoped<K>(client: &Client, args: &RunArgs) -> Api<K>
 where
     K: Resource<Scope = k8s_openapi::NamespaceResourceScope>,
     K::DynamicType: Default,
@@ -117,7 +128,7 @@ where
 }
 
 /// `slim` takes away what no reading asks for: a hundred clusters are a thousand objects.
-fn reflected<K>(api: Api<K>, config: watcher::Config, slim: fn(&mut K)) -> (Store<K>, Touched<K>)
+pub(super) fn reflected<K>(api: Api<K>, config: watcher::Config, slim: fn(&mut K)) -> (Store<K>, Touched<K>)
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + Sync + 'static,
 {
@@ -132,13 +143,13 @@ where
 }
 
 /// One that this program cannot read, such as one of a newer definition, is left alone and keeps nobody from the others.
-async fn readable(
-    event: watcher::Result<watcher::Event<DeserializeGuard<ConsistentCluster>>>,
-) -> Option<watcher::Result<watcher::Event<ConsistentCluster>>> {
+async fn readable<K: Resource<DynamicType = ()>>(
+    event: watcher::Result<watcher::Event<DeserializeGuard<K>>>,
+) -> Option<watcher::Result<watcher::Event<K>>> {
     use watcher::Event::{Apply, Delete, Init, InitApply, InitDone};
-    let read = |guard: DeserializeGuard<ConsistentCluster>| {
+    let read = |guard: DeserializeGuard<K>| {
         let of = (guard.namespace().unwrap_or_default(), guard.name_any());
-        guard.0.inspect_err(|error| tracing::warn!("ConsistentCluster {}/{} cannot be read: {error}", of.0, of.1)).ok()
+        guard.0.inspect_err(|error| tracing::warn!("{} {}/{} cannot be read: {error}", K::kind(&()), of.0, of.1)).ok()
     };
     Some(match event {
         Ok(Init) => Ok(Init),
@@ -163,11 +174,15 @@ where
         object.meta_mut().managed_fields = None;
         slim(object);
     });
-    let told = events.reflect(writer).touched_objects().filter_map(|touched| async {
-        if let Err(error) = &touched {
+    let mut warned: Option<Instant> = None;
+    let told = events.reflect(writer).touched_objects().filter(move |touched| {
+        if let Err(error) = touched
+            && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY)
+        {
+            warned = Some(Instant::now());
             tracing::warn!("a watch of {} failed: {error}", K::plural(&()));
         }
-        touched.is_ok().then_some(touched)
+        std::future::ready(touched.is_ok())
     });
     (reader, told.boxed())
 }

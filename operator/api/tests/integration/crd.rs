@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kube::CustomResourceExt;
-use quorate_api::{ConsistentCluster, crd_yaml};
+use quorate_api::{ConsistentCluster, GeneratedCrd};
 use serde_json::Value;
 
 fn repository() -> PathBuf {
@@ -15,9 +15,7 @@ fn repository() -> PathBuf {
 
 #[test]
 fn the_crd_in_the_repository_is_the_generated_one() {
-    for (plural, generated) in
-        [("consistentclusters", crd_yaml()), ("consistentrecoveries", quorate_api::recovery_crd_yaml())]
-    {
+    for GeneratedCrd { plural, yaml: generated, .. } in quorate_api::definitions() {
         let path = repository().join(format!("crds/quorate.dev_{plural}.yaml"));
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&path, &generated).unwrap();
