@@ -20,7 +20,7 @@ spec:
     - jsonPath: .status.phase
       name: Phase
       type: string
-    - jsonPath: .status.source.claimName
+    - jsonPath: .status.copies[0].claimName
       name: Source
       type: string
     - jsonPath: .metadata.creationTimestamp
@@ -29,10 +29,10 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A one-time request to rebuild a cluster that has lost its quorum.
+        description: A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.
         properties:
           spec:
-            description: A one-time request to rebuild a cluster that has lost its quorum.
+            description: A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.
             properties:
               approve:
                 description: Set this to status.planHash to accept status.possibleLoss and rebuild the cluster.
@@ -43,20 +43,156 @@ spec:
                 description: Backup to recover from. By default, the most complete surviving volume is used.
                 nullable: true
                 properties:
+                  backupName:
+                    description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[-._a-zA-Z0-9]+$
+                    type: string
                   claimName:
-                    description: PersistentVolumeClaim in this namespace that holds the backup. It is mounted read-only. Omit it in local mode.
+                    description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
                     maxLength: 253
                     minLength: 1
                     type: string
+                  history:
+                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  ifNoBackup:
+                    description: What a new cluster does if the repository is readable and has no backup of it. Defaults to Fail.
+                    enum:
+                    - Fail
+                    - StartEmpty
+                    - null
+                    nullable: true
+                    type: string
                   path:
                     description: |-
-                      Path of the backup within the volume; in local mode, relative to the manifest. A directory of backups selects the newest one.
-                      Defaults to the root of the volume.
+                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
+                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
-                required:
-                - claimName
+                  repository:
+                    description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                    nullable: true
+                    properties:
+                      caSecretRef:
+                        description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                        nullable: true
+                        properties:
+                          key:
+                            description: Key within the Secret.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of a Secret in this namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      claimName:
+                        description: PersistentVolumeClaim in this namespace, instead of url.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      credentialsSecretRef:
+                        description: Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                        nullable: true
+                        properties:
+                          name:
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      encryptionSecretRef:
+                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        nullable: true
+                        properties:
+                          key:
+                            description: Key within the Secret.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of a Secret in this namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: URL of the storage service, such as https://minio.storage:9000. Defaults to the cloud provider's.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^https?://[^@\s]+$
+                        type: string
+                      pathStyle:
+                        description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                        nullable: true
+                        type: boolean
+                      region:
+                        description: S3 region. Defaults to us-east-1.
+                        maxLength: 64
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      timeout:
+                        description: Time limit of one storage request, including retries. Defaults to 60s.
+                        maxLength: 32
+                        nullable: true
+                        pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                        type: string
+                      url:
+                        description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^(s3|gs|az)://[^/@?#\s]+(/[^?#]*)?$
+                        type: string
+                      workloadIdentity:
+                        description: Obtains credentials from the cloud provider.
+                        nullable: true
+                        properties:
+                          serviceAccountName:
+                            description: ServiceAccount in this namespace that is bound to a cloud identity.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - serviceAccountName
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: set exactly one of url and claimName
+                      rule: has(self.url) != has(self.claimName)
+                    - message: object storage needs credentialsSecretRef or workloadIdentity
+                      rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                  toRevision:
+                    description: Restores the state at this revision from the repository.
+                    format: int64
+                    maximum: 9007199254740991.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  toTime:
+                    description: Restores the state at this time from the repository, such as "2026-03-01T14:05:00Z".
+                    maxLength: 64
+                    nullable: true
+                    type: string
                 type: object
+                x-kubernetes-validations:
+                - message: set exactly one of claimName and repository
+                  rule: has(self.claimName) != has(self.repository)
               clusterName:
                 description: Name of the ConsistentCluster in this namespace.
                 maxLength: 40
@@ -72,6 +208,9 @@ spec:
                   type: string
                 maxItems: 15
                 type: array
+              replaceData:
+                description: Replaces the data of a cluster that still has a quorum with spec.backup. The cluster serves clients until the plan is approved.
+                type: boolean
             required:
             - clusterName
             type: object
@@ -87,7 +226,7 @@ spec:
                 items:
                   properties:
                     claimName:
-                      description: Name of the PersistentVolumeClaim.
+                      description: Name of the PersistentVolumeClaim, or URL of the repository.
                       type: string
                     summary:
                       description: The number of keys, the revision and the last log entry, or why the copy is unusable.
@@ -130,20 +269,156 @@ spec:
                 description: The copy from which the cluster is rebuilt.
                 nullable: true
                 properties:
+                  backupName:
+                    description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[-._a-zA-Z0-9]+$
+                    type: string
                   claimName:
-                    description: PersistentVolumeClaim in this namespace that holds the backup. It is mounted read-only. Omit it in local mode.
+                    description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
                     maxLength: 253
                     minLength: 1
                     type: string
+                  history:
+                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  ifNoBackup:
+                    description: What a new cluster does if the repository is readable and has no backup of it. Defaults to Fail.
+                    enum:
+                    - Fail
+                    - StartEmpty
+                    - null
+                    nullable: true
+                    type: string
                   path:
                     description: |-
-                      Path of the backup within the volume; in local mode, relative to the manifest. A directory of backups selects the newest one.
-                      Defaults to the root of the volume.
+                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
+                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
                     maxLength: 1024
                     type: string
-                required:
-                - claimName
+                  repository:
+                    description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                    nullable: true
+                    properties:
+                      caSecretRef:
+                        description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                        nullable: true
+                        properties:
+                          key:
+                            description: Key within the Secret.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of a Secret in this namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      claimName:
+                        description: PersistentVolumeClaim in this namespace, instead of url.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      credentialsSecretRef:
+                        description: Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                        nullable: true
+                        properties:
+                          name:
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      encryptionSecretRef:
+                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        nullable: true
+                        properties:
+                          key:
+                            description: Key within the Secret.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of a Secret in this namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: URL of the storage service, such as https://minio.storage:9000. Defaults to the cloud provider's.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^https?://[^@\s]+$
+                        type: string
+                      pathStyle:
+                        description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                        nullable: true
+                        type: boolean
+                      region:
+                        description: S3 region. Defaults to us-east-1.
+                        maxLength: 64
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      timeout:
+                        description: Time limit of one storage request, including retries. Defaults to 60s.
+                        maxLength: 32
+                        nullable: true
+                        pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                        type: string
+                      url:
+                        description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^(s3|gs|az)://[^/@?#\s]+(/[^?#]*)?$
+                        type: string
+                      workloadIdentity:
+                        description: Obtains credentials from the cloud provider.
+                        nullable: true
+                        properties:
+                          serviceAccountName:
+                            description: ServiceAccount in this namespace that is bound to a cloud identity.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - serviceAccountName
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: set exactly one of url and claimName
+                      rule: has(self.url) != has(self.claimName)
+                    - message: object storage needs credentialsSecretRef or workloadIdentity
+                      rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                  toRevision:
+                    description: Restores the state at this revision from the repository.
+                    format: int64
+                    maximum: 9007199254740991.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  toTime:
+                    description: Restores the state at this time from the repository, such as "2026-03-01T14:05:00Z".
+                    maxLength: 64
+                    nullable: true
+                    type: string
                 type: object
+                x-kubernetes-validations:
+                - message: set exactly one of claimName and repository
+                  rule: has(self.claimName) != has(self.repository)
             required:
             - message
             - observedGeneration

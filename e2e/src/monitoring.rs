@@ -25,8 +25,8 @@ const POLL: Duration = Duration::from_millis(500);
 /// What Grafana would put in place of its own variables.
 const VARIABLES: [(&str, &str); 4] =
     [("$namespace", ".*"), ("$cluster", ".*"), ("$instance", ".*"), ("$__range", "10m")];
-/// Members of a local cluster have no certificates.
-const OF_TLS: [&str; 1] = ["quorate_tls_certificate_not_after_seconds"];
+/// Members of a local cluster have no certificates and no scheduled backups.
+const NOT_LOCAL: [&str; 2] = ["quorate_tls_certificate_not_after_seconds", "quorate_operator_backup_"];
 
 #[derive(Args, Debug, Clone)]
 pub struct MonitoringArgs {
@@ -184,7 +184,7 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     .await?;
     let written = std::fs::read_to_string(args.chart.join("rules/quorate.yaml"))?.matches("- alert:").count();
     ensure!(loaded == written, "{written} rules are written and {loaded} were loaded");
-    for name in names.iter().filter(|name| !OF_TLS.contains(&name.as_str())) {
+    for name in names.iter().filter(|name| !NOT_LOCAL.iter().any(|prefix| name.starts_with(prefix))) {
         // Some come and go with what they tell of, and the newest may not have been scraped yet.
         poll::until(&format!("{name}, which an alert rule names"), LIMIT, POLL, async || {
             let seen = prometheus.query(&format!("last_over_time({name}[30m])")).await?;

@@ -164,13 +164,16 @@ fn object_step_note(step: &ObjectStep, member: &str) -> Option<EventDraft> {
                 "NoVolumesRetained",
                 "an earlier cluster of this name left no volumes; a new one is created with its CA",
             ),
+            DataOrigin::Empty => {
+                warning("NoBackupFound", "the repository has no data of this cluster, so it starts empty")
+            }
             DataOrigin::Volumes => normal("VolumesAdopted", "the cluster continues with the data on its volumes"),
             DataOrigin::Copies => {
                 normal("VolumesFound", "the retained volumes may be copies, so the cluster is rebuilt from them")
             }
             DataOrigin::Restore(source) => warning(
                 "RecoveryStarted",
-                format!("the cluster is rebuilt from {}; old volumes are kept", source.claim_name),
+                format!("the cluster is rebuilt from {}; old volumes are kept", source.name()),
             ),
         },
         ObjectStep::AddFinalizer

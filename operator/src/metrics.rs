@@ -3,6 +3,8 @@
 //! What is known of a cluster is kept as numbers and written out when it is asked for, so that ages are true at that moment and a
 //! cluster that is gone leaves nothing behind.
 
+mod backups;
+
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -94,6 +96,7 @@ type GaugeReading = fn(&ClusterFacts) -> Option<f64>;
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
+    pub(crate) backups: backups::BackupMetrics,
     of_cluster: Vec<(GaugeVec, GaugeReading)>,
     age: GaugeVec,
     lag: GaugeVec,
@@ -176,6 +179,7 @@ impl Metrics {
             ),
             passes: histogram("reconcile_duration_seconds", "Time that one reconciliation took", &PASS_SECONDS, &[]),
             clusters: Mutex::default(),
+            backups: backups::BackupMetrics::new(&registry),
             registry,
         };
         // Counters that may stay at nothing are there from the start, or nobody could watch them rise.
@@ -266,6 +270,7 @@ impl Metrics {
             known.facts.waiting.into_iter().for_each(|reason| more(&self.waiting, reason, 1.0));
             known.facts.blocked.into_iter().for_each(|reason| more(&self.blocked, reason, 1.0));
         }
+        self.backups.refresh();
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
     }
 }

@@ -280,3 +280,32 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.pod }} was killed for lack of memory"
           description: "All members hold the same state, so the others are also at risk. Raise spec.resources.limits.memory, or lower spec.options.quotaBackendBytes and compact."
           runbook_url: docs/alerts.md#quorateoutofmemory
+  - name: quorate-backups
+    rules:
+      - alert: QuorateBackupFailing
+        expr: quorate_operator_backup_failing == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Backups of {{ $labels.namespace }}/{{ $labels.name }} fail"
+          description: "`kubectl describe qcsb {{ $labels.schedule }} -n {{ $labels.namespace }}` shows the reason."
+          runbook_url: docs/alerts.md#quoratebackupfailing
+      - alert: QuorateBackupOverdue
+        expr: time() > quorate_operator_backup_overdue_timestamp_seconds
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} has no recent verified backup"
+          description: "A scheduled backup was not verified by its deadline. `kubectl describe qcsb {{ $labels.schedule }} -n {{ $labels.namespace }}` shows the reason."
+          runbook_url: docs/alerts.md#quoratebackupoverdue
+      - alert: QuorateArchiveStalled
+        expr: quorate_operator_backup_archiving == 0 or time() - quorate_operator_backup_window_end_timestamp_seconds > 120
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The restorable window of {{ $labels.namespace }}/{{ $labels.name }} does not advance"
+          description: "Recent writes would be missing from a restore. `kubectl describe qcsb {{ $labels.schedule }} -n {{ $labels.namespace }}` shows the reason."
+          runbook_url: docs/alerts.md#quoratearchivestalled

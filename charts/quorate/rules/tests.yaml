@@ -345,3 +345,32 @@ tests:
         eval_time: 10m
         exp_samples:
           - { labels: '{}', value: 0 }
+  - name: lasting backup failures alert, and a successful retry does not
+    interval: 1m
+    input_series:
+      - series: 'quorate_operator_backup_failing{schedule="broken"}'
+        values: "1x30"
+      - series: 'quorate_operator_backup_failing{schedule="retried"}'
+        values: "1x3 0x27"
+      - series: 'quorate_operator_backup_overdue_timestamp_seconds{schedule="broken"}'
+        values: "600x30"
+      - series: 'quorate_operator_backup_overdue_timestamp_seconds{schedule="retried"}'
+        values: "86400x30"
+      - series: 'quorate_operator_backup_archiving{schedule="broken"}'
+        values: "0x30"
+      - series: 'quorate_operator_backup_archiving{schedule="retried"}'
+        values: "1x30"
+      - series: 'quorate_operator_backup_archiving{schedule="frozen"}'
+        values: "1x30"
+      - series: 'quorate_operator_backup_window_end_timestamp_seconds{schedule="retried"}'
+        values: "0+60x30"
+      - series: 'quorate_operator_backup_window_end_timestamp_seconds{schedule="frozen"}'
+        values: "60x30"
+    promql_expr_test:
+      - expr: count(ALERTS{alertstate="firing", schedule!=""}) by (alertname, schedule)
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="QuorateBackupFailing",schedule="broken"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupOverdue",schedule="broken"}', value: 1 }
+          - { labels: '{alertname="QuorateArchiveStalled",schedule="broken"}', value: 1 }
+          - { labels: '{alertname="QuorateArchiveStalled",schedule="frozen"}', value: 1 }

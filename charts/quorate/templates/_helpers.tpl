@@ -73,6 +73,7 @@ annotations: {{- toYaml . | nindent 2 }}
 - apiGroups: [quorate.dev]
   resources: [consistentclusters/status, consistentrecoveries/status]
   verbs: [patch]
+{{ include "quorate.backupRules" . }}
 - apiGroups: [apps]
   resources: [statefulsets]
   verbs: [get, list, watch, create, update, delete]

@@ -27,12 +27,14 @@ pub enum DataOrigin {
     /// From `spec.bootstrap`, or nowhere.
     #[default]
     Spec,
+    /// From nowhere: the repository in `spec.bootstrap` was read, and holds no data.
+    Empty,
     /// From their own volumes. The cluster is never bootstrapped again.
     Volumes,
     /// The volumes may be copies that have forgotten votes and writes, so members must not resume from them.
     Copies,
     /// The first member is restored from this location.
-    Restore(BackupLocation),
+    Restore(Box<BackupLocation>),
 }
 
 impl StoredIdentity {

@@ -3,6 +3,7 @@
 //! Pure: no clock, no I/O, no client. A field that has no effect is not here. The CRD in `crds/` is generated from these
 //! types, and a test keeps it in step.
 
+pub mod backup;
 pub mod guarantees;
 mod identity;
 pub mod manifest;
@@ -11,6 +12,7 @@ pub mod network;
 pub mod pods;
 mod quantity;
 pub mod recovery;
+pub mod repository;
 pub mod requests;
 pub mod scheduling;
 pub mod spec;
@@ -52,7 +54,12 @@ pub struct GeneratedCrd {
 
 /// Every custom resource. `crds/`, the chart's CRDs, its admission policies and its aggregated roles are generated from this list.
 pub fn definitions() -> Vec<GeneratedCrd> {
-    vec![definition::<ConsistentCluster>(), definition::<ConsistentRecovery>()]
+    vec![
+        definition::<ConsistentCluster>(),
+        definition::<ConsistentRecovery>(),
+        definition::<backup::ConsistentBackup>(),
+        definition::<backup::ConsistentScheduledBackup>(),
+    ]
 }
 
 fn definition<K: CustomResourceExt>() -> GeneratedCrd {

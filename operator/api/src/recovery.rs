@@ -5,6 +5,8 @@ use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::repository::BackupRepository;
+
 /// The initial data of a new cluster.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClusterBootstrap {
@@ -13,23 +15,64 @@ pub struct ClusterBootstrap {
     pub restore: Option<BackupLocation>,
 }
 
-/// A Quorate backup, an etcd snapshot, or the data directory of a stopped member.
-#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+/// A backup repository, or a volume with a Quorate backup, an etcd snapshot or the data directory of a stopped member.
+#[derive(KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
-#[schemars(extend("required" = ["claimName"]))]
+#[x_kube(
+    validation = Rule::new("has(self.claimName) != has(self.repository)").message("set exactly one of claimName and repository")
+)]
 pub struct BackupLocation {
-    /// PersistentVolumeClaim in this namespace that holds the backup. It is mounted read-only. Omit it in local mode.
+    /// PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(min = 1, max = 253))]
     pub claim_name: String,
-    /// Path of the backup within the volume; in local mode, relative to the manifest. A directory of backups selects the newest one.
-    /// Defaults to the root of the volume.
+    /// With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
+    /// of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub path: String,
+    /// The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Box<BackupRepository>>,
+    /// Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 253), pattern(r"^[-._a-zA-Z0-9]+$"))]
+    pub backup_name: Option<String>,
+    /// Restores the state at this revision from the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 9_007_199_254_740_991_i64))]
+    pub to_revision: Option<i64>,
+    /// Restores the state at this time from the repository, such as "2026-03-01T14:05:00Z".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    pub to_time: Option<String>,
+    /// Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub history: Option<String>,
+    /// What a new cluster does if the repository is readable and has no backup of it. Defaults to Fail.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub if_no_backup: Option<NoBackupPolicy>,
 }
 
-/// A one-time request to rebuild a cluster that has lost its quorum.
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoBackupPolicy {
+    Fail,
+    StartEmpty,
+}
+
+impl BackupLocation {
+    pub fn on_claim(claim_name: String, path: String) -> BackupLocation {
+        BackupLocation { claim_name, path, ..BackupLocation::default() }
+    }
+
+    /// The claim or the URL, for messages.
+    pub fn name(&self) -> &str {
+        self.repository.as_ref().map_or(&self.claim_name, |repository| repository.location())
+    }
+}
+
+/// A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[kube(
     group = "quorate.dev",
@@ -38,12 +81,12 @@ pub struct BackupLocation {
     plural = "consistentrecoveries",
     shortname = "qcr",
     namespaced,
-    doc = "A one-time request to rebuild a cluster that has lost its quorum.",
+    doc = "A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.",
     status = "RecoveryStatus",
     derive = "PartialEq",
     printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterName"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
-    printcolumn(name = "Source", type_ = "string", json_path = ".status.source.claimName"),
+    printcolumn(name = "Source", type_ = "string", json_path = ".status.copies[0].claimName"),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(
@@ -58,6 +101,9 @@ pub struct ConsistentRecoverySpec {
     /// Backup to recover from. By default, the most complete surviving volume is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupLocation>,
+    /// Replaces the data of a cluster that still has a quorum with spec.backup. The cluster serves clients until the plan is approved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub replace_data: bool,
     /// Members that you confirm are permanently down, for example because their node was destroyed. The operator neither waits for their
     /// pods to stop nor reads their volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -107,7 +153,7 @@ pub enum RecoveryPhase {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct InspectedCopy {
-    /// Name of the PersistentVolumeClaim.
+    /// Name of the PersistentVolumeClaim, or URL of the repository.
     pub claim_name: String,
     /// Whether a cluster can be rebuilt from this copy.
     pub usable: bool,

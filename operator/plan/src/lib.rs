@@ -55,6 +55,7 @@
 //! `mutants` can take each of these guards away, and a test shows that the model in `tests/world` notices.
 
 mod approval;
+pub mod backup;
 mod bootstrap;
 pub mod certificates;
 mod defaults;

@@ -284,6 +284,7 @@ impl ObjectStep {
             | ObjectStep::CreateVolume { .. }
             | ObjectStep::GrowVolume { .. }
             | ObjectStep::DeleteVolume { .. }
+            | ObjectStep::Recovery(RecoveryStep::StartTask(_))
             | ObjectStep::ReleaseVolume { .. } => true,
             ObjectStep::AddFinalizer
             | ObjectStep::RecordBootstrap { .. }

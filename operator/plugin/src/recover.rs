@@ -66,17 +66,17 @@ pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     let backup = args
         .backup_claim
         .clone()
-        .map(|claim_name| BackupLocation { claim_name, path: args.backup_path.clone().unwrap_or_default() });
+        .map(|claim_name| BackupLocation::on_claim(claim_name, args.backup_path.clone().unwrap_or_default()));
     let spec = ConsistentRecoverySpec {
         cluster_name: args.cluster.clone(),
         backup,
         lost_members: args.lost.clone(),
-        approve: None,
+        ..ConsistentRecoverySpec::default()
     };
     let request = match (pending.first(), committed.first()) {
         (Some(request), _) => {
             let ConsistentRecoverySpec { backup, lost_members, .. } = merged(&request.spec, spec);
-            let backup = backup.map(|backup| json!({"claimName": backup.claim_name, "path": backup.path}));
+            let backup = replacement(json!(request.spec.backup), json!(backup));
             edit(&api, &request.name_any(), json!({"backup": backup, "lostMembers": lost_members})).await?
         }
         (None, Some(request)) if merged(&request.spec, spec.clone()) == request.spec => request.clone(),
@@ -91,6 +91,16 @@ fn merged(existing: &ConsistentRecoverySpec, given: ConsistentRecoverySpec) -> C
     spec.backup = given.backup.or(spec.backup);
     spec.lost_members.extend(given.lost_members.into_iter().filter(|member| !existing.lost_members.contains(member)));
     spec
+}
+
+/// The merge patch that leaves no field of `old` beside those of `new`.
+fn replacement(old: Value, mut new: Value) -> Value {
+    if let (Value::Object(old), Some(new)) = (old, new.as_object_mut()) {
+        for (field, _) in old {
+            new.entry(field).or_insert(Value::Null);
+        }
+    }
+    new
 }
 
 async fn create(
@@ -135,7 +145,7 @@ async fn follow(api: &Api<ConsistentRecovery>, name: &str, args: &RecoverArgs) -
                 print(&plan_text(status))?;
                 ensure!(
                     args.yes || confirm()?,
-                    "not approved, and the members remain stopped; repeat with --yes or --cancel"
+                    "not approved, and members that were stopped remain so; repeat with --yes or --cancel"
                 );
                 edit(api, name, json!({"approve": status.plan_hash})).await?;
                 since = Instant::now();
@@ -157,7 +167,7 @@ fn plan_text(status: &RecoveryStatus) -> String {
     let copies = status.copies.iter().map(|copy| {
         format!("{:<9}{}: {}\n", if copy.usable { "found" } else { "unusable" }, copy.claim_name, copy.summary)
     });
-    let source = status.source.iter().map(|source| format!("source   {}/{}\n", source.claim_name, source.path));
+    let source = status.source.iter().map(|source| format!("source   {}/{}\n", source.name(), source.path));
     copies.chain(source).chain(status.possible_loss.iter().map(|loss| format!("loss     {loss}\n"))).collect()
 }
 

@@ -5,6 +5,7 @@
 
 pub mod account;
 mod act;
+mod backups;
 mod cache;
 pub mod cert_manager;
 pub mod certificates;
@@ -201,6 +202,7 @@ pub async fn run(args: RunArgs) -> Result<()> {
         };
         tokio::select! {
             error = lease.keep() => Err(error),
+            () = backups::run(&client, &args, metrics.clone()) => anyhow::bail!("the backup controllers ended by themselves"),
             () = controller::run(&args, platform, watches, metrics, &lease) => anyhow::bail!("the controller ended by itself"),
         }
     };

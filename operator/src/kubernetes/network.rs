@@ -30,7 +30,6 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     let stamps = [(names::ANNOTATION_OBJECTS_HASH, hash)].into_iter().chain(founded);
     metadata.annotations = Some(stamps.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
     let members = pods(None, Some(objects::pod_selector(identity)));
-    let operator = pods(Some(labels([(NAMESPACE_NAME, home)])), Some(labels([(APP_NAME, OPERATOR)])));
     // To a NetworkPolicy, nobody named is everybody.
     let unnamed = || if network.is_open() { Vec::new() } else { vec![pods(None, Some(BTreeMap::new()))] };
     let mut clients = given(&network.allow_from).unwrap_or_else(unnamed);
@@ -53,7 +52,7 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
             ingress: Some(vec![
                 rule(&[PEER_PORT], vec![members]),
                 rule(&[CLIENT_PORT], clients),
-                rule(&[ADMIN_PORT], vec![operator]),
+                rule(&[ADMIN_PORT], vec![operator_pods(home)]),
                 rule(metrics, monitoring),
             ]),
             egress: None,
@@ -83,7 +82,11 @@ pub fn home(policy: &NetworkPolicy) -> Option<String> {
     admin.from.as_ref()?.first()?.namespace_selector.as_ref()?.match_labels.as_ref()?.get(NAMESPACE_NAME).cloned()
 }
 
-fn rule(ports: &[i32], from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
+pub(super) fn operator_pods(home: &str) -> NetworkPolicyPeer {
+    pods(Some(labels([(NAMESPACE_NAME, home)])), Some(labels([(APP_NAME, OPERATOR)])))
+}
+
+pub(super) fn rule(ports: &[i32], from: Vec<NetworkPolicyPeer>) -> NetworkPolicyIngressRule {
     let port = |port: &i32| NetworkPolicyPort {
         port: Some(IntOrString::Int(*port)),
         protocol: Some("TCP".to_owned()),
@@ -112,11 +115,14 @@ fn given(peers: &[NetworkPeer]) -> Option<Vec<NetworkPolicyPeer>> {
     (!peers.is_empty()).then(|| peers.iter().map(peer).collect())
 }
 
-fn pods(namespaces: Option<BTreeMap<String, String>>, pods: Option<BTreeMap<String, String>>) -> NetworkPolicyPeer {
+pub(super) fn pods(
+    namespaces: Option<BTreeMap<String, String>>,
+    pods: Option<BTreeMap<String, String>>,
+) -> NetworkPolicyPeer {
     NetworkPolicyPeer { namespace_selector: namespaces.map(selector), pod_selector: pods.map(selector), ip_block: None }
 }
 
-fn selector(labels: BTreeMap<String, String>) -> LabelSelector {
+pub(super) fn selector(labels: BTreeMap<String, String>) -> LabelSelector {
     LabelSelector { match_labels: (!labels.is_empty()).then_some(labels), ..LabelSelector::default() }
 }
 

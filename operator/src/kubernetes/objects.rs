@@ -343,12 +343,10 @@ pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str
 
 pub(super) fn service_ports(identity: &ClusterIdentity, service: &str) -> Vec<ServicePort> {
     let (client, peer) = (service_port("client", CLIENT_PORT), service_port("peer", PEER_PORT));
-    if service == names::peer_service(&identity.name) {
-        vec![client, peer, service_port("admin", ADMIN_PORT)]
-    } else if service == names::client_service(&identity.name) || service == names::leader_service(&identity.name) {
+    if service == names::client_service(&identity.name) || service == names::leader_service(&identity.name) {
         vec![client]
     } else {
-        vec![client, peer]
+        vec![client, peer, service_port("admin", ADMIN_PORT)]
     }
 }
 

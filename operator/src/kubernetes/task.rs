@@ -1,5 +1,7 @@
 //! Renders the pods that inspect or restore a volume, and reads their results. Pure.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStateTerminated, PersistentVolumeClaimVolumeSource, Pod, PodSpec, Volume,
     VolumeMount,
@@ -10,6 +12,8 @@ use quorate_api::names;
 use quorate_plan::recovery::{FoundTask, VolumeTask, VolumeTaskState};
 use quorate_plan::{StartAs, ValidatedCluster};
 
+use super::backups::workload::{self, RepositoryPod, scratch_mount};
+use super::backups::{command, diagnose};
 use super::objects::{self, RecordFacts};
 use super::observe::{member_container, termination, unplaced, waiting_reason};
 use super::pod::{self, DATA};
@@ -32,11 +36,8 @@ pub(super) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
         succeeds: None,
     };
     let mut spec = pod::pod_spec(cluster, facts);
-    let claim = PersistentVolumeClaimVolumeSource { claim_name: task.source.claim_name.clone(), read_only: None };
-    let volumes = spec.volumes.get_or_insert_default();
-    volumes.retain(|volume| is_restore && volume.name == DATA);
-    volumes.push(Volume { name: SOURCE.to_owned(), persistent_volume_claim: Some(claim), ..Volume::default() });
-    let spec = PodSpec {
+    spec.volumes.get_or_insert_default().retain(|volume| is_restore && volume.name == DATA);
+    let mut spec = PodSpec {
         containers: spec.containers.into_iter().map(|member| container(member, task)).collect(),
         restart_policy: Some(if is_restore { "OnFailure" } else { "Never" }.to_owned()),
         termination_grace_period_seconds: Some(1),
@@ -51,7 +52,17 @@ pub(super) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
         (names::LABEL_CLUSTER, cluster.identity.name.as_str()),
         (names::LABEL_TASK, if is_restore { RESTORE } else { "inspect" }),
     ];
-    let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    if let Some(repository) = &task.source.repository {
+        let args = command::fetch(&task.source, &cluster.identity);
+        let fetch = RepositoryPod { cluster, repository, image: &task.fetch_image, args, tls_secrets: Vec::new() };
+        labels.extend(fetch.labels());
+        spec = with_fetch(fetch.spec(), is_restore.then_some(spec));
+    } else {
+        let claim = PersistentVolumeClaimVolumeSource { claim_name: task.source.claim_name.clone(), read_only: None };
+        let volume = Volume { name: SOURCE.to_owned(), persistent_volume_claim: Some(claim), ..Volume::default() };
+        spec.volumes.get_or_insert_default().push(volume);
+    }
     let metadata = ObjectMeta {
         labels: Some(objects::beside(&cluster.pods.metadata.labels, labels)),
         annotations: Some(cluster.pods.metadata.annotations.clone()),
@@ -60,16 +71,32 @@ pub(super) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     Pod { metadata, spec: Some(spec), status: None }
 }
 
+/// Fetching is the whole of an inspection, and the init container of a restore.
+fn with_fetch(mut fetch: PodSpec, restore: Option<PodSpec>) -> PodSpec {
+    // The command then fails and names the missing file. A failed mount would appear only in Events.
+    for secret in fetch.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
+        secret.optional = Some(true);
+    }
+    let Some(mut restore) = restore else { return fetch };
+    restore.volumes.get_or_insert_default().extend(fetch.volumes.into_iter().flatten());
+    restore.containers[0].resources.clone_from(&fetch.containers[0].resources);
+    if let Some(near_volume) = fetch.affinity.and_then(|affinity| affinity.pod_affinity) {
+        restore.affinity.get_or_insert_default().pod_affinity.get_or_insert(near_volume);
+    }
+    PodSpec { init_containers: Some(fetch.containers), service_account_name: fetch.service_account_name, ..restore }
+}
+
 fn container(mut member: Container, task: &VolumeTask) -> Container {
-    let path = format!("{}/{}", VolumeTask::MOUNT, task.source.path.trim_start_matches('/'));
+    let (path, source) = if task.source.repository.is_some() {
+        (command::FETCHED_FILE.to_owned(), scratch_mount())
+    } else {
+        let mount =
+            VolumeMount { name: SOURCE.to_owned(), mount_path: VolumeTask::MOUNT.to_owned(), ..VolumeMount::default() };
+        (format!("{}/{}", VolumeTask::MOUNT, task.source.path.trim_start_matches('/')), mount)
+    };
     let mounts = member.volume_mounts.get_or_insert_default();
     mounts.retain(|mount| task.restore_into.is_some() && mount.name == DATA);
-    mounts.push(VolumeMount {
-        name: SOURCE.to_owned(),
-        mount_path: VolumeTask::MOUNT.to_owned(),
-        read_only: Some(true),
-        ..VolumeMount::default()
-    });
+    mounts.push(VolumeMount { read_only: Some(true), ..source });
     if task.restore_into.is_some() {
         member.args.get_or_insert_default().extend([format!("--restore-from={path}"), "--restore-only".to_owned()]);
     } else {
@@ -96,8 +123,19 @@ pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
         uid: pod.uid()?,
         is_restore,
         termination: termination(&pod.metadata),
-        state: state(pod),
+        state: fetch_state(pod, is_restore).unwrap_or_else(|| state(pod)),
     })
+}
+
+/// None if the pod fetches nothing, or if the rest of the pod decides.
+fn fetch_state(pod: &Pod, is_restore: bool) -> Option<VolumeTaskState> {
+    let spec = pod.spec.as_ref()?;
+    spec.init_containers.iter().flatten().chain(&spec.containers).find(|found| found.name == workload::CONTAINER)?;
+    match diagnose::outcome(pod) {
+        Some(Ok(output)) if is_restore && !output.empty => None,
+        Some(outcome) => Some(VolumeTaskState::Fetched(outcome.map(Box::new))),
+        None => diagnose::obstacle(pod).map(|problem| VolumeTaskState::Pending(problem.message)),
+    }
 }
 
 /// The container decides rather than the pod's phase, because an injected sidecar may never exit.

@@ -86,9 +86,9 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &
         return Intent::Refused(RefusedSpec { identity: identity.clone(), problems: vec![problem], certified: None });
     }
     if let Some(restore) = cluster.spec.bootstrap.as_mut().and_then(|bootstrap| bootstrap.restore.as_mut()) {
-        if !restore.claim_name.is_empty() || restore.path.is_empty() {
+        if !restore.claim_name.is_empty() || restore.repository.is_some() || restore.path.is_empty() {
             let problem =
-                "spec.bootstrap.restore: local mode has no volume claims; set path, and remove claimName".to_owned();
+                "spec.bootstrap.restore: local mode has no volume claims; set path, and remove claimName and repository".to_owned();
             return Intent::Refused(RefusedSpec {
                 identity: identity.clone(),
                 problems: vec![problem],

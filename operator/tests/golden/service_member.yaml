@@ -28,6 +28,10 @@ spec:
     port: 2380
     protocol: TCP
     targetPort: 2380
+  - name: admin
+    port: 2381
+    protocol: TCP
+    targetPort: 2381
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/managed-by: quorate

@@ -173,8 +173,9 @@ fn scale_and_columns_read_fields_that_exist() {
 /// What kustomize is not told of keeps its old name, and pods wait for a Secret that is not there.
 #[test]
 fn kustomize_is_told_of_every_name_that_it_may_change() {
-    const ENDS: [&str; 7] = [
-        "restore/claimName",
+    const ENDS: [&str; 8] = [
+        "claimName",
+        "SecretRef/name",
         "imagePullSecrets/name",
         "secretRef/name",
         "secretKeyRef/name",
@@ -191,6 +192,7 @@ fn kustomize_is_told_of_every_name_that_it_may_change() {
     let told: Value = serde_yaml_ng::from_str(&text).unwrap();
     let fields =
         told["nameReference"].as_array().unwrap().iter().flat_map(|kind| kind["fieldSpecs"].as_array().unwrap());
+    let fields = fields.filter(|field| field["kind"] == "ConsistentCluster");
     let told: BTreeSet<String> = fields.map(|field| field["path"].as_str().unwrap().to_owned()).collect();
     assert_eq!(told, names);
 }

@@ -86,7 +86,7 @@ fn forgotten_group<'a>(cluster: &ValidatedCluster, inventory: &'a NamespaceInven
 
 /// No client has been served. A backup tool may create the volumes after the resource, so a seed may already exist.
 fn is_new(cluster: &ValidatedCluster, observed: &Observation) -> bool {
-    cluster.identity.origin == DataOrigin::Spec
+    matches!(cluster.identity.origin, DataOrigin::Spec | DataOrigin::Empty)
         && observed.objects.bootstrapped.is_none()
         && observed.records.iter().all(|record| record.member_id.is_none() && record.start != Some(StartAs::Member))
         && observed.volumes.iter().all(|volume| observed.records.iter().any(|record| record.uid == volume.record_uid))

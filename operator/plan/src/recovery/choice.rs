@@ -33,8 +33,7 @@ pub(super) fn rank(copies: &mut [CandidateCopy]) {
 /// `ranked` is not empty. `are_copies` means that the volumes may be older than the cluster's last write.
 pub(super) fn choose(ranked: &[CandidateCopy], are_copies: bool) -> Result<ChosenCopy, String> {
     let first = &ranked[0];
-    let best =
-        first.contents.as_ref().map_err(|error| format!("{} is unusable: {error}", first.location.claim_name))?;
+    let best = first.contents.as_ref().map_err(|error| format!("{} is unusable: {error}", first.location.name()))?;
     let usable = || ranked.iter().filter_map(|copy| Some((copy.member.as_ref()?, copy.contents.as_ref().ok()?)));
     let (mut source, revision) = (first.location.clone(), best.revision);
     let read = usable().filter(|(member, c)| c.cluster_id == best.cluster_id && best.voters.contains(member)).count();
@@ -54,6 +53,7 @@ pub(super) fn choose(ranked: &[CandidateCopy], are_copies: bool) -> Result<Chose
         if let Some(file) = best.path.as_deref().and_then(|path| path.strip_prefix(VolumeTask::MOUNT)) {
             file.trim_start_matches('/').clone_into(&mut source.path);
         }
+        source.history.clone_from(&best.history);
         let newer = usable().find(|(_, c)| c.revision > revision);
         loss.extend(newer.map(|(member, c)| format!("the volume of {member} is newer (revision {})", c.revision)));
     } else {
@@ -79,6 +79,6 @@ impl CandidateCopy {
                 format!("{} keys at revision {}, log index {}, term {}", c.keys, c.revision, c.last_index, c.last_term)
             }
         };
-        InspectedCopy { claim_name: self.location.claim_name.clone(), usable: self.contents.is_ok(), summary }
+        InspectedCopy { claim_name: self.location.name().to_owned(), usable: self.contents.is_ok(), summary }
     }
 }

@@ -3,6 +3,8 @@
 use quorate_api::ConsistentRecovery;
 use serde::Deserialize;
 
+use crate::backup::BackupProblem;
+use crate::backup::output::BackupOutput;
 use crate::observation::{Deletion, Termination, Volume};
 use crate::step::RecordRef;
 
@@ -100,6 +102,8 @@ pub enum VolumeTaskState {
     /// With the termination message.
     Succeeded(String),
     Failed(String),
+    /// The result of reading a repository. A restore has this state only if the result leaves it nothing to install.
+    Fetched(Result<Box<BackupOutput>, BackupProblem>),
 }
 
 /// The output of `quorate-backup inspect --json`. A backup has no log position and no voters.
@@ -117,6 +121,21 @@ pub struct CopyContents {
     pub warnings: Vec<String>,
     /// The file that was selected from a directory of backups.
     pub path: Option<String>,
+    /// The history that was selected from a repository.
+    #[serde(skip)]
+    pub history: Option<String>,
+}
+
+impl CopyContents {
+    pub(super) fn of_fetch(outcome: Result<Box<BackupOutput>, BackupProblem>) -> Result<CopyContents, String> {
+        let BackupOutput { backup, history, revision, keys, warnings, empty, .. } =
+            *outcome.map_err(|problem| problem.to_string())?;
+        if empty {
+            return Err(format!("the cluster had no data at revision {revision}"));
+        }
+        let history = history.or(backup.map(|backup| backup.history));
+        Ok(CopyContents { revision, keys, warnings, history, ..CopyContents::default() })
+    }
 }
 
 impl NamespaceInventory {

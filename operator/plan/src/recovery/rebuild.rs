@@ -1,6 +1,7 @@
 //! Takes a recovery up to its commit point: stops the members, inspects the copies, and waits for approval.
 //!
 //! Adopted copies take the same path without a request, and need no approval if they are complete.
+//! With `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead.
 
 use quorate_api::{
     BackupLocation, ConsistentRecovery, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus,
@@ -10,7 +11,7 @@ use quorate_api::{
 use super::choice::{CandidateCopy, choose, rank};
 use super::restore::{check_location, version_problem};
 use super::step::delete_tasks;
-use super::{FoundClaim, NamespaceInventory, RecoveryStep, VolumeTask, VolumeTaskState};
+use super::{CopyContents, FoundClaim, NamespaceInventory, RecoveryStep, VolumeTask, VolumeTaskState};
 use crate::observation::{Deletion, Pod, Running, Termination};
 use crate::planner::{Next, Pass, act, record_ref};
 use crate::report::{Blocked, Decision, Operation, Waiting};
@@ -23,19 +24,25 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
     if request.is_none() && pass.cluster.identity.origin != DataOrigin::Copies {
         return delete_tasks(inventory, |task| !task.is_restore);
     }
-    pass.operate(Operation::Recover, None);
     let spec = request.map(|request| request.spec.clone()).unwrap_or_default();
     let attempt =
         RebuildAttempt { pass, inventory, spec, request_uid: request.and_then(|request| request.metadata.uid.clone()) };
     let mut status = RecoveryStatus::default();
     let decision =
-        attempt.obstacle().or_else(|| attempt.stop_members()).unwrap_or_else(|| attempt.inspect(&mut status));
+        attempt.obstacle().or_else(|| attempt.stop_before_inspection()).unwrap_or_else(|| attempt.inspect(&mut status));
+    let is_approved = status.plan_hash.is_some() && attempt.spec.approve == status.plan_hash;
+    let keeps_serving = attempt.is_replacement() && !is_approved;
     if let Some(request) = request {
         if matches!(decision, Decision::Blocked(Blocked::RecoveryBlocked { .. })) {
             status.phase = RecoveryPhase::Blocked;
         }
         set_status(pass, request, RecoveryStatus { message: describe(&decision), ..status });
     }
+    if keeps_serving {
+        // Repairs must not wait for a person, nor for an inspection pod that Kubernetes refuses.
+        return Some(decision).filter(|decision| matches!(decision, Decision::Act(step) if !pass.is_put_off(step)));
+    }
+    pass.operate(Operation::Recover, None);
     Some(decision)
 }
 
@@ -79,8 +86,8 @@ fn active_request<'a>(pass: &mut Pass<'_>, inventory: &'a NamespaceInventory) ->
             "the cluster was recovered again or re-created before this recovery completed"
         } else if request.status.is_none() && request.spec.approve.is_some() {
             "spec.approve was set before there was a plan, as in a copy of an earlier request; create the request without it"
-        } else if pass.view.leader.is_some() && identity.origin != DataOrigin::Copies {
-            "the cluster has a quorum and needs no recovery; to replace its data, use `kubectl quorate restore`"
+        } else if pass.view.leader.is_some() && !request.spec.replace_data && identity.origin != DataOrigin::Copies {
+            "the cluster has a quorum and needs no recovery; to replace its data, set spec.backup and spec.replaceData in a new request"
         } else {
             active = Some(request);
             continue;
@@ -114,6 +121,11 @@ fn lost_hint(member: &str) -> String {
 }
 
 impl RebuildAttempt<'_> {
+    fn is_replacement(&self) -> bool {
+        let is_running = self.pass.view.observed.objects.bootstrapped.is_some();
+        self.spec.replace_data && is_running && self.pass.cluster.identity.origin != DataOrigin::Copies
+    }
+
     fn survivors(&self) -> impl Iterator<Item = &FoundClaim> {
         let lineage = &self.pass.cluster.identity.lineage;
         self.inventory.surviving_claims().filter(move |claim| {
@@ -130,6 +142,8 @@ impl RebuildAttempt<'_> {
         }
         if let Some(backup) = &self.spec.backup {
             check_location("spec.backup", backup, &mut problems);
+        } else if self.spec.replace_data {
+            problems.push("spec.replaceData is true; name the data in spec.backup".to_owned());
         }
         for name in self.spec.lost_members.iter().filter(|name| !names::is_member_of(&cluster.identity.name, name)) {
             problems.push(format!("spec.lostMembers has {name:?}; use a member name from `kubectl quorate status`"));
@@ -147,7 +161,7 @@ impl RebuildAttempt<'_> {
                 )));
             }
             let may_serve = report.is_none() && record.pod.as_ref().is_some_and(Pod::is_behind_service);
-            if may_serve && cluster.identity.origin != DataOrigin::Copies {
+            if may_serve && !self.is_replacement() && cluster.identity.origin != DataOrigin::Copies {
                 return Some(waiting(format!(
                     "{member} is Ready but unreachable, so the cluster may have a quorum; {}",
                     lost_hint(member)
@@ -166,28 +180,32 @@ impl RebuildAttempt<'_> {
         )))
     }
 
+    fn stop_before_inspection(&self) -> Next {
+        let decision = self.stop_members().filter(|_| !self.is_replacement())?;
+        // A member that ran after an inspection may have changed its volume.
+        delete_tasks(self.inventory, |_| true).or(Some(decision))
+    }
+
     fn stop_members(&self) -> Next {
         let lineage = &self.pass.cluster.identity.lineage;
         let pods = || self.inventory.pods.iter().filter(|pod| pod.lineage == *lineage);
         let started =
             self.pass.records().into_iter().find(|r| r.running == Running::Started && r.deletion == Deletion::No);
-        let decision = if let Some(record) = started {
+        if let Some(record) = started {
             act(ObjectStep::StopMember { record: record_ref(record) })
         } else if let Some(pod) = pods().find(|pod| pod.termination == Termination::No) {
             act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
         } else {
             let member = &pods().find(|pod| !self.spec.lost_members.contains(&pod.member))?.member;
             Some(waiting(format!("the pod of {member} is terminating; {}", lost_hint(member))))
-        };
-        // A member that ran after an inspection may have changed its volume.
-        delete_tasks(self.inventory, |_| true).or(decision)
+        }
     }
 
     /// Each task with the member whose volume it reads.
     fn tasks(&self) -> Vec<(Option<String>, VolumeTask)> {
         let request = self.request_uid.as_deref().unwrap_or_default();
-        let volumes = self.survivors().map(|FoundClaim { volume, .. }| {
-            let source = BackupLocation { claim_name: volume.name.clone(), path: names::DATA_DIRECTORY.to_owned() };
+        let volumes = self.survivors().filter(|_| !self.is_replacement()).map(|FoundClaim { volume, .. }| {
+            let source = BackupLocation::on_claim(volume.name.clone(), names::DATA_DIRECTORY.to_owned());
             (
                 Some(volume.record.clone()),
                 VolumeTask::new(self.pass, source, None, &format!("{request}/{}", volume.uid)),
@@ -210,14 +228,15 @@ impl RebuildAttempt<'_> {
                 None => return Decision::act(RecoveryStep::StartTask(task)),
                 Some(VolumeTaskState::Pending(state)) => {
                     let hint = member.map(|member| format!("; {}", lost_hint(&member))).unwrap_or_default();
-                    pending = Some(waiting(format!("inspecting {} ({state}){hint}", task.source.claim_name)));
+                    pending = Some(waiting(format!("inspecting {} ({state}){hint}", task.source.name())));
                     continue;
                 }
                 Some(VolumeTaskState::Failed(error)) => Err(error),
+                Some(VolumeTaskState::Fetched(outcome)) => CopyContents::of_fetch(outcome),
                 Some(VolumeTaskState::Succeeded(output)) => serde_json::from_str(&output)
                     .map_err(|error| format!("invalid output of pod {}: {error}", task.name)),
             };
-            copies.push(CandidateCopy { member, location: task.source, contents });
+            copies.push(CandidateCopy { member, location: *task.source, contents });
         }
         rank(&mut copies);
         status.copies = copies.iter().map(CandidateCopy::status).collect();
@@ -247,13 +266,16 @@ impl RebuildAttempt<'_> {
         status.plan_hash = Some(hash);
         if !is_approved {
             return Decision::Blocked(Blocked::RecoveryUnapproved {
-                claim: chosen.source.claim_name,
+                claim: chosen.source.name().to_owned(),
                 loss: chosen.possible_loss,
             });
         }
+        if let Some(stopping) = self.stop_members() {
+            return stopping;
+        }
         Decision::act(RecoveryStep::SetIdentity(StoredIdentity {
             incarnation: identity.incarnation + 1,
-            origin: DataOrigin::Restore(chosen.source),
+            origin: DataOrigin::Restore(Box::new(chosen.source)),
             recovery: self.request_uid.clone(),
             ..identity.stored()
         }))

@@ -1,9 +1,11 @@
 //! Starts an incarnation from a copy of the data, and retires the incarnations before it.
 
-use quorate_api::{BackupLocation, DataOrigin, StoredIdentity, names};
+use quorate_api::recovery::NoBackupPolicy;
+use quorate_api::{BackupLocation, DataOrigin, StoredIdentity, names, units};
 
 use super::step::delete_tasks;
 use super::{FoundRecord, ObjectOwner, RecoveryStep, VolumeTask, VolumeTaskState};
+use crate::backup::validate::check_repository;
 use crate::intent::ValidatedCluster;
 use crate::observation::{Deletion, Termination, Volume};
 use crate::planner::{Next, Pass, act, volume_ref};
@@ -17,22 +19,45 @@ impl ValidatedCluster {
         match &self.identity.origin {
             DataOrigin::Spec => self.restore.as_ref(),
             DataOrigin::Restore(source) => Some(source),
-            DataOrigin::Volumes | DataOrigin::Copies => None,
+            DataOrigin::Empty | DataOrigin::Volumes | DataOrigin::Copies => None,
         }
     }
 }
 
 pub(crate) fn check_location(field: &str, location: &BackupLocation, problems: &mut Vec<String>) {
-    let BackupLocation { claim_name, path } = location;
-    // Local mode has no claims; the CRD requires one.
-    if claim_name.is_empty() {
+    let BackupLocation { claim_name, path, repository, .. } = location;
+    check_target(field, location, problems);
+    if let Some(repository) = repository {
+        check_repository(&format!("{field}.repository"), repository, problems);
+    } else if claim_name.is_empty() {
+        // Local mode has no claims; the CRD requires one.
         return;
-    }
-    if !is_name(claim_name) {
+    } else if !is_name(claim_name) {
         problems.push(format!("{field}.claimName is {claim_name:?}; name a PersistentVolumeClaim in this namespace"));
     }
     if path.split('/').any(|part| part == "..") {
         problems.push(format!("{field}.path is {path:?}; write a path within the volume, without \"..\""));
+    }
+}
+
+fn check_target(field: &str, location: &BackupLocation, problems: &mut Vec<String>) {
+    let starts_empty = location.if_no_backup == Some(NoBackupPolicy::StartEmpty);
+    let exclusive = [
+        ("backupName", location.backup_name.is_some()),
+        ("toRevision", location.to_revision.is_some()),
+        ("toTime", location.to_time.is_some()),
+        ("history", location.history.is_some() && (starts_empty || location.repository.is_none())),
+        ("ifNoBackup: StartEmpty", starts_empty),
+    ];
+    let set: Vec<_> = exclusive.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
+    if location.repository.is_none() && !set.is_empty() {
+        problems.push(format!("{field} has {}, which needs {field}.repository", set.join(" and ")));
+    } else if set.len() > 1 {
+        problems.push(format!("{field} has {}; keep one of them", set.join(" and ")));
+    }
+    if let Some(time) = location.to_time.as_ref().filter(|time| units::unix_ms(time).is_none()) {
+        problems
+            .push(format!("{field}.toTime is {time:?}; write a time with its offset, such as 2026-03-01T14:05:00Z"));
     }
 }
 
@@ -55,15 +80,25 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     }
     let task = VolumeTask::new(pass, source.clone(), Some(volume.record.clone()), &volume.uid);
     let restoring = |state: &str| {
-        Some(Decision::Wait(Waiting::Recovering { what: format!("restoring from {} ({state})", source.claim_name) }))
+        Some(Decision::Wait(Waiting::Recovering { what: format!("restoring from {} ({state})", source.name()) }))
     };
+    let name = task.name.clone();
+    let retrying = |error| failed(format!("{error}. Pod {name} retries; repair the source or name another one"));
+    let start_empty = || {
+        act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Empty, ..pass.cluster.identity.stored() }))
+    };
+    // An approved recovery has seen data, so it never ends in an empty cluster.
+    let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
+    let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
     delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
         None if inventory.tasks.iter().any(|found| found.is_restore) => restoring("an earlier attempt is terminating"),
         None => act(RecoveryStep::StartTask(task)),
         Some(VolumeTaskState::Pending(state)) => restoring(&state),
-        Some(VolumeTaskState::Failed(error)) => {
-            failed(format!("{error}. Pod {} retries; repair the source or name another one", task.name))
-        }
+        Some(VolumeTaskState::Failed(error)) => retrying(error),
+        Some(VolumeTaskState::Fetched(Ok(_))) if is_new => start_empty(),
+        Some(VolumeTaskState::Fetched(Ok(_))) => retrying("the backup has no data".to_owned()),
+        Some(VolumeTaskState::Fetched(Err(problem))) if is_optional && problem.reason == "NoBackup" => start_empty(),
+        Some(VolumeTaskState::Fetched(Err(problem))) => retrying(problem.to_string()),
         Some(VolumeTaskState::Succeeded(_)) => None,
     })
 }
@@ -105,8 +140,8 @@ pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
     if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {
         return act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) });
     }
-    if pass.cluster.seed_source().is_some() {
+    if pass.cluster.seed_source().is_some() || identity.origin == DataOrigin::Empty {
         return act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Volumes, ..identity.stored() }));
     }
-    delete_tasks(inventory, |_| true)
+    delete_tasks(inventory, |task| task.is_restore)
 }

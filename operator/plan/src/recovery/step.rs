@@ -28,7 +28,9 @@ pub enum RecoveryStep {
 pub struct VolumeTask {
     /// Derived from all inputs, so that a result is never attributed to other inputs.
     pub name: String,
-    pub source: BackupLocation,
+    pub source: Box<BackupLocation>,
+    /// The image that reads a repository: the operator's, if it is known.
+    pub fetch_image: String,
     /// The seed whose volume receives the data. Without one, the source is only inspected.
     pub restore_into: Option<String>,
 }
@@ -59,10 +61,12 @@ impl VolumeTask {
     /// `key` holds the UIDs that the result depends on.
     pub(super) fn new(pass: &Pass<'_>, source: BackupLocation, restore_into: Option<String>, key: &str) -> VolumeTask {
         let identity = &pass.cluster.identity;
-        let inputs = [&identity.uid, &pass.template_hash, &source.claim_name, &source.path, key].join("\n");
+        let inputs = [&identity.uid, &pass.template_hash, &serde_json::json!(source).to_string(), key].join("\n");
         let verb = if restore_into.is_some() { "restore" } else { "inspect" };
         let name = format!("{}-{verb}-{:012x}", identity.name, names::seed(&inputs) & 0xffff_ffff_ffff);
-        VolumeTask { name, source, restore_into }
+        let own = &pass.view.observed.objects.operator_image;
+        let fetch_image = if own.is_empty() { &pass.cluster.image } else { own }.clone();
+        VolumeTask { name, source: Box::new(source), fetch_image, restore_into }
     }
 
     /// None if the task has to be started. The result of a pod that is being deleted is void.

@@ -1,5 +1,6 @@
 //! The integration tests of this crate, linked as one binary.
 
+mod backups;
 mod cores;
 mod enumeration;
 mod hostile;

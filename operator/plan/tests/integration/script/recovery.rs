@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use quorate_api::{BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, names};
+use quorate_plan::backup::output::BackupOutput;
 use quorate_plan::recovery::{
     ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory, ObjectGroup,
     ObjectOwner, RecoveryStep, VolumeTaskState,
@@ -13,7 +14,11 @@ use serde_json::json;
 use super::{NOW_MS, Stage, decision, full, short, value};
 
 fn backup(claim: &str) -> BackupLocation {
-    BackupLocation { claim_name: claim.to_owned(), path: String::new() }
+    if claim.starts_with('{') {
+        serde_json::from_str(claim).unwrap()
+    } else {
+        BackupLocation::on_claim(claim.to_owned(), String::new())
+    }
 }
 
 fn group(text: &str) -> ObjectGroup {
@@ -106,6 +111,7 @@ impl Stage {
             ["recover", name, ref rest @ ..] => {
                 let spec = ConsistentRecoverySpec {
                     backup: value(rest, "backup").map(backup),
+                    replace_data: rest.contains(&"replace"),
                     approve: value(rest, "approve").map(str::to_owned),
                     ..ConsistentRecoverySpec::default()
                 };
@@ -118,6 +124,10 @@ impl Stage {
             ["approve"] => {
                 let request = &mut self.inventory().requests[0];
                 request.spec.approve.clone_from(&request.status.as_ref()?.plan_hash);
+            }
+            ["fetched", code, output] => {
+                let outcome = BackupOutput::of_exit(code.parse().ok()?, "", output);
+                self.inventory().tasks.last_mut()?.state = VolumeTaskState::Fetched(outcome.map(Box::new));
             }
             ["task", source, ref rest @ ..] => {
                 let number = |key| value(rest, key).map_or(0, |text| text.parse::<u64>().unwrap());
@@ -196,7 +206,7 @@ impl Stage {
             }
             ObjectStep::Recovery(RecoveryStep::StartTask(task)) => self.inventory().tasks.push(FoundTask {
                 name: task.name.clone(),
-                uid: task.source.claim_name.clone(),
+                uid: task.source.name().to_owned(),
                 is_restore: task.restore_into.is_some(),
                 termination: Termination::No,
                 state: VolumeTaskState::Pending("starting".to_owned()),

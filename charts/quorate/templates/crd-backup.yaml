@@ -1,0 +1,355 @@
+{{- if .Values.installCRDs }}
+# Generated from operator/api. `cargo xtask crds` writes it anew.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+    quorate.dev/release: {{ .Chart.AppVersion | quote }}
+  name: consistentbackups.quorate.dev
+spec:
+  group: quorate.dev
+  names:
+    kind: ConsistentBackup
+    plural: consistentbackups
+    shortNames:
+    - qcb
+    singular: consistentbackup
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.clusterName
+      name: Cluster
+      type: string
+    - jsonPath: .status.phase
+      name: Phase
+      type: string
+    - jsonPath: .status.conditions[0].reason
+      name: Reason
+      type: string
+    - jsonPath: .status.clusters[0].revision
+      name: Revision
+      type: integer
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: One verified backup. Deleting the resource does not delete the stored data.
+        properties:
+          spec:
+            properties:
+              clusterName:
+                description: Name of the ConsistentCluster in this namespace.
+                maxLength: 40
+                minLength: 1
+                type: string
+              deadline:
+                description: Time after which an unfinished backup fails. Defaults to 1h.
+                maxLength: 32
+                nullable: true
+                pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                type: string
+              podMetadata:
+                description: Labels and annotations of these pods, in addition to those in the cluster's spec.podTemplate.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 16384
+                      type: string
+                    maxProperties: 64
+                    type: object
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      type: string
+                    maxProperties: 64
+                    type: object
+                type: object
+              repository:
+                description: A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.
+                properties:
+                  caSecretRef:
+                    description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                    nullable: true
+                    properties:
+                      key:
+                        description: Key within the Secret.
+                        maxLength: 253
+                        nullable: true
+                        pattern: ^[-._a-zA-Z0-9]+$
+                        type: string
+                      name:
+                        description: Name of a Secret in this namespace.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  claimName:
+                    description: PersistentVolumeClaim in this namespace, instead of url.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  credentialsSecretRef:
+                    description: Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                    nullable: true
+                    properties:
+                      name:
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  encryptionSecretRef:
+                    description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                    nullable: true
+                    properties:
+                      key:
+                        description: Key within the Secret.
+                        maxLength: 253
+                        nullable: true
+                        pattern: ^[-._a-zA-Z0-9]+$
+                        type: string
+                      name:
+                        description: Name of a Secret in this namespace.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  endpoint:
+                    description: URL of the storage service, such as https://minio.storage:9000. Defaults to the cloud provider's.
+                    maxLength: 1024
+                    nullable: true
+                    pattern: ^https?://[^@\s]+$
+                    type: string
+                  pathStyle:
+                    description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                    nullable: true
+                    type: boolean
+                  region:
+                    description: S3 region. Defaults to us-east-1.
+                    maxLength: 64
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  timeout:
+                    description: Time limit of one storage request, including retries. Defaults to 60s.
+                    maxLength: 32
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  url:
+                    description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
+                    maxLength: 1024
+                    nullable: true
+                    pattern: ^(s3|gs|az)://[^/@?#\s]+(/[^?#]*)?$
+                    type: string
+                  workloadIdentity:
+                    description: Obtains credentials from the cloud provider.
+                    nullable: true
+                    properties:
+                      serviceAccountName:
+                        description: ServiceAccount in this namespace that is bound to a cloud identity.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - serviceAccountName
+                    type: object
+                type: object
+                x-kubernetes-validations:
+                - message: set exactly one of url and claimName
+                  rule: has(self.url) != has(self.claimName)
+                - message: object storage needs credentialsSecretRef or workloadIdentity
+                  rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+              resources:
+                description: CPU and memory of each backup and archiver pod. Defaults to those of a member, because verification loads all data.
+                nullable: true
+                properties:
+                  limits:
+                    default: {}
+                    description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                    properties:
+                      cpu:
+                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                        x-kubernetes-int-or-string: true
+                      ephemeral-storage:
+                        description: Node-local storage for logs, such as 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                      memory:
+                        description: Memory in bytes, such as 512Mi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                    type: object
+                  requests:
+                    default: {}
+                    description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                    properties:
+                      cpu:
+                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                        x-kubernetes-int-or-string: true
+                      ephemeral-storage:
+                        description: Node-local storage for logs, such as 1Gi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                      memory:
+                        description: Memory in bytes, such as 512Mi.
+                        maxLength: 20
+                        nullable: true
+                        pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                        x-kubernetes-int-or-string: true
+                    type: object
+                type: object
+              retention:
+                description: Which backups remain in the repository after a successful backup. By default, all do. The last verified one always does.
+                nullable: true
+                properties:
+                  keep:
+                    description: Keeps this many of the newest backups.
+                    format: int32
+                    maximum: 100000.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  keepFor:
+                    description: Also keeps all backups younger than this, such as 30d. It is the length of the point-in-time window too, which defaults to 7d.
+                    maxLength: 32
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                type: object
+              togetherWith:
+                description: Other clusters in this namespace to back up at the same consistent cut, so that no transaction among them is restored in part.
+                items:
+                  maxLength: 40
+                  minLength: 1
+                  type: string
+                maxItems: 7
+                type: array
+            required:
+            - clusterName
+            - repository
+            type: object
+            x-kubernetes-validations:
+            - message: spec cannot change; create another ConsistentBackup
+              rule: self == oldSelf
+          status:
+            nullable: true
+            properties:
+              backupName:
+                description: Name of the backup in the repository, and of its Job.
+                nullable: true
+                type: string
+              clusters:
+                description: What was stored of each cluster.
+                items:
+                  properties:
+                    history:
+                      description: The history that the backup belongs to. Every restore begins a new one.
+                      type: string
+                    keys:
+                      description: Number of keys.
+                      format: int64
+                      type: integer
+                    name:
+                      description: Name of the ConsistentCluster.
+                      type: string
+                    revision:
+                      description: Revision of the backup.
+                      format: int64
+                      type: integer
+                    sizeBytes:
+                      description: Size of the backup.
+                      format: int64
+                      type: integer
+                  required:
+                  - history
+                  - keys
+                  - name
+                  - revision
+                  - sizeBytes
+                  type: object
+                type: array
+              completionTime:
+                description: When the backup completed or failed.
+                nullable: true
+                type: string
+              conditions:
+                description: Ready is true when the backup is stored and verified.
+                items:
+                  properties:
+                    lastTransitionTime:
+                      description: When the value of status last changed.
+                      format: date-time
+                      type: string
+                    message:
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      format: int64
+                      nullable: true
+                      type: integer
+                    reason:
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    status:
+                      enum:
+                      - 'True'
+                      - 'False'
+                      - Unknown
+                      type: string
+                    type:
+                      maxLength: 316
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              phase:
+                description: Pending, Running, Completed or Failed. Completed and Failed are final.
+                enum:
+                - Pending
+                - Running
+                - Completed
+                - Failed
+                type: string
+            required:
+            - phase
+            type: object
+        required:
+        - spec
+        title: ConsistentBackup
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+{{- end }}

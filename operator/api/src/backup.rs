@@ -1,0 +1,233 @@
+//! The `ConsistentBackup` and `ConsistentScheduledBackup` resources.
+#![allow(clippy::duplicated_attributes, reason = "several printer columns have the same type")]
+
+use kube::{CustomResource, KubeSchema};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::repository::BackupRepository;
+use crate::units::DURATION_PATTERN;
+use crate::{Condition, Metadata, Resources};
+
+/// Label on the backups and the archiver of a schedule: the UID of the ConsistentScheduledBackup.
+pub const LABEL_SCHEDULE_UID: &str = "quorate.dev/schedule-uid";
+/// Annotation on the backups of a schedule. See [`VerifiedBackup::source_hash`].
+pub const ANNOTATION_SOURCE_HASH: &str = "quorate.dev/source-hash";
+
+/// Condition of both resources: the backup, or the schedule's latest one, is verified.
+pub const READY: &str = "Ready";
+/// Condition of a schedule: the log is being archived. Absent if point-in-time restore is off.
+pub const ARCHIVING: &str = "Archiving";
+
+#[derive(CustomResource, KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[kube(
+    group = "quorate.dev",
+    version = "v1alpha1",
+    kind = "ConsistentBackup",
+    shortname = "qcb",
+    namespaced,
+    doc = "One verified backup. Deleting the resource does not delete the stored data.",
+    status = "ConsistentBackupStatus",
+    derive = "PartialEq",
+    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterName"),
+    printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
+    printcolumn(name = "Reason", type_ = "string", json_path = ".status.conditions[0].reason"),
+    printcolumn(name = "Revision", type_ = "integer", json_path = ".status.clusters[0].revision"),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+)]
+#[x_kube(validation = Rule::new("self == oldSelf").message("spec cannot change; create another ConsistentBackup"))]
+pub struct ConsistentBackupSpec {
+    #[serde(flatten)]
+    pub settings: BackupSettings,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupSettings {
+    /// Name of the ConsistentCluster in this namespace.
+    #[schemars(length(min = 1, max = 40))]
+    pub cluster_name: String,
+    /// Other clusters in this namespace to back up at the same consistent cut, so that no transaction among them is restored in part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 7), inner(length(min = 1, max = 40)))]
+    pub together_with: Vec<String>,
+    pub repository: BackupRepository,
+    /// Which backups remain in the repository after a successful backup. By default, all do. The last verified one always does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention: Option<BackupRetention>,
+    /// Time after which an unfinished backup fails. Defaults to 1h.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    pub deadline: Option<String>,
+    /// CPU and memory of each backup and archiver pod. Defaults to those of a member, because verification loads all data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
+    /// Labels and annotations of these pods, in addition to those in the cluster's spec.podTemplate.
+    #[serde(default, skip_serializing_if = "Metadata::is_empty")]
+    pub pod_metadata: Metadata,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupRetention {
+    /// Keeps this many of the newest backups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 100_000))]
+    pub keep: Option<i32>,
+    /// Also keeps all backups younger than this, such as 30d. It is the length of the point-in-time window too, which defaults to 7d.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    pub keep_for: Option<String>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct ConsistentBackupStatus {
+    /// Pending, Running, Completed or Failed. Completed and Failed are final.
+    pub phase: BackupPhase,
+    /// Name of the backup in the repository, and of its Job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_name: Option<String>,
+    /// When the backup completed or failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completion_time: Option<String>,
+    /// What was stored of each cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clusters: Vec<BackedUpCluster>,
+    /// Ready is true when the backup is stored and verified.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum BackupPhase {
+    #[default]
+    Pending,
+    Running,
+    Completed,
+    Failed,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct BackedUpCluster {
+    /// Name of the ConsistentCluster.
+    pub name: String,
+    /// The history that the backup belongs to. Every restore begins a new one.
+    pub history: String,
+    /// Revision of the backup.
+    pub revision: i64,
+    /// Number of keys.
+    pub keys: i64,
+    /// Size of the backup.
+    pub size_bytes: i64,
+}
+
+#[derive(CustomResource, KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[kube(
+    group = "quorate.dev",
+    version = "v1alpha1",
+    kind = "ConsistentScheduledBackup",
+    shortname = "qcsb",
+    namespaced,
+    doc = "Periodic verified backups and a continuous archive of the log. Deleting the resource does not delete the stored data.",
+    status = "ScheduledBackupStatus",
+    derive = "PartialEq",
+    printcolumn(name = "Cluster", type_ = "string", json_path = ".spec.clusterName"),
+    printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
+    printcolumn(name = "Status", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason"),
+    printcolumn(name = "Verified", type_ = "date", json_path = ".status.lastVerifiedBackup.time"),
+    printcolumn(name = "Restorable-To", type_ = "string", json_path = ".status.window.toTime"),
+    printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
+)]
+#[x_kube(
+    validation = Rule::new(r"self.schedule.matches(r'^\s*(@[a-z]+|\S+(\s+\S+){4})\s*$')")
+        .message("spec.schedule must have five fields (minute, hour, day of month, month, day of week), such as \"30 3 * * *\"")
+)]
+#[serde(rename_all = "camelCase")]
+pub struct ConsistentScheduledBackupSpec {
+    /// Five-field cron expression, or @hourly, @daily, @weekly, @monthly or @yearly. The first backup starts immediately.
+    #[schemars(length(max = 256))]
+    pub schedule: String,
+    /// IANA time zone of the schedule, such as Europe/Paris. Defaults to UTC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 64))]
+    pub time_zone: Option<String>,
+    /// Starts no further backups. A running backup and the archive continue.
+    #[serde(default)]
+    pub suspend: bool,
+    /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version is below 0.3.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<bool>,
+    #[serde(flatten)]
+    pub settings: BackupSettings,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct ScheduledBackupStatus {
+    /// The generation of the spec that this status describes.
+    pub observed_generation: i64,
+    /// When the latest backup was started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_schedule_time: Option<String>,
+    /// When the next backup or retry starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_schedule_time: Option<String>,
+    /// When a successor of the last verified backup is overdue: its scheduled time plus spec.deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overdue_time: Option<String>,
+    /// The newest backup that was restored into a scratch member and had the expected hash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_verified_backup: Option<VerifiedBackup>,
+    /// The newest range in which any revision or time can be restored, as the archiver last reported it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub window: Option<PointInTimeWindow>,
+    /// Ready is true if the latest backup is verified, and Archiving if the log is being archived.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct VerifiedBackup {
+    /// Name of the backup in the repository.
+    pub backup_name: String,
+    /// When it was started. It has every write that was acknowledged before then.
+    pub time: String,
+    /// What was stored of each cluster.
+    pub clusters: Vec<BackedUpCluster>,
+    /// Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
+    pub source_hash: String,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct PointInTimeWindow {
+    /// Earliest restorable revision.
+    pub from_revision: i64,
+    /// Earliest restorable time.
+    pub from_time: String,
+    /// Latest restorable revision.
+    pub to_revision: i64,
+    /// Latest restorable time.
+    pub to_time: String,
+}
+
+impl BackupSettings {
+    pub fn cluster_names(&self) -> impl Iterator<Item = &String> {
+        std::iter::once(&self.cluster_name).chain(&self.together_with)
+    }
+}
+
+impl ConsistentBackup {
+    pub fn phase(&self) -> BackupPhase {
+        self.status.as_ref().map(|status| status.phase).unwrap_or_default()
+    }
+
+    pub fn is_finished(&self) -> bool {
+        matches!(self.phase(), BackupPhase::Completed | BackupPhase::Failed)
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps one archiver pod for a schedule, and reports the restorable window.
+
+use quorate_api::backup::{ARCHIVING, PointInTimeWindow, ScheduledBackupStatus};
+use serde::Deserialize;
+
+use super::BackupProblem;
+use super::outcome::ConditionWriter;
+use super::schedule::ScheduleInput;
+
+/// Three times the archiver's own limit, so that one slow upload does not change the condition.
+const LAG_SECONDS_MAX: f64 = 30.0;
+/// A pod reads its credentials once. If they are refused, it is replaced at this age.
+const RELOAD_AFTER_MS: u64 = 300_000;
+
+/// The response to `GET /status` of `quorate-backup archive`.
+#[derive(Deserialize, Debug, Clone, PartialEq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiverReport {
+    pub window: Option<PointInTimeWindow>,
+    pub lag_seconds: Option<f64>,
+    pub error: Option<BackupProblem>,
+}
+
+/// An archiver pod that is not being deleted.
+#[derive(Debug, Clone)]
+pub struct ArchiverPod {
+    pub name: String,
+    pub age_ms: u64,
+    /// It has the wanted template and Secrets.
+    pub is_current: bool,
+    /// It was evicted, or its node stopped responding.
+    pub is_lost: bool,
+    pub report: Result<ArchiverReport, BackupProblem>,
+}
+
+#[derive(Debug, Default)]
+pub struct ArchiverPlan {
+    pub create: bool,
+    pub delete: Vec<String>,
+    /// None if archiving is off.
+    pub report: Option<Result<ArchiverReport, BackupProblem>>,
+}
+
+pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> ArchiverPlan {
+    let spec = &input.schedule.spec;
+    let stop =
+        |report| ArchiverPlan { create: false, delete: pods.iter().map(|pod| pod.name.clone()).collect(), report };
+    if !spec.point_in_time.unwrap_or(spec.settings.together_with.is_empty()) {
+        return stop(None);
+    }
+    match &input.sources {
+        Err(problem) if problem.reason == BackupProblem::CLUSTER_STOPPED => stop(None),
+        // A running archiver outlasts an election or an invalid edit.
+        Err(problem) => {
+            let report = pods.first().map_or_else(|| Err(problem.clone()), |pod| pod.report.clone());
+            ArchiverPlan { report: Some(report), ..ArchiverPlan::default() }
+        }
+        Ok(sources) if sources.iter().any(|source| !source.has_backup_api()) => {
+            let message = "archiving needs cluster version 0.3; upgrade spec.image of the cluster";
+            stop(spec.point_in_time.map(|_| Err(BackupProblem::new("Unsupported", message))))
+        }
+        Ok(_) => replace_outdated(pods),
+    }
+}
+
+fn replace_outdated(pods: &[ArchiverPod]) -> ArchiverPlan {
+    let kept = pods.iter().find(|pod| pod.is_current && !pod.is_lost && !pod.needs_reload());
+    // One working predecessor continues until its successor works, so that no write waits for a pod to start.
+    let predecessor = pods.iter().find(|pod| pod.is_working() && !kept.is_some_and(ArchiverPod::is_working));
+    let is_obsolete = |pod: &&ArchiverPod| kept.into_iter().chain(predecessor).all(|stays| stays.name != pod.name);
+    let starting = || Err(BackupProblem::in_progress("the archiver is starting"));
+    ArchiverPlan {
+        create: kept.is_none(),
+        delete: pods.iter().filter(is_obsolete).map(|pod| pod.name.clone()).collect(),
+        report: Some(kept.map_or_else(starting, |pod| pod.report.clone())),
+    }
+}
+
+impl ArchiverPod {
+    fn is_working(&self) -> bool {
+        !self.is_lost && self.report.clone().and_then(health).is_ok()
+    }
+
+    fn needs_reload(&self) -> bool {
+        let is_refused = |problem: BackupProblem| matches!(problem.reason.as_str(), "AccessDenied" | "WrongKey");
+        self.age_ms >= RELOAD_AFTER_MS && self.report.clone().and_then(health).is_err_and(is_refused)
+    }
+}
+
+fn health(report: ArchiverReport) -> Result<(&'static str, String), BackupProblem> {
+    match report {
+        ArchiverReport { error: Some(problem), .. } => Err(problem),
+        ArchiverReport { window: None, .. } => {
+            Err(BackupProblem::in_progress("the archiver is storing its first snapshot"))
+        }
+        ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > LAG_SECONDS_MAX => {
+            Err(BackupProblem::new("Lagging", format!("writes after {} are not archived", window.to_time)))
+        }
+        ArchiverReport { .. } => Ok(("UpToDate", "any revision or time in status.window can be restored".to_owned())),
+    }
+}
+
+/// Adds the window and the condition Archiving. While the archiver is down, the last known window remains.
+pub fn report_archiver(input: &ScheduleInput<'_>, plan: ArchiverPlan, status: &mut ScheduledBackupStatus) {
+    let Some(report) = plan.report else {
+        status.window = None;
+        return;
+    };
+    if let Ok(report) = &report
+        && (report.window.is_some() || report.error.is_none())
+    {
+        status.window.clone_from(&report.window);
+    }
+    let previous = input.schedule.status.as_ref().map_or(&[][..], |status| &status.conditions);
+    let writer = ConditionWriter { previous, generation: input.schedule.metadata.generation, now_ms: input.now_ms };
+    status.conditions.push(writer.write(ARCHIVING, report.and_then(health)));
+}

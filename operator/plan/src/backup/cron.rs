@@ -1,0 +1,36 @@
+//! Five-field cron expressions in a time zone.
+
+use croner::Cron;
+use croner::parser::{CronParser, Seconds, Year};
+use jiff::Timestamp;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
+use quorate_api::backup::ConsistentScheduledBackupSpec;
+
+pub(super) struct CronSchedule {
+    cron: Cron,
+    zone: TimeZone,
+}
+
+impl CronSchedule {
+    pub fn parse(spec: &ConsistentScheduledBackupSpec) -> Result<CronSchedule, String> {
+        let name = spec.time_zone.as_deref().unwrap_or("UTC");
+        let zone = TimeZoneDatabase::bundled()
+            .get(name)
+            .map_err(|_| format!("spec.timeZone is {name:?}; write an IANA name, such as Europe/Paris"))?;
+        let invalid = |why: &str| {
+            format!("spec.schedule is {:?} ({why}); write five fields, such as \"30 3 * * *\"", spec.schedule)
+        };
+        // CronJobs accept steps such as 0/15, which the parser calls sloppy.
+        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).sloppy_ranges(true);
+        let cron = parser.build().parse(&spec.schedule).map_err(|error| invalid(&error.to_string()))?;
+        let schedule = CronSchedule { cron, zone };
+        schedule.next_after(0).ok_or_else(|| invalid("that date never occurs"))?;
+        Ok(schedule)
+    }
+
+    pub fn next_after(&self, unix_ms: u64) -> Option<u64> {
+        let start = Timestamp::from_second((unix_ms / 1_000).cast_signed()).ok()?.to_zoned_datetime(self.zone.clone());
+        let next = self.cron.find_next_occurrence(&start, false).ok()?;
+        u64::try_from(next.timestamp().as_millisecond()).ok()
+    }
+}

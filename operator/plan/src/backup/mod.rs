@@ -1,0 +1,33 @@
+//! Decisions about backups. They are independent of the cluster planner, so a failing backup never delays a repair.
+//!
+//! ```text
+//! ConsistentScheduledBackup ─ schedule ─> ConsistentBackup ─ run ─> Job ─> output
+//!                           └ archiver ─> pod
+//! ```
+
+pub mod archiver;
+mod cron;
+mod outcome;
+pub mod output;
+pub mod run;
+pub mod schedule;
+mod source;
+pub(crate) mod validate;
+
+pub use outcome::BackupProblem;
+pub use source::BackupSource;
+pub use validate::deadline_ms;
+
+/// Leaves room for the suffix that Kubernetes adds to the name of a pod.
+const NAME_BYTES_MAX: usize = 56;
+
+/// `name-suffix`, with `name` shortened so that the result is a valid label value and Job name.
+pub fn suffixed(name: &str, suffix: &str) -> String {
+    let stem: String = name.replace('.', "-").chars().take(NAME_BYTES_MAX - 1 - suffix.len()).collect();
+    format!("{}-{suffix}", stem.trim_end_matches('-'))
+}
+
+/// Eight hexadecimal digits that are stable across releases.
+pub fn short_hash(text: &str) -> String {
+    format!("{:08x}", quorate_api::names::seed(text) & 0xffff_ffff)
+}

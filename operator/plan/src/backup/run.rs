@@ -1,0 +1,122 @@
+//! The life of one ConsistentBackup. Every path ends in `Completed` or `Failed` by the deadline.
+
+use quorate_api::backup::{
+    BackedUpCluster, BackupPhase, ConsistentBackup, ConsistentBackupStatus, LABEL_SCHEDULE_UID, READY,
+};
+use quorate_api::units;
+
+use super::outcome::ConditionWriter;
+use super::output::BackupOutput;
+use super::validate::check_settings;
+use super::{BackupProblem, deadline_ms, short_hash, suffixed};
+
+/// The state of a backup's Job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BackupJob {
+    /// With the reason why it does not exist.
+    Absent(BackupProblem),
+    /// With what holds up its pod, or why an earlier attempt failed.
+    Active(Option<BackupProblem>),
+    Succeeded(BackupOutput),
+    /// With the cause, unless its pods are gone.
+    Failed(Option<BackupProblem>),
+}
+
+/// The name of the Job and of the stored backup. It differs for a re-created resource.
+pub fn backup_name(backup: &ConsistentBackup) -> String {
+    let meta = &backup.metadata;
+    suffixed(meta.name.as_deref().unwrap_or_default(), &short_hash(meta.uid.as_deref().unwrap_or_default()))
+}
+
+pub(super) fn created_ms(backup: &ConsistentBackup) -> u64 {
+    backup.metadata.creation_timestamp.as_ref().map_or(0, |time| time.0.as_millisecond().cast_unsigned())
+}
+
+/// The time until the deadline, which counts from the creation of the resource.
+pub fn remaining_ms(backup: &ConsistentBackup, now_ms: u64) -> u64 {
+    created_ms(backup).saturating_add(deadline_ms(&backup.spec.settings)).saturating_sub(now_ms)
+}
+
+pub(super) fn reported_problem(backup: &ConsistentBackup) -> Option<BackupProblem> {
+    BackupProblem::of(backup.status.as_ref()?.conditions.first()?)
+}
+
+/// Why a backup without a Job must fail rather than get one.
+pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupProblem> {
+    let meta = &backup.metadata;
+    let schedule = meta.labels.as_ref().and_then(|labels| labels.get(LABEL_SCHEDULE_UID));
+    if backup.phase() == BackupPhase::Running {
+        Some(BackupProblem::new("JobDeleted", format!("Job {} was deleted before it finished", backup_name(backup))))
+    } else if schedule.is_some_and(|uid| meta.owner_references.iter().flatten().all(|owner| owner.uid != *uid)) {
+        // Tools that restore a namespace drop owners and status. Repeating each old backup would expire the real ones.
+        Some(BackupProblem::new("Orphaned", "this is a copy of an earlier scheduled backup, and is not repeated"))
+    } else if remaining_ms(backup, now_ms) == 0 {
+        Some(expired(reported_problem(backup)))
+    } else {
+        check_settings(&backup.spec.settings).err()
+    }
+}
+
+fn expired(cause: Option<BackupProblem>) -> BackupProblem {
+    let cause = cause.map(|cause| format!("; {cause}")).unwrap_or_default();
+    BackupProblem::new("DeadlineExceeded", format!("the backup did not finish within spec.deadline{cause}"))
+}
+
+pub fn backup_status(backup: &ConsistentBackup, job: BackupJob, now_ms: u64) -> ConsistentBackupStatus {
+    let name = backup_name(backup);
+    let mut status = backup.status.clone().unwrap_or_default();
+    let (phase, outcome) = match job {
+        BackupJob::Succeeded(output) => match verified_clusters(backup, &output) {
+            Some(clusters) => {
+                status.clusters = clusters;
+                let mut sentences = vec![format!("backup {name} is stored and verified")];
+                sentences.extend(output.backups.into_iter().flat_map(|result| result.warnings).chain(output.warnings));
+                (BackupPhase::Completed, Ok(("Verified", sentences.join("; "))))
+            }
+            None => {
+                let message = format!("Job {name} did not report a verified backup of each cluster");
+                (BackupPhase::Failed, Err(BackupProblem::new("VerificationFailed", message)))
+            }
+        },
+        BackupJob::Absent(problem) => match start_refusal(backup, now_ms) {
+            Some(refusal) => (BackupPhase::Failed, Err(refusal)),
+            None => (BackupPhase::Pending, Err(problem)),
+        },
+        BackupJob::Active(cause) | BackupJob::Failed(cause) if remaining_ms(backup, now_ms) == 0 => {
+            (BackupPhase::Failed, Err(expired(reported_problem(backup).or(cause))))
+        }
+        BackupJob::Active(cause) => {
+            let running = || BackupProblem::in_progress(format!("see `kubectl logs job/{name}`"));
+            (BackupPhase::Running, Err(cause.unwrap_or_else(running)))
+        }
+        BackupJob::Failed(cause) => {
+            let deleted = || BackupProblem::new("Interrupted", format!("the pods of Job {name} were deleted"));
+            (BackupPhase::Failed, Err(cause.unwrap_or_else(deleted)))
+        }
+    };
+    let writer = ConditionWriter { previous: &status.conditions, generation: backup.metadata.generation, now_ms };
+    ConsistentBackupStatus {
+        phase,
+        backup_name: Some(name),
+        completion_time: matches!(phase, BackupPhase::Completed | BackupPhase::Failed).then(|| units::rfc3339(now_ms)),
+        conditions: vec![writer.write(READY, outcome)],
+        clusters: status.clusters,
+    }
+}
+
+fn verified_clusters(backup: &ConsistentBackup, output: &BackupOutput) -> Option<Vec<BackedUpCluster>> {
+    let settings = &backup.spec.settings;
+    let of_cluster = |name: &String| {
+        let mut results = output.backups.iter().chain([output]);
+        let result = results.find(|result| result.cluster.as_ref().unwrap_or(&settings.cluster_name) == name)?;
+        let found = result.backup.as_ref().filter(|found| found.verified_at.is_some())?;
+        Some(BackedUpCluster {
+            name: name.clone(),
+            history: found.history.clone(),
+            revision: found.revision,
+            keys: found.keys,
+            size_bytes: found.size_bytes,
+        })
+    };
+    settings.cluster_names().map(of_cluster).collect()
+}

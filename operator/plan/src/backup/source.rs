@@ -1,0 +1,57 @@
+//! A cluster as the source of a backup.
+
+use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterStatus, TlsMode, names};
+
+use super::BackupProblem;
+use crate::{Defaults, Intent, Observation, RefusedSpec, SharedObjects, ValidatedCluster};
+
+/// A cluster that serves requests.
+#[derive(Debug, Clone)]
+pub struct BackupSource {
+    pub cluster: ValidatedCluster,
+    pub status: ConsistentClusterStatus,
+}
+
+impl BackupSource {
+    /// `defaults` are those that the cluster was created under.
+    ///
+    /// # Errors
+    /// The cluster cannot be backed up now.
+    pub fn of(resource: &ConsistentCluster, defaults: Option<Defaults>) -> Result<BackupSource, BackupProblem> {
+        let name = resource.metadata.name.as_deref().unwrap_or_default();
+        let unavailable = |why: &str| BackupProblem::new("ClusterUnavailable", format!("cluster {name} {why}"));
+        let cluster = match Intent::of(resource) {
+            Intent::Run(cluster) => cluster,
+            // The members of a refused spec keep running, so their backups continue.
+            Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => *cluster,
+            Intent::Refused(_) => return Err(unavailable("has an invalid spec")),
+            Intent::Delete(_) => return Err(unavailable("is being deleted")),
+        };
+        if cluster.replicas == 0 {
+            let message = format!("cluster {name} is scaled to zero; its backups are kept");
+            return Err(BackupProblem::new(BackupProblem::CLUSTER_STOPPED, message));
+        }
+        let status = resource.status.clone().unwrap_or_default();
+        if status.condition("Available").is_none_or(|condition| condition.status != ConditionStatus::True) {
+            return Err(unavailable(&format!("does not serve requests; see `kubectl quorate status {name}`")));
+        }
+        let observed =
+            Observation { objects: SharedObjects { defaults, ..SharedObjects::default() }, ..Observation::default() };
+        Ok(BackupSource { cluster: cluster.with_defaults(&observed), status })
+    }
+
+    /// From cluster version 0.3, every member streams its log, and serves backups on the admin port, which needs no login.
+    pub fn has_backup_api(&self) -> bool {
+        !matches!(self.status.cluster_version.as_deref(), None | Some("0.1" | "0.2"))
+    }
+
+    /// The Secret with the certificate that backup pods present, unless they connect in plain text.
+    pub fn tls_secret(&self) -> Option<String> {
+        let (tls, name) = (&self.cluster.tls, &self.cluster.identity.name);
+        if self.has_backup_api() {
+            (tls.admin() != TlsMode::Disabled).then(|| names::admin_secret(name))
+        } else {
+            (tls.client.mode != TlsMode::Disabled).then(|| names::client_secret(name))
+        }
+    }
+}

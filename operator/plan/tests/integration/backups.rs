@@ -1,0 +1,298 @@
+//! Decisions about backups, schedules and archivers.
+
+use quorate_api::backup::{
+    ANNOTATION_SOURCE_HASH, BackupPhase, ConsistentBackup, ConsistentScheduledBackup, LABEL_SCHEDULE_UID,
+    PointInTimeWindow,
+};
+use quorate_api::units::{rfc3339, unix_ms};
+use quorate_plan::backup::archiver::{ArchiverPod, ArchiverReport, plan_archiver, report_archiver};
+use quorate_plan::backup::output::BackupOutput;
+use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, start_refusal};
+use quorate_plan::backup::schedule::{ScheduleInput, check_schedule, plan_schedule};
+use quorate_plan::backup::{BackupProblem, BackupSource};
+use serde_json::{Value, from_value, json};
+
+const START: &str = "2026-03-27T12:00:00Z";
+const HOUR: u64 = 3_600;
+const DAY: u64 = 24 * HOUR;
+
+fn source(replicas: u32, version: &str, incarnation: u64) -> Result<Vec<BackupSource>, BackupProblem> {
+    let available =
+        json!({"type": "Available", "status": "True", "reason": "Read", "message": "", "lastTransitionTime": START});
+    let cluster = json!({
+        "metadata": {"name": "orders", "uid": "c1"}, "spec": {"replicas": replicas},
+        "status": {"clusterVersion": version, "incarnation": incarnation, "conditions": [available]},
+    });
+    Ok(vec![BackupSource::of(&from_value(cluster).expect("a cluster"), None)?])
+}
+
+fn verified() -> BackupJob {
+    BackupJob::Succeeded(from_value(json!({"backup": {"revision": 7, "verifiedAt": START}})).expect("a result"))
+}
+
+fn problem(reason: &str) -> BackupProblem {
+    BackupProblem::new(reason, "details")
+}
+
+struct ScheduleRig {
+    schedule: ConsistentScheduledBackup,
+    sources: Result<Vec<BackupSource>, BackupProblem>,
+    backups: Vec<ConsistentBackup>,
+    now_ms: u64,
+}
+
+impl ScheduleRig {
+    fn new(fields: Value) -> ScheduleRig {
+        let mut spec =
+            json!({"clusterName": "orders", "schedule": "30 2 * * *", "repository": {"url": "s3://backups"}});
+        fields.as_object().into_iter().flatten().for_each(|(key, value)| spec[key] = value.clone());
+        let schedule = json!({"metadata": {"name": "nightly", "uid": "s1", "creationTimestamp": START}, "spec": spec});
+        let now_ms = unix_ms(START).expect("a time");
+        ScheduleRig {
+            schedule: from_value(schedule).expect("a schedule"),
+            sources: source(3, "0.3", 1),
+            backups: Vec::new(),
+            now_ms,
+        }
+    }
+
+    /// A schedule whose first backup is in the state `job`.
+    fn started(job: BackupJob) -> ScheduleRig {
+        let mut rig = ScheduleRig::new(Value::Null);
+        assert!(rig.starts_after(0));
+        rig.observe(job);
+        rig
+    }
+
+    fn input(&self) -> ScheduleInput<'_> {
+        let sources = self.sources.as_deref().map_err(Clone::clone);
+        ScheduleInput { schedule: &self.schedule, sources, backups: &self.backups, now_ms: self.now_ms }
+    }
+
+    fn starts_after(&mut self, seconds: u64) -> bool {
+        self.now_ms += seconds * 1_000;
+        let plan = plan_schedule(&self.input());
+        self.schedule.status = Some(plan.status);
+        self.backups.retain(|backup| !plan.delete.iter().any(|name| backup.metadata.name.as_ref() == Some(name)));
+        let Some(run) = plan.start else { return false };
+        let metadata = json!({
+            "name": run.name, "uid": run.name, "creationTimestamp": rfc3339(self.now_ms),
+            "annotations": {ANNOTATION_SOURCE_HASH: run.source_hash},
+        });
+        self.backups
+            .push(from_value(json!({"metadata": metadata, "spec": self.schedule.spec.settings})).expect("a backup"));
+        true
+    }
+
+    fn observe(&mut self, job: BackupJob) -> (BackupPhase, String) {
+        let backup = self.backups.last_mut().expect("a backup");
+        let status = backup.status.insert(backup_status(backup, job, self.now_ms));
+        (status.phase, status.conditions[0].reason.clone())
+    }
+
+    fn status(&self, pointer: &str) -> Value {
+        json!(plan_schedule(&self.input()).status).pointer(pointer).cloned().unwrap_or_default()
+    }
+
+    fn reason(&self) -> Value {
+        self.status("/conditions/0/reason")
+    }
+}
+
+#[test]
+fn a_year_of_missed_runs_starts_one_backup() {
+    let mut rig = ScheduleRig::started(verified());
+    assert_eq!(rig.status("/nextScheduleTime"), "2026-03-28T02:30:00Z");
+    assert_eq!(rig.status("/overdueTime"), "2026-03-28T03:30:00Z");
+    assert!(!rig.starts_after(HOUR));
+    assert!(rig.starts_after(380 * DAY));
+    rig.observe(verified());
+    assert!(!rig.starts_after(60));
+    assert_eq!(rig.reason(), "Verified");
+}
+
+#[test]
+fn a_lost_status_or_deleted_resources_repeat_nothing() {
+    let mut rig = ScheduleRig::started(verified());
+    rig.schedule.status = None;
+    assert!(!rig.starts_after(5));
+    rig.backups.clear();
+    assert!(!rig.starts_after(5));
+    assert_eq!(rig.status("/lastVerifiedBackup/clusters/0/revision"), 7);
+}
+
+#[test]
+fn a_daily_backup_runs_once_on_days_when_the_clocks_change() {
+    for start in [START, "2026-10-23T12:00:00Z"] {
+        let mut rig = ScheduleRig::new(json!({"timeZone": "Europe/Paris"}));
+        rig.now_ms = unix_ms(start).unwrap();
+        for _ in 0..4 * 48 {
+            if rig.starts_after(HOUR / 2) {
+                rig.observe(verified());
+            }
+        }
+        assert_eq!(rig.backups.len(), 1 + 4, "{start}");
+    }
+}
+
+#[test]
+fn failures_are_retried_with_backoff_and_keep_the_last_verified_backup() {
+    let mut rig = ScheduleRig::started(verified());
+    assert!(rig.starts_after(DAY));
+    for delay in [30, 60, 120, 240, 480, 960, 1_920, 1_920, 1_920] {
+        rig.observe(BackupJob::Failed(Some(problem("StorageFull"))));
+        assert!(!rig.starts_after(delay - 1) && rig.starts_after(1), "{delay}");
+        assert_eq!(rig.reason(), "StorageFull");
+    }
+    assert_eq!((rig.backups.len(), rig.status("/lastVerifiedBackup/time")), (8, json!(START)));
+    rig.observe(verified());
+    assert_eq!(rig.reason(), "Verified");
+}
+
+#[test]
+fn no_backup_stays_running_and_none_overlaps() {
+    for (seconds, job, reason) in [
+        (1, BackupJob::Absent(problem("Unused")), "JobDeleted"),
+        (1, BackupJob::Failed(None), "Interrupted"),
+        (1, BackupJob::Failed(BackupOutput::of_exit(137, "OOMKilled", "").err()), "OutOfMemory"),
+        (1, BackupJob::Succeeded(from_value(json!({"backup": {"revision": 7}})).unwrap()), "VerificationFailed"),
+        (DAY, BackupJob::Active(None), "DeadlineExceeded"),
+    ] {
+        let mut rig = ScheduleRig::started(BackupJob::Active(None));
+        assert!(!rig.starts_after(seconds));
+        assert_eq!(rig.observe(job), (BackupPhase::Failed, reason.to_owned()));
+        assert!(rig.starts_after(30));
+    }
+}
+
+#[test]
+fn a_cut_needs_a_verified_backup_of_every_cluster() {
+    let mut rig = ScheduleRig::new(json!({"togetherWith": ["ledger"]}));
+    rig.starts_after(0);
+    assert_eq!(rig.observe(verified()).0, BackupPhase::Failed);
+    let both = ["ledger", "orders"].map(|name| json!({"cluster": name, "backup": {"verifiedAt": START}}));
+    assert_eq!(
+        rig.observe(BackupJob::Succeeded(from_value(json!({"backups": both})).unwrap())).0,
+        BackupPhase::Completed
+    );
+}
+
+#[test]
+fn a_corrected_spec_replaces_a_stuck_backup() {
+    let mut rig = ScheduleRig::started(BackupJob::Active(Some(problem("PodNotStarted"))));
+    assert!(!rig.starts_after(5));
+    rig.schedule.spec.settings.repository.url = Some("s3://other".to_owned());
+    assert!(rig.starts_after(1));
+    assert_eq!((rig.backups.len(), rig.reason()), (1, json!("InProgress")));
+}
+
+#[test]
+fn a_restored_cluster_is_backed_up_immediately() {
+    let mut rig = ScheduleRig::started(verified());
+    rig.sources = source(3, "0.3", 2);
+    assert_eq!(rig.reason(), "InProgress");
+    assert!(rig.starts_after(5));
+}
+
+#[test]
+fn a_stopped_cluster_or_suspended_schedule_starts_nothing_and_is_not_overdue() {
+    let (mut stopped, mut suspended) = (ScheduleRig::started(verified()), ScheduleRig::started(verified()));
+    (stopped.sources, suspended.schedule.spec.suspend) = (source(0, "0.3", 1), true);
+    for (mut rig, reason) in [(stopped, "ClusterStopped"), (suspended, "Suspended")] {
+        assert!(!rig.starts_after(90 * DAY));
+        assert_eq!((rig.reason(), rig.status("/overdueTime")), (json!(reason), Value::Null));
+    }
+}
+
+#[test]
+fn long_names_fit_a_label_and_do_not_clash() {
+    let [a, b] = ["s1", "s2"].map(|uid| {
+        let mut rig = ScheduleRig::new(Value::Null);
+        (rig.schedule.metadata.name, rig.schedule.metadata.uid) = (Some("a.".repeat(120) + uid), Some(uid.to_owned()));
+        rig.starts_after(0);
+        rig.backups.remove(0)
+    });
+    assert!(a.metadata.name != b.metadata.name && backup_name(&a) != backup_name(&b));
+    assert!(backup_name(&a).len() <= 63 && !backup_name(&a).contains('.'));
+}
+
+#[test]
+fn a_copy_from_a_namespace_restore_does_not_run() {
+    let mut rig = ScheduleRig::started(BackupJob::Absent(problem("ClusterUnavailable")));
+    assert_eq!(start_refusal(&rig.backups[0], rig.now_ms), None);
+    rig.backups[0].metadata.labels = Some([(LABEL_SCHEDULE_UID.to_owned(), "old".to_owned())].into());
+    assert_eq!(start_refusal(&rig.backups[0], rig.now_ms).unwrap().reason, "Orphaned");
+}
+
+#[test]
+fn invalid_specs_name_the_field() {
+    let check = |fields| check_schedule(&ScheduleRig::new(fields).schedule, std::iter::empty());
+    for schedule in ["@daily", "0/15 * * * *", " 0\t3 * * mon-FRI\r\n", "0 0 29 2 *", "0 0 ? * 7"] {
+        assert_eq!(check(json!({"schedule": schedule})), Ok(()));
+    }
+    for (fields, field) in [
+        (json!({"schedule": "0 30 3 * * *"}), "spec.schedule"),
+        (json!({"schedule": "0 0 30 2 *"}), "spec.schedule"),
+        (json!({"schedule": "*/0 * * * *"}), "spec.schedule"),
+        (json!({"schedule": "@reboot"}), "spec.schedule"),
+        (json!({"timeZone": "Mars/Olympus"}), "spec.timeZone"),
+        (json!({"retention": {"keepFor": "0"}}), "spec.retention.keepFor"),
+        (json!({"togetherWith": ["orders"]}), "spec.togetherWith"),
+        (json!({"togetherWith": ["ledger"], "pointInTime": true}), "spec.pointInTime"),
+        (json!({"repository": {"claimName": "backups", "region": "x"}}), "spec.repository.region"),
+    ] {
+        assert!(check(fields.clone()).is_err_and(|problem| problem.message.starts_with(field)), "{fields}");
+    }
+}
+
+#[test]
+fn two_schedules_do_not_prune_one_folder() {
+    let first = ScheduleRig::new(Value::Null).schedule;
+    let mut second = ScheduleRig::new(json!({"repository": {"url": "s3://backups/"}})).schedule;
+    second.metadata.name = Some("weekly".to_owned());
+    assert_eq!(check_schedule(&first, [&first, &second].into_iter()), Ok(()));
+    assert_eq!(check_schedule(&second, [&first].into_iter()).unwrap_err().reason, "RepositoryInUse");
+}
+
+#[test]
+fn old_members_are_backed_up_on_the_client_port_without_an_archiver() {
+    let mut rig = ScheduleRig::new(Value::Null);
+    rig.sources = source(3, "0.1", 1);
+    assert_eq!(rig.sources.as_ref().unwrap()[0].tls_secret().unwrap(), "orders-client-tls");
+    assert!(rig.starts_after(0) && plan_archiver(&rig.input(), &[]).report.is_none());
+    rig.schedule.spec.point_in_time = Some(true);
+    assert_eq!(plan_archiver(&rig.input(), &[]).report.unwrap().unwrap_err().reason, "Unsupported");
+}
+
+fn archiver(name: &str, lag_seconds: f64) -> ArchiverPod {
+    let report =
+        ArchiverReport { window: Some(PointInTimeWindow::default()), lag_seconds: Some(lag_seconds), error: None };
+    ArchiverPod { name: name.to_owned(), age_ms: 0, is_current: name == "new", is_lost: false, report: Ok(report) }
+}
+
+#[test]
+fn an_archiver_stays_until_its_successor_works() {
+    let mut rig = ScheduleRig::new(Value::Null);
+    let (old, new) = (archiver("old", 1.0), archiver("new", 1.0));
+    let denied = ArchiverPod { report: Err(problem("AccessDenied")), ..new.clone() };
+    for (pods, create, delete) in [
+        (vec![old.clone()], true, ""),
+        (vec![old.clone(), denied.clone()], false, ""),
+        (vec![old.clone(), new.clone()], false, "old"),
+        (vec![ArchiverPod { is_lost: true, ..new }], true, "new"),
+        (vec![ArchiverPod { age_ms: 300_000, ..denied }], true, "new"),
+    ] {
+        let plan = plan_archiver(&rig.input(), &pods);
+        assert_eq!((plan.create, plan.delete.concat().as_str()), (create, delete), "{pods:?}");
+    }
+    rig.sources = Err(problem("ClusterUnavailable"));
+    assert!(plan_archiver(&rig.input(), &[old]).delete.is_empty());
+}
+
+#[test]
+fn a_silent_lag_is_reported() {
+    let rig = ScheduleRig::new(Value::Null);
+    let mut status = plan_schedule(&rig.input()).status;
+    report_archiver(&rig.input(), plan_archiver(&rig.input(), &[archiver("new", 45.0)]), &mut status);
+    assert_eq!((status.conditions[1].reason.as_str(), status.window.is_some()), ("Lagging", true));
+}

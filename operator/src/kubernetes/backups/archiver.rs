@@ -1,0 +1,106 @@
+//! Creates and replaces the archiver pod of a schedule, and asks it for its status.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use kube::ResourceExt;
+use quorate_api::backup::{ConsistentScheduledBackup, LABEL_SCHEDULE_UID};
+use quorate_api::names::ANNOTATION_TEMPLATE_HASH;
+use quorate_plan::backup::archiver::{ArchiverPlan, ArchiverPod, ArchiverReport, plan_archiver};
+use quorate_plan::backup::schedule::ScheduleInput;
+use quorate_plan::backup::{BackupProblem, short_hash, suffixed};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::command::{self, STATUS_PORT};
+use super::schedule::mark_owned;
+use super::sources::BackupInputs;
+use super::{BackupScope, diagnose, workload};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const STATUS_BYTES_MAX: u64 = 16 << 10;
+/// A younger pod that does not answer is still starting.
+const STARTUP_MS: u64 = 60_000;
+
+impl BackupScope<'_> {
+    pub(super) async fn keep_archiver(
+        &self,
+        input: &ScheduleInput<'_>,
+        inputs: Option<&BackupInputs>,
+    ) -> kube::Result<ArchiverPlan> {
+        let wanted = inputs.map(|inputs| render(input.schedule, inputs));
+        let hash = |pod: &Pod| pod.annotations().get(ANNOTATION_TEMPLATE_HASH).cloned();
+        let mut pods = Vec::new();
+        for pod in self.children::<Pod>(LABEL_SCHEDULE_UID, input.schedule).await? {
+            let created_ms = pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
+            let age_ms = input.now_ms.saturating_sub(created_ms);
+            pods.push(ArchiverPod {
+                name: pod.name_any(),
+                age_ms,
+                is_current: hash(&pod) == wanted.as_ref().and_then(hash),
+                is_lost: age_ms >= STARTUP_MS && is_lost(&pod),
+                report: self.archiver_report(&pod, age_ms).await,
+            });
+        }
+        let mut plan = plan_archiver(input, &pods);
+        self.delete::<Pod>(&plan.delete).await?;
+        if let Some(wanted) = wanted.filter(|_| plan.create)
+            && let Err(problem) = self.create(&wanted).await
+        {
+            plan.report = Some(Err(problem));
+        }
+        Ok(plan)
+    }
+
+    async fn archiver_report(&self, pod: &Pod, age_ms: u64) -> Result<ArchiverReport, BackupProblem> {
+        let error = match tokio::time::timeout(STATUS_TIMEOUT, request_status(pod)).await.context("timed out").flatten()
+        {
+            Ok(report) => return Ok(report),
+            Err(error) => error,
+        };
+        let known = self.why_pending(pod).await.or_else(|| diagnose::outcome(pod)?.err());
+        Err(known.unwrap_or_else(|| {
+            let reason = if age_ms < STARTUP_MS { BackupProblem::IN_PROGRESS } else { "ArchiverUnreachable" };
+            BackupProblem::new(
+                reason,
+                format!("waiting for pod {} to answer on port {STATUS_PORT}: {error}", pod.name_any()),
+            )
+        }))
+    }
+}
+
+/// When a node stops responding, Kubernetes clears Ready on its pods but leaves ContainersReady.
+fn is_lost(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    let holds = |kind: &str| status.conditions.iter().flatten().any(|c| c.type_ == kind && c.status == "True");
+    matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) || (holds("ContainersReady") && !holds("Ready"))
+}
+
+/// An HTTP/1.0 response is never chunked and ends with the connection.
+async fn request_status(pod: &Pod) -> Result<ArchiverReport> {
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).context("it has no address")?;
+    let mut stream = TcpStream::connect((address, STATUS_PORT)).await?;
+    stream.write_all(b"GET /status HTTP/1.0\r\n\r\n").await?;
+    let mut response = String::new();
+    stream.take(STATUS_BYTES_MAX).read_to_string(&mut response).await?;
+    let (_, body) = response.split_once("\r\n\r\n").context("invalid response")?;
+    Ok(serde_json::from_str(body)?)
+}
+
+fn render(schedule: &ConsistentScheduledBackup, inputs: &BackupInputs) -> Pod {
+    let settings = &schedule.spec.settings;
+    let template = workload::template(settings, inputs, command::archive(settings, &inputs.sources[0]));
+    let hash = short_hash(&json!([template, inputs.secret_versions]).to_string());
+    let mut metadata = template.metadata.unwrap_or_default();
+    metadata.generate_name = Some(suffixed(&schedule.name_any(), "archiver-"));
+    metadata.annotations.get_or_insert_default().extend([
+        (ANNOTATION_TEMPLATE_HASH.to_owned(), hash),
+        // Otherwise the scratch volume keeps the cluster autoscaler from removing the node.
+        ("cluster-autoscaler.kubernetes.io/safe-to-evict".to_owned(), "true".to_owned()),
+    ]);
+    mark_owned(&mut metadata, schedule);
+    let spec = template.spec.map(|spec| PodSpec { restart_policy: Some("Always".to_owned()), ..spec });
+    Pod { metadata, spec, status: None }
+}

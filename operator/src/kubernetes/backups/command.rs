@@ -1,0 +1,119 @@
+//! The command lines of `quorate-backup`, and the paths at which they expect their files. Pure.
+
+use quorate_api::backup::BackupSettings;
+use quorate_api::repository::{BackupRepository, SecretFileRef};
+use quorate_api::{BackupLocation, names};
+use quorate_plan::ClusterIdentity;
+use quorate_plan::backup::BackupSource;
+
+use crate::kubernetes::objects::{ADMIN_PORT, CLIENT_PORT, host};
+
+pub(super) const STATUS_PORT: u16 = 2390;
+pub(super) const REPOSITORY: &str = "/repository";
+pub(super) const SCRATCH: &str = "/scratch";
+pub(in crate::kubernetes) const FETCHED_FILE: &str = "/scratch/backup.db";
+
+pub(super) fn secret_directory(name: &str) -> String {
+    format!("/secrets/{name}")
+}
+
+pub(super) fn member_port(source: &BackupSource) -> i32 {
+    if source.has_backup_api() { ADMIN_PORT } else { CLIENT_PORT }
+}
+
+/// Stores, verifies and prunes.
+pub(super) fn backup(settings: &BackupSettings, sources: &[BackupSource], name: &str) -> Vec<String> {
+    let mut args = if let [source] = sources {
+        of_cluster("create", source, connection(source, true))
+    } else {
+        let each = sources.iter().map(|source| {
+            format!("--source=name={},{}", source.cluster.identity.name, connection(source, true).join(","))
+        });
+        ["cut".to_owned(), format!("--prefix={}", sources[0].cluster.identity.namespace)]
+            .into_iter()
+            .chain(each)
+            .collect()
+    };
+    let retention = settings.retention.clone().unwrap_or_default();
+    args.extend(flags([
+        ("name", Some(name.to_owned())),
+        ("keep", retention.keep.map(|count| count.to_string())),
+        ("keep-for", retention.keep_for),
+    ]));
+    args
+}
+
+pub(super) fn archive(settings: &BackupSettings, source: &BackupSource) -> Vec<String> {
+    let mut args = of_cluster("archive", source, connection(source, false));
+    args.extend(flags([
+        ("listen-status", Some(format!("0.0.0.0:{STATUS_PORT}"))),
+        ("keep-for", settings.retention.clone().unwrap_or_default().keep_for),
+    ]));
+    args
+}
+
+/// Writes the selected state to [`FETCHED_FILE`].
+pub(in crate::kubernetes) fn fetch(location: &BackupLocation, identity: &ClusterIdentity) -> Vec<String> {
+    let prefix = if location.path.is_empty() { folder(identity) } else { location.path.trim_matches('/').to_owned() };
+    let selection = flags([
+        ("prefix", Some(prefix).filter(|prefix| !matches!(prefix.as_str(), "" | "."))),
+        ("history", location.history.clone()),
+        ("backup", location.backup_name.clone()),
+        ("to-revision", location.to_revision.map(|revision| revision.to_string())),
+        ("to-time", location.to_time.clone()),
+    ]);
+    ["fetch".to_owned(), FETCHED_FILE.to_owned()].into_iter().chain(selection).collect()
+}
+
+/// The flags that every command takes.
+pub(super) fn repository_flags(repository: &BackupRepository) -> impl Iterator<Item = String> {
+    let file = |secret: &Option<SecretFileRef>, default: &str| {
+        let secret = secret.as_ref()?;
+        Some(format!("{}/{}", secret_directory(&secret.name), secret.key.as_deref().unwrap_or(default)))
+    };
+    let valued = flags([
+        ("repository", Some(repository.url.as_deref().unwrap_or(REPOSITORY).to_owned())),
+        ("storage-endpoint", repository.endpoint.clone()),
+        ("storage-region", repository.region.clone()),
+        (
+            "storage-addressing",
+            repository.path_style.map(|is_path| if is_path { "path" } else { "virtual" }.to_owned()),
+        ),
+        ("storage-cacert", file(&repository.ca_secret_ref, "ca.crt")),
+        ("storage-timeout", repository.timeout.clone()),
+        ("encryption-key-file", file(&repository.encryption_secret_ref, "encryption.key")),
+        ("result-file", Some("/dev/termination-log".to_owned())),
+    ]);
+    valued.chain(repository.workload_identity.as_ref().map(|_| "--workload-identity".to_owned()))
+}
+
+/// The namespace keeps apart two environments that apply the same manifest.
+fn folder(identity: &ClusterIdentity) -> String {
+    format!("{}/{}", identity.namespace, identity.name)
+}
+
+fn of_cluster(verb: &str, source: &BackupSource, connection: Vec<String>) -> Vec<String> {
+    let start = [verb.to_owned(), format!("--prefix={}", folder(&source.cluster.identity))];
+    start.into_iter().chain(connection.iter().map(|option| format!("--{option}"))).collect()
+}
+
+/// Options of the form `key=value`. A long-running pod gets all members in a stable order; a Job tries ready followers first.
+fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
+    let (identity, secret) = (&source.cluster.identity, source.tls_secret());
+    let mut members: Vec<_> =
+        source.status.members.iter().filter(|m| names::is_member_of(&identity.name, &m.name)).collect();
+    members
+        .sort_by_key(|member| (prefers_followers.then_some((!member.ready, member.role != "Follower")), &member.name));
+    let scheme = if secret.is_some() { "https" } else { "http" };
+    let endpoints =
+        members.iter().map(|m| format!("endpoints={scheme}://{}:{}", host(identity, &m.name), member_port(source)));
+    let files = secret.iter().flat_map(|secret| {
+        [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")]
+            .map(|(option, file)| format!("{option}={}/{file}", secret_directory(secret)))
+    });
+    endpoints.chain(files).collect()
+}
+
+fn flags<const N: usize>(all: [(&'static str, Option<String>); N]) -> impl Iterator<Item = String> {
+    all.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
+}

@@ -1,0 +1,82 @@
+//! Reconciles a ConsistentBackup: creates its Job once, and reports the result.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::runtime::controller::Action;
+use kube::{Resource, ResourceExt};
+use quorate_api::backup::ConsistentBackup;
+use quorate_plan::backup::BackupProblem;
+use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, remaining_ms, start_refusal};
+
+use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, workload};
+use crate::clock::now_ms;
+
+/// A second pod outlasts an eviction or an election. A schedule adds its own retries.
+const RETRIES: i32 = 1;
+
+pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<BackupContext>) -> kube::Result<Action> {
+    let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
+    let live = if cached.is_finished() { None } else { scope.get::<ConsistentBackup>(&cached.name_any()).await? };
+    let Some(backup) = live.filter(|live| !live.is_finished() && live.metadata.deletion_timestamp.is_none()) else {
+        return Ok(Action::await_change());
+    };
+    if scope.is_foreign(&backup.spec.settings).await {
+        return Ok(Action::requeue(IDLE));
+    }
+    let job = match scope.get::<Job>(&backup_name(&backup)).await? {
+        Some(job) => scope.read_job(&job).await?,
+        None => scope.start_job(&backup).await.map_or_else(BackupJob::Absent, |()| BackupJob::Active(None)),
+    };
+    let (before, status) = (backup.status.clone().unwrap_or_default(), backup_status(&backup, job, now_ms()));
+    if status != before {
+        scope.write_status(&backup, &status).await?;
+        scope.announce(&backup, &before.conditions, &status.conditions).await;
+    }
+    Ok(Action::requeue(BUSY))
+}
+
+impl BackupScope<'_> {
+    async fn start_job(&self, backup: &ConsistentBackup) -> Result<(), BackupProblem> {
+        if let Some(refusal) = start_refusal(backup, now_ms()) {
+            return Err(refusal);
+        }
+        let (settings, name) = (&backup.spec.settings, backup_name(backup));
+        let inputs = self.inputs(settings).await?;
+        let spec = JobSpec {
+            template: workload::template(settings, &inputs, command::backup(settings, &inputs.sources, &name)),
+            backoff_limit: Some(RETRIES),
+            // It expires after the resource, which can then still report what the pod was waiting for.
+            active_deadline_seconds: Some((remaining_ms(backup, now_ms()) / 1_000 + IDLE.as_secs()).cast_signed()),
+            ..JobSpec::default()
+        };
+        let owner_references = Some(backup.controller_owner_ref(&()).into_iter().collect());
+        let metadata = ObjectMeta { name: Some(name), owner_references, ..ObjectMeta::default() };
+        self.create(&Job { metadata, spec: Some(spec), status: None }).await
+    }
+
+    async fn read_job(&self, job: &Job) -> kube::Result<BackupJob> {
+        let pods: Vec<Pod> = self.children("batch.kubernetes.io/controller-uid", job).await?;
+        let mut cause = None;
+        for outcome in pods.iter().filter_map(diagnose::outcome) {
+            match outcome {
+                Ok(output) => return Ok(BackupJob::Succeeded(output)),
+                Err(problem) => cause = Some(problem),
+            }
+        }
+        let status = job.status.clone().unwrap_or_default();
+        let mut conditions = status.conditions.iter().flatten().filter(|condition| condition.status == "True");
+        if conditions.any(|condition| matches!(condition.type_.as_str(), "Failed" | "Complete")) {
+            return Ok(BackupJob::Failed(cause));
+        }
+        let obstacle = match pods.last() {
+            Some(pod) => self.why_pending(pod).await,
+            None => self.latest_warning(job).await,
+        };
+        let deleted = (status.failed > Some(0))
+            .then(|| BackupProblem::new("Interrupted", "the pod was deleted; another one retries"));
+        Ok(BackupJob::Active(obstacle.or(cause).or(deleted)))
+    }
+}

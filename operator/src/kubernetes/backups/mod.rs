@@ -1,0 +1,170 @@
+//! The controllers of ConsistentBackup and ConsistentScheduledBackup. `quorate_plan::backup` decides; pods move the data.
+
+mod archiver;
+pub(super) mod command;
+pub(super) mod diagnose;
+mod job;
+mod policy;
+mod schedule;
+mod sources;
+pub(super) mod workload;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::events::{Event, EventType, Recorder};
+use kube::runtime::reflector::Store;
+use kube::{Api, Client, Resource, ResourceExt};
+use quorate_api::backup::{ConsistentBackup, ConsistentScheduledBackup};
+use quorate_api::{Condition, ConditionStatus};
+use quorate_plan::backup::BackupProblem;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::cache;
+use super::request::{MANAGER, timed};
+use crate::args::RunArgs;
+use crate::metrics::Metrics;
+
+/// Jobs and pods are polled rather than watched: at this interval while something is in progress,
+const BUSY: Duration = Duration::from_secs(2);
+/// and at this one otherwise.
+const IDLE: Duration = Duration::from_secs(10);
+const EVENT_BYTES_MAX: usize = 1024;
+
+struct BackupContext {
+    client: Client,
+    args: RunArgs,
+    metrics: Arc<Metrics>,
+    schedules: Store<ConsistentScheduledBackup>,
+}
+
+/// Runs until it is dropped. It idles while the CRDs are not installed.
+pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) {
+    let (backups, touched_backups) = cache::custom::<ConsistentBackup>(client, args);
+    let (schedules, touched_schedules) = cache::custom::<ConsistentScheduledBackup>(client, args);
+    metrics.backups.follow(schedules.clone());
+    let context =
+        Arc::new(BackupContext { client: client.clone(), args: args.clone(), metrics, schedules: schedules.clone() });
+    let config = Config::default().concurrency(args.concurrency);
+    let backups = Controller::for_stream(touched_backups, backups).with_config(config.clone());
+    let schedules = Controller::for_stream(touched_schedules, schedules).with_config(config);
+    tokio::join!(
+        backups.run(job::reconcile, retry, context.clone()).for_each(|_| async {}),
+        schedules.run(schedule::reconcile, retry, context).for_each(|_| async {}),
+    );
+}
+
+fn retry<K: NamespacedKind>(resource: Arc<K>, error: &kube::Error, context: Arc<BackupContext>) -> Action {
+    if !matches!(error, kube::Error::Api(status) if status.code == 409) {
+        context.metrics.error("BackupNotReconciled");
+        tracing::warn!(
+            "{} {}/{}: {error}",
+            K::kind(&()),
+            resource.namespace().unwrap_or_default(),
+            resource.name_any()
+        );
+    }
+    Action::requeue(BUSY)
+}
+
+trait NamespacedKind:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned
+{
+}
+
+impl<K> NamespacedKind for K where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned
+{
+}
+
+/// Requests in the namespace of the resource that is being reconciled.
+struct BackupScope<'a> {
+    context: &'a BackupContext,
+    namespace: String,
+}
+
+impl BackupScope<'_> {
+    fn api<K: NamespacedKind>(&self) -> Api<K> {
+        Api::namespaced(self.context.client.clone(), &self.namespace)
+    }
+
+    async fn get<K: NamespacedKind>(&self, name: &str) -> kube::Result<Option<K>> {
+        timed(self.api().get_opt(name)).await
+    }
+
+    /// The objects whose `label` is the UID of `owner`, oldest first.
+    async fn children<K: NamespacedKind>(&self, label: &str, owner: &impl Resource) -> kube::Result<Vec<K>> {
+        let selector = format!("{label}={}", owner.uid().unwrap_or_default());
+        let mut found: Vec<K> = timed(self.api().list(&ListParams::default().labels(&selector))).await?.items;
+        found.retain(|child| child.meta().deletion_timestamp.is_none());
+        found.sort_by_key(ResourceExt::creation_timestamp);
+        Ok(found)
+    }
+
+    /// A refusal, such as that of a quota or an admission policy, belongs in the resource's status.
+    async fn create<K: NamespacedKind + Serialize>(&self, object: &K) -> Result<(), BackupProblem> {
+        let params = kube::api::PostParams { field_manager: Some(MANAGER.to_owned()), dry_run: false };
+        timed(self.api().create(&params, object)).await.map(drop).map_err(|error| refused(&K::kind(&()), &error))
+    }
+
+    async fn delete<K: NamespacedKind>(&self, names: &[String]) -> kube::Result<()> {
+        for name in names {
+            match timed(self.api::<K>().delete(name, &DeleteParams::background())).await {
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                result => drop(result?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails with a conflict if the resource has changed since it was read.
+    async fn write_status<K: NamespacedKind>(&self, resource: &K, status: &impl Serialize) -> kube::Result<()> {
+        let name = resource.name_any();
+        let body = json!({
+            "apiVersion": K::api_version(&()), "kind": K::kind(&()),
+            "metadata": {"name": name, "resourceVersion": resource.resource_version()},
+            "status": status,
+        });
+        timed(self.api::<K>().patch_status(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&body)))
+            .await
+            .map(drop)
+    }
+
+    /// Publishes an Event for each condition that has a new reason.
+    async fn announce<K: NamespacedKind>(&self, resource: &K, before: &[Condition], after: &[Condition]) {
+        for condition in after {
+            let Condition { kind, reason, message, status, .. } = condition;
+            if reason == BackupProblem::IN_PROGRESS
+                || before.iter().any(|old| old.kind == *kind && old.reason == *reason)
+            {
+                continue;
+            }
+            let event = Event {
+                type_: if *status == ConditionStatus::True { EventType::Normal } else { EventType::Warning },
+                reason: reason.clone(),
+                note: Some(message[..message.floor_char_boundary(EVENT_BYTES_MAX)].to_owned()),
+                action: "Backup".to_owned(),
+                secondary: None,
+            };
+            let recorder = Recorder::new(self.context.client.clone(), MANAGER.into());
+            if let Err(error) = timed(recorder.publish(&event, &resource.object_ref(&()))).await {
+                tracing::debug!("cannot publish the Event {reason}: {error}");
+            }
+        }
+    }
+}
+
+fn refused(kind: &str, error: &kube::Error) -> BackupProblem {
+    let why = match error {
+        kube::Error::Api(status) => status.message.clone(),
+        other => other.to_string(),
+    };
+    BackupProblem::new("CreateFailed", format!("cannot create the {kind}: {why}"))
+}

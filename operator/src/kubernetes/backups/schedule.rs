@@ -1,0 +1,70 @@
+//! Reconciles a ConsistentScheduledBackup: its ConsistentBackups, its archiver and its status.
+
+use std::sync::Arc;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube::runtime::controller::Action;
+use kube::{Resource, ResourceExt};
+use quorate_api::backup::{
+    ANNOTATION_SOURCE_HASH, ConsistentBackup, ConsistentBackupSpec, ConsistentScheduledBackup, LABEL_SCHEDULE_UID,
+};
+use quorate_plan::backup::BackupProblem;
+use quorate_plan::backup::archiver::report_archiver;
+use quorate_plan::backup::schedule::{ScheduleInput, ScheduledRun, check_schedule, plan_schedule};
+
+use super::{BUSY, BackupContext, BackupScope, IDLE};
+use crate::clock::now_ms;
+
+pub(super) async fn reconcile(
+    cached: Arc<ConsistentScheduledBackup>,
+    context: Arc<BackupContext>,
+) -> kube::Result<Action> {
+    let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
+    let live = scope.get::<ConsistentScheduledBackup>(&cached.name_any()).await?;
+    let Some(schedule) = live.filter(|live| live.metadata.deletion_timestamp.is_none()) else {
+        return Ok(Action::await_change());
+    };
+    if scope.is_foreign(&schedule.spec.settings).await {
+        return Ok(Action::requeue(IDLE));
+    }
+    let checked = check_schedule(&schedule, context.schedules.state().iter().map(Arc::as_ref));
+    let inputs = match checked {
+        Ok(()) => scope.inputs(&schedule.spec.settings).await,
+        Err(problem) => Err(problem),
+    };
+    let backups: Vec<ConsistentBackup> = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
+    let sources = inputs.as_ref().map(|inputs| inputs.sources.as_slice()).map_err(Clone::clone);
+    let input = ScheduleInput { schedule: &schedule, sources, backups: &backups, now_ms: now_ms() };
+
+    let mut plan = plan_schedule(&input);
+    scope.delete::<ConsistentBackup>(&plan.delete).await?;
+    if let Some(run) = &plan.start
+        && let Err(problem) = scope.create(&scheduled_backup(&schedule, run)).await
+    {
+        plan = plan_schedule(&ScheduleInput { sources: Err(problem), ..input });
+    }
+    let archiver = scope.keep_archiver(&input, inputs.as_ref().ok()).await?;
+    report_archiver(&input, archiver, &mut plan.status);
+
+    let before = schedule.status.clone().unwrap_or_default();
+    if plan.status != before {
+        scope.write_status(&schedule, &plan.status).await?;
+        scope.announce(&schedule, &before.conditions, &plan.status.conditions).await;
+    }
+    let is_starting = plan.status.conditions.iter().any(|condition| condition.reason == BackupProblem::IN_PROGRESS);
+    let is_busy = is_starting || plan.start.is_some() || !backups.iter().all(ConsistentBackup::is_finished);
+    Ok(Action::requeue(if is_busy { BUSY } else { IDLE }))
+}
+
+fn scheduled_backup(schedule: &ConsistentScheduledBackup, run: &ScheduledRun) -> ConsistentBackup {
+    let mut backup =
+        ConsistentBackup::new(&run.name, ConsistentBackupSpec { settings: schedule.spec.settings.clone() });
+    backup.annotations_mut().insert(ANNOTATION_SOURCE_HASH.to_owned(), run.source_hash.clone());
+    mark_owned(&mut backup.metadata, schedule);
+    backup
+}
+
+pub(super) fn mark_owned(child: &mut ObjectMeta, schedule: &ConsistentScheduledBackup) {
+    child.labels.get_or_insert_default().insert(LABEL_SCHEDULE_UID.to_owned(), schedule.uid().unwrap_or_default());
+    child.owner_references = Some(schedule.controller_owner_ref(&()).into_iter().collect());
+}

@@ -1,0 +1,162 @@
+//! Renders the pods that run `quorate-backup`. Pure.
+//!
+//! They are derived from a member's pod, so they pass the same admission policies and run on the same nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{
+    Affinity, Container, EmptyDirVolumeSource, EnvFromSource, EnvVar, PersistentVolumeClaimVolumeSource, PodAffinity,
+    PodAffinityTerm, PodSpec, PodTemplateSpec, SecretEnvSource, SecretVolumeSource, Volume, VolumeMount,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use quorate_api::backup::BackupSettings;
+use quorate_api::repository::BackupRepository;
+use quorate_plan::ValidatedCluster;
+use quorate_plan::backup::{BackupSource, short_hash};
+
+use super::command::{REPOSITORY, SCRATCH, repository_flags, secret_directory};
+use super::sources::BackupInputs;
+use crate::kubernetes::network::selector;
+use crate::kubernetes::objects::{RecordFacts, as_written, beside};
+use crate::kubernetes::pod;
+
+pub(in crate::kubernetes) const CONTAINER: &str = "backup";
+const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
+
+/// The label that admits a pod to the members of a cluster.
+pub(super) fn access_label(cluster: &str) -> (String, String) {
+    (format!("backup.quorate.dev/{cluster}"), "true".to_owned())
+}
+
+/// One command with access to a repository.
+pub(in crate::kubernetes) struct RepositoryPod<'a> {
+    pub cluster: &'a ValidatedCluster,
+    pub repository: &'a BackupRepository,
+    pub image: &'a str,
+    pub args: Vec<String>,
+    pub tls_secrets: Vec<String>,
+}
+
+impl RepositoryPod<'_> {
+    pub fn labels(&self) -> BTreeMap<String, String> {
+        let repository = self.repository;
+        let is_azure = repository.workload_identity.is_some() && repository.location().starts_with("az://");
+        let all = [
+            ("app.kubernetes.io/name", Some("quorate-backup".to_owned())),
+            (LABEL_VOLUME, repository.claim_name.as_deref().map(short_hash)),
+            ("azure.workload.identity/use", is_azure.then(|| "true".to_owned())),
+        ];
+        all.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+    }
+
+    pub fn spec(&self) -> PodSpec {
+        let facts =
+            RecordFacts { name: "", start: None, template_hash: "", is_voter: false, others: &[], succeeds: None };
+        let mut member = pod::pod_spec(self.cluster, facts);
+        let (volumes, mounts) = self.volumes().unzip();
+        let identity = self.repository.workload_identity.as_ref();
+        PodSpec {
+            containers: vec![self.container(member.containers.remove(0), mounts)],
+            volumes: Some(volumes),
+            service_account_name: identity
+                .map(|identity| identity.service_account_name.clone())
+                .or(member.service_account_name),
+            affinity: Some(Affinity {
+                node_affinity: member.affinity.and_then(|affinity| affinity.node_affinity),
+                pod_affinity: self.repository.claim_name.as_deref().map(same_node),
+                pod_anti_affinity: None,
+            }),
+            topology_spread_constraints: None,
+            restart_policy: Some("Never".to_owned()),
+            ..member
+        }
+    }
+
+    fn container(&self, member: Container, mounts: Vec<VolumeMount>) -> Container {
+        let scratch = EnvVar { name: "TMPDIR".to_owned(), value: Some(SCRATCH.to_owned()), value_from: None };
+        let inherited = member.env.into_iter().flatten().filter(|variable| variable.name != "TMPDIR");
+        let credentials = self.repository.credentials_secret_ref.iter().map(|secret| EnvFromSource {
+            secret_ref: Some(SecretEnvSource { name: secret.name.clone(), optional: None }),
+            ..EnvFromSource::default()
+        });
+        let mut resources = member.resources;
+        // A member needs ephemeral storage only for logs. Its limit would evict a pod that holds a backup.
+        if let Some(limits) = resources.as_mut().and_then(|resources| resources.limits.as_mut()) {
+            limits.remove("ephemeral-storage");
+        }
+        Container {
+            name: CONTAINER.to_owned(),
+            image: Some(self.image.to_owned()),
+            image_pull_policy: member.image_pull_policy,
+            command: Some(vec!["quorate-backup".to_owned()]),
+            args: Some(self.args.iter().cloned().chain(repository_flags(self.repository)).collect()),
+            env: Some(inherited.chain([scratch]).collect()),
+            env_from: Some(credentials.collect()),
+            resources,
+            security_context: member.security_context,
+            termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
+            volume_mounts: Some(mounts),
+            ..Container::default()
+        }
+    }
+
+    fn volumes(&self) -> impl Iterator<Item = (Volume, VolumeMount)> {
+        let repository = self.repository;
+        let scratch =
+            (Volume { empty_dir: Some(EmptyDirVolumeSource::default()), ..Volume::default() }, scratch_mount());
+        let claim = repository.claim_name.clone().map(|claim_name| {
+            let source = PersistentVolumeClaimVolumeSource { claim_name, read_only: None };
+            (Volume { persistent_volume_claim: Some(source), ..Volume::default() }, mount("repository", REPOSITORY))
+        });
+        let files = repository.ca_secret_ref.iter().chain(&repository.encryption_secret_ref).map(|secret| &secret.name);
+        let secrets =
+            files.chain(&self.tls_secrets).collect::<BTreeSet<_>>().into_iter().enumerate().map(|(index, name)| {
+                let source = SecretVolumeSource {
+                    secret_name: Some(name.clone()),
+                    default_mode: Some(0o440),
+                    ..SecretVolumeSource::default()
+                };
+                (
+                    Volume { secret: Some(source), ..Volume::default() },
+                    mount(&format!("secret-{index}"), &secret_directory(name)),
+                )
+            });
+        let all = [scratch].into_iter().chain(claim).chain(secrets);
+        all.map(|(volume, mount)| (Volume { name: mount.name.clone(), ..volume }, mount))
+    }
+}
+
+fn mount(name: &str, path: &str) -> VolumeMount {
+    VolumeMount { name: name.to_owned(), mount_path: path.to_owned(), ..VolumeMount::default() }
+}
+
+pub(in crate::kubernetes) fn scratch_mount() -> VolumeMount {
+    mount("scratch", SCRATCH)
+}
+
+/// A ReadWriteOnce volume attaches to one node, so the pods that use it run together. The first of them may run anywhere.
+fn same_node(claim: &str) -> PodAffinity {
+    let term = PodAffinityTerm {
+        topology_key: "kubernetes.io/hostname".to_owned(),
+        label_selector: Some(selector([(LABEL_VOLUME.to_owned(), short_hash(claim))].into())),
+        ..PodAffinityTerm::default()
+    };
+    PodAffinity { required_during_scheduling_ignored_during_execution: Some(vec![term]), ..PodAffinity::default() }
+}
+
+/// The pod of a Job or an archiver. It has none of the labels by which Services and budgets select members.
+pub(super) fn template(settings: &BackupSettings, inputs: &BackupInputs, args: Vec<String>) -> PodTemplateSpec {
+    let cluster = &inputs.sources[0].cluster;
+    let tls_secrets = inputs.sources.iter().filter_map(BackupSource::tls_secret).collect();
+    let pod = RepositoryPod { cluster, repository: &settings.repository, image: &inputs.image, args, tls_secrets };
+    let mut spec = pod.spec();
+    if let Some(resources) = &settings.resources {
+        spec.containers[0].resources = Some(as_written(resources));
+    }
+    let (inherited, wanted) = (&cluster.pods.metadata, &settings.pod_metadata);
+    let mut labels = beside(&inherited.labels, beside(&wanted.labels, pod.labels()));
+    labels.extend(settings.cluster_names().map(|name| access_label(name)));
+    let annotations = beside(&inherited.annotations, wanted.annotations.clone());
+    let metadata = ObjectMeta { labels: Some(labels), annotations: Some(annotations), ..ObjectMeta::default() };
+    PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+}
