@@ -38,9 +38,10 @@ impl TestAuthority {
         self.dir.path().join("ca.pem")
     }
 
-    /// Issues a client and server certificate for `localhost` and `127.0.0.1`.
+    /// Issues a client and server certificate for `localhost`, `127.0.0.1`, and `s3`, the Service of the test server in kind.
     pub fn issue(&self, common_name: &str) -> TestIdentity {
-        let mut params = CertificateParams::new(["localhost".into(), "127.0.0.1".into()]).expect("valid names");
+        let mut params =
+            CertificateParams::new(["localhost".into(), "127.0.0.1".into(), "s3".into()]).expect("valid names");
         params.distinguished_name.push(DnType::CommonName, common_name);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;

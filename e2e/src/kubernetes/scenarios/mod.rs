@@ -19,6 +19,7 @@ mod plugin;
 mod pods;
 mod recovery;
 mod refused;
+mod repositories;
 mod service_levels;
 mod status_accuracy;
 mod tls;
@@ -96,6 +97,14 @@ pub const TABLE: &[Scenario] = &[
     required("cert_manager_issues_what_members_use", |c| Box::pin(tls::cert_manager(c))),
     required("keys_are_told_nowhere", |c| Box::pin(tls::told_nowhere(c))),
     by_plugin(required("drill_quorum_lost", |c| Box::pin(recovery::quorum_lost(c, "minority", 0)))),
+    Scenario {
+        is_required: true,
+        ..on_nodes("repository_returns_a_deleted_namespace", |c| Box::pin(repositories::namespace_deleted(c)))
+    },
+    by_plugin(on_nodes("repository_undoes_a_prefix_deletion", |c| Box::pin(repositories::deletion_undone(c)))),
+    on_nodes("repository_restores_transfers_at_one_cut", |c| Box::pin(repositories::transfers_restored(c))),
+    on_nodes("repository_on_a_volume_clones_a_point_in_time", |c| Box::pin(repositories::volume_cloned(c))),
+    on_nodes("repository_failures_are_reported_and_harmless", |c| Box::pin(repositories::failures(c))),
     more("drill_resource_deleted_and_reapplied", |c| Box::pin(recovery::reapplied(c))),
     more("drill_namespace_restored", |c| Box::pin(recovery::namespace_restored(c))),
     by_plugin(more("drill_all_volumes_lost", |c| Box::pin(recovery::all_volumes_lost(c)))),

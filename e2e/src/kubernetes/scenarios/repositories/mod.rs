@@ -1,0 +1,168 @@
+//! Backups to a repository and restores from it, with the manifests of `examples/backups`.
+
+mod failures;
+mod site;
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
+use crate::poll;
+pub use failures::failures;
+use site::BackupSite;
+
+const ORDERS: &str = "consistentclusters/orders";
+const SCHEDULE: &str = "consistentscheduledbackups/orders";
+
+/// The same manifest first starts an empty cluster, and later restores a write that only the archive has.
+pub async fn namespace_deleted(suite: &Cluster) -> Result<String> {
+    let site = BackupSite::start(suite, "gitops").await?;
+    let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
+    cluster["spec"]["replicas"] = json!(1);
+    let mut mistyped = schedule.clone();
+    mistyped["spec"]["repository"]["url"] = json!("s3://mistyped");
+    site.apply(&[&cluster, &mistyped]).await?;
+    site.connect("orders").await?;
+    site.reason(SCHEDULE, "Ready", "BucketNotFound").await?;
+    site.apply(&[&schedule]).await?;
+    let before = site.reason(SCHEDULE, "Ready", "Verified").await?;
+    site.archived(SCHEDULE, &["put", "order/1", "after the backup"]).await?;
+    site.delete_namespace().await?;
+
+    let since = Instant::now();
+    site.apply(&[&cluster, &schedule]).await?;
+    site.connect("orders").await?;
+    let seconds = since.elapsed().as_secs();
+    let values = site.values("orders", "order/").await?;
+    ensure!(values == ["after the backup"], "the restored cluster has {values:?}");
+    let after = site.reason(SCHEDULE, "Ready", "Verified").await?;
+    let history = "/lastVerifiedBackup/clusters/0/history";
+    ensure!(text(&after, history) != text(&before, history), "the restored cluster writes to the old history");
+    site.delete_namespace().await?;
+    Ok(format!("serving {seconds} s after the apply"))
+}
+
+/// A running cluster with authentication returns to the revision before a deletion.
+pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
+    let site = BackupSite::start(suite, "undo").await?;
+    let [mut cluster, schedule] = site.example("backups/gitops.yaml")?;
+    cluster["spec"]["replication"] = json!({"synchronous": "ALL"});
+    site.apply(&[&cluster]).await?;
+    site.connect("orders").await?;
+    for user in ["root", "client"] {
+        site.etcdctl("orders", &["user", "add", user, "--no-password"]).await?;
+        site.etcdctl("orders", &["user", "grant-role", user, "root"]).await?;
+    }
+    site.etcdctl("orders", &["auth", "enable"]).await?;
+    site.etcdctl("orders", &["put", "order/1", "in the backup"]).await?;
+    site.apply(&[&schedule]).await?;
+    site.reason(SCHEDULE, "Ready", "Verified").await?;
+    site.archived(SCHEDULE, &["put", "order/2", "in the archive"]).await?;
+    let deletion = site.archived(SCHEDULE, &["del", "--prefix", "order/"]).await?;
+
+    let [mut undo] = site.example("backups/undo.yaml")?;
+    for (revision, phase) in [(deletion + 1_000_000, "Blocked"), (deletion - 1, "AwaitingApproval")] {
+        undo["spec"]["backup"]["toRevision"] = json!(revision);
+        site.apply(&[&undo]).await?;
+        site.until("consistentrecoveries/undo", |found| found["status"]["phase"] == phase).await?;
+        site.etcdctl("orders", &["put", "order/3", "too late"]).await?;
+    }
+    let since = Instant::now();
+    site.cluster.plugin(&["recover", "orders", "--yes"]).await?;
+    let values = site.values("orders", "order/").await?;
+    let seconds = since.elapsed().as_secs();
+    ensure!(values == ["in the backup", "in the archive"], "the recovered cluster has {values:?}");
+    ensure!(site.etcdctl("orders", &["auth", "status"]).await?.contains("true"), "authentication is off");
+    site.reason(ORDERS, "Ready", "True").await?;
+    site.archived(SCHEDULE, &["put", "order/4", "in the new history"]).await?;
+    site.until(SCHEDULE, |found| {
+        found["status"]["lastVerifiedBackup"]["clusters"][0]["revision"].as_i64() > Some(deletion)
+    })
+    .await?;
+    site.delete_namespace().await?;
+    Ok(format!("serving {seconds} s after the approval"))
+}
+
+/// Two clusters are backed up during transfers, and restored.
+pub async fn transfers_restored(suite: &Cluster) -> Result<String> {
+    const NAMES: [&str; 2] = ["checking", "savings"];
+    let site = BackupSite::start(suite, "cut").await?;
+    let ([mut checking], [mut savings]) = (site.example("checking.yaml")?, site.example("savings.yaml")?);
+    let [schedule] = site.example("backups/cut.yaml")?;
+    for cluster in [&mut checking, &mut savings] {
+        cluster["spec"]["replicas"] = json!(1);
+        cluster["spec"]["bootstrap"] =
+            json!({"restore": {"repository": schedule["spec"]["repository"], "ifNoBackup": "StartEmpty"}});
+    }
+    site.apply(&[&checking, &savings]).await?;
+    for name in NAMES {
+        site.reason(&format!("consistentclusters/{name}"), "ParticipantsReady", "True").await?;
+    }
+    let command = [
+        "/quorate-e2e",
+        "transfers",
+        "--endpoint=https://checking:2379",
+        "--participants=checking,savings",
+        "--stop-file=/data/stop",
+    ];
+    site.admit(site.cluster.client_pod("transfers", &command, Some("checking-client-tls"))).await?;
+    site.apply(&[&schedule]).await?;
+    site.reason("consistentscheduledbackups/bank", "Ready", "Verified").await?;
+    let expected = site.cluster.stop_client("transfers", "\"total\"").await?["expected"].take();
+    site.delete_namespace().await?;
+
+    site.apply(&[&checking, &savings]).await?;
+    for name in NAMES {
+        site.connect(name).await?;
+    }
+    let transfers = poll::until("open transactions to end with the total unchanged", LIMIT, POLL, async || {
+        let (mut total, mut notes) = (0, Vec::new());
+        for name in NAMES {
+            total +=
+                site.values(name, "money/").await?.iter().map(|value| value.parse::<i64>()).sum::<Result<i64, _>>()?;
+            notes.push(site.etcdctl(name, &["get", "--prefix", crate::transfers::NOTES, "--keys-only"]).await?);
+        }
+        ensure!(
+            expected == total && notes[0] == notes[1],
+            "the total is {total} of {expected}, or a transfer is in one cluster only"
+        );
+        Ok(notes[0].split_whitespace().count())
+    })
+    .await?;
+    ensure!(transfers > 0, "the backup has no transfer");
+    site.delete_namespace().await?;
+    Ok(format!("{transfers} transfers, total {expected}"))
+}
+
+/// A schedule on a ReadWriteOnce volume runs twice, and another cluster starts from a point in time.
+pub async fn volume_cloned(suite: &Cluster) -> Result<String> {
+    const ON_VOLUME: &str = "consistentscheduledbackups/orders-volume";
+    let site = BackupSite::start(suite, "volume").await?;
+    let [claim, mut schedule] = site.example("backups/volume.yaml")?;
+    schedule["spec"]["schedule"] = json!("* * * * *");
+    schedule["spec"]["retention"]["keep"] = json!(1);
+    site.apply(&[&super::common::beside("orders", 1, json!({})), &claim, &schedule]).await?;
+    site.connect("orders").await?;
+    let first = site.reason(ON_VOLUME, "Ready", "Verified").await?["lastVerifiedBackup"].take();
+    site.archived(ON_VOLUME, &["put", "order/1", "early"]).await?;
+    let time = site.reason(ON_VOLUME, "Archiving", "UpToDate").await?["window"]["toTime"].take();
+    site.archived(ON_VOLUME, &["put", "order/1", "late"]).await?;
+    site.until(ON_VOLUME, |found| found["status"]["lastVerifiedBackup"] != first).await?;
+
+    let mut copy = super::common::beside("copy", 1, json!({}));
+    let (repository, path) = (&schedule["spec"]["repository"], format!("{}/orders", site.cluster.args.namespace));
+    copy["spec"]["bootstrap"] =
+        json!({"restore": {"repository": repository, "path": path, "backupName": first["backupName"]}});
+    site.apply(&[&copy]).await?;
+    let pruned = site.reason("consistentclusters/copy", "Ready", "RestoreFailed").await?;
+    ensure!(pruned.to_string().contains("BackupNotFound"), "{pruned}");
+    copy["spec"]["bootstrap"] = json!({"restore": {"repository": repository, "path": path, "toTime": time}});
+    site.apply(&[&copy]).await?;
+    site.connect("copy").await?;
+    let values = site.values("copy", "order/").await?;
+    ensure!(values == ["early"], "at {time}, the copy has {values:?}");
+    site.delete_namespace().await?;
+    Ok(String::new())
+}

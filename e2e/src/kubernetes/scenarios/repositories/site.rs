@@ -1,0 +1,177 @@
+//! A namespace under the restricted Pod Security Standard, and an S3 server on this machine that outlives it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Context, Result, ensure};
+use quorate_testbed::TestAuthority;
+use quorate_testbed::s3::{ACCESS_KEY, S3Server, SECRET_KEY};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+
+use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
+use crate::poll;
+
+const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
+
+pub struct BackupSite {
+    pub cluster: Cluster,
+    pub s3: S3Server,
+    authority: TestAuthority,
+    /// Where pods reach the server.
+    address: SocketAddr,
+    _relay: JoinSet<()>,
+}
+
+pub fn secret(name: &str, data: Value) -> Value {
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": data})
+}
+
+pub fn credentials(name: &str, secret_key: &str) -> Value {
+    secret(name, json!({"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": format!("{secret_key}\n")}))
+}
+
+impl BackupSite {
+    pub async fn start(suite: &Cluster, name: &str) -> Result<BackupSite> {
+        let mut cluster = Cluster { args: suite.args.clone(), api: suite.api.clone() };
+        cluster.args.namespace = format!("{}-{name}", suite.args.namespace);
+        let authority = TestAuthority::generate();
+        let s3 = S3Server::start_tls(&authority);
+        let listener = TcpListener::bind((host_address(suite).await?, 0)).await?;
+        let address = listener.local_addr()?;
+        let mut tasks = JoinSet::new();
+        tasks.spawn(relay(listener, s3.endpoint().trim_start_matches("https://").parse()?));
+        let site = BackupSite { cluster, s3, authority, address, _relay: tasks };
+        site.delete_namespace().await?;
+        Ok(site)
+    }
+
+    /// The objects of an example, with this site's endpoint.
+    pub fn example<const N: usize>(&self, name: &str) -> Result<[Value; N]> {
+        let yaml = std::fs::read_to_string(self.cluster.args.manifest.with_file_name(name))?;
+        let mut objects =
+            serde_yaml_ng::Deserializer::from_str(&yaml).map(Value::deserialize).collect::<Result<Vec<_>, _>>()?;
+        for object in &mut objects {
+            for pointer in ["/spec/repository", "/spec/backup/repository", "/spec/bootstrap/restore/repository"] {
+                if let Some(repository) = object.pointer_mut(pointer).filter(|found| found["url"].is_string()) {
+                    repository["endpoint"] = json!("https://s3");
+                    repository["caSecretRef"] = json!({"name": "s3-ca"});
+                    repository["timeout"] = json!("10s");
+                }
+            }
+        }
+        objects.try_into().ok().with_context(|| format!("{name} does not have {N} objects"))
+    }
+
+    /// One `kubectl apply` of the namespace, the Secrets, the server's Service and `objects`.
+    pub async fn apply(&self, objects: &[&Value]) -> Result<()> {
+        let namespace = json!({"name": self.cluster.args.namespace, "labels": {POD_SECURITY: "restricted"}});
+        let base = [
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": namespace}),
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s3"}, "spec": {"ports": [{"port": 443}]}}),
+            json!({
+                "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
+                "metadata": {"name": "s3", "labels": {"kubernetes.io/service-name": "s3"}},
+                "addressType": if self.address.is_ipv4() { "IPv4" } else { "IPv6" },
+                "ports": [{"port": self.address.port()}], "endpoints": [{"addresses": [self.address.ip()]}],
+            }),
+            secret("s3-ca", json!({"ca.crt": std::fs::read_to_string(self.authority.ca())?})),
+            secret("backup-key", json!({"encryption.key": "0123456789abcdefghijklmnopqrstuvwxyz\r\n"})),
+            credentials("backup-credentials", SECRET_KEY),
+        ];
+        let items: Vec<&Value> = base.iter().chain(objects.iter().copied()).collect();
+        self.cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await.map(drop)
+    }
+
+    pub async fn delete_namespace(&self) -> Result<()> {
+        // The suite's clients ignore SIGTERM.
+        self.cluster.mine(&["delete", "pods", "-l", "app", "--now"]).await?;
+        self.cluster
+            .kubectl(&["delete", "namespace", &self.cluster.args.namespace, "--ignore-not-found"], None)
+            .await
+            .map(drop)
+    }
+
+    /// Suspends Pod Security while a client of the suite starts.
+    pub async fn admit(&self, start: impl Future<Output = Result<()>>) -> Result<()> {
+        let path = format!("/api/v1/namespaces/{}", self.cluster.args.namespace);
+        let enforce = async |level: &str| {
+            self.cluster.api.merge(&path, &json!({"metadata": {"labels": {POD_SECURITY: level}}})).await
+        };
+        enforce("baseline").await?;
+        start.await?;
+        enforce("restricted").await.map(drop)
+    }
+
+    /// Waits for a cluster, and starts a continuous writer in a pod with the cluster's name.
+    pub async fn connect(&self, name: &str) -> Result<()> {
+        self.reason(&format!("consistentclusters/{name}"), "Ready", "True").await?;
+        let (endpoint, secret) = (format!("https://{name}:2379"), format!("{name}-client-tls"));
+        self.admit(self.cluster.writer_pod(name, &endpoint, Some(&secret), &["--pause-ms=500"])).await
+    }
+
+    pub async fn etcdctl(&self, name: &str, args: &[&str]) -> Result<String> {
+        let endpoints = format!("--endpoints=https://{name}:2379");
+        let command = [&["exec", name, "--", "/etcdctl", &endpoints], args].concat();
+        poll::until("etcdctl to succeed", LIMIT, POLL, async || self.cluster.mine(&command).await).await
+    }
+
+    pub async fn values(&self, name: &str, prefix: &str) -> Result<Vec<String>> {
+        Ok(self
+            .etcdctl(name, &["get", "--prefix", prefix, "--print-value-only"])
+            .await?
+            .lines()
+            .map(str::to_owned)
+            .collect())
+    }
+
+    /// Writes to `orders`, and waits until the schedule's window has the write. Returns its revision.
+    pub async fn archived(&self, schedule: &str, write: &[&str]) -> Result<i64> {
+        let response: Value = serde_json::from_str(&self.etcdctl("orders", &[write, &["-w", "json"]].concat()).await?)?;
+        let revision = response["header"]["revision"].as_i64().context("the response has no revision")?;
+        self.until(schedule, |found| found["status"]["window"]["toRevision"].as_i64() >= Some(revision)).await?;
+        Ok(revision)
+    }
+
+    /// Waits for a custom resource, given as `PLURAL/NAME`, and returns its status.
+    pub async fn until(&self, resource: &str, holds: impl Fn(&Value) -> bool) -> Result<Value> {
+        let path = format!("/apis/quorate.dev/v1alpha1/namespaces/{}/{resource}", self.cluster.args.namespace);
+        poll::until(resource, 2 * LIMIT, POLL, async || {
+            let mut found = self.cluster.api.get(&path).await?;
+            ensure!(holds(&found), "{}", found["status"]);
+            Ok(found["status"].take())
+        })
+        .await
+    }
+
+    /// Waits until a condition of the current generation has `wanted` as its reason or status.
+    pub async fn reason(&self, resource: &str, kind: &str, wanted: &str) -> Result<Value> {
+        let holds = |found: &Value| {
+            let conditions = found["status"]["conditions"].as_array().into_iter().flatten();
+            let mut current =
+                conditions.filter(|c| c["type"] == kind && c["observedGeneration"] == found["metadata"]["generation"]);
+            current.any(|c| c["reason"] == wanted || c["status"] == wanted)
+        };
+        self.until(resource, holds).await.with_context(|| format!("{kind} is not {wanted}"))
+    }
+}
+
+/// This machine's address on the network of the nodes.
+async fn host_address(cluster: &Cluster) -> Result<IpAddr> {
+    let node = cluster.api.get(&format!("/api/v1/nodes/{}", cluster.quiet_node().await?)).await?;
+    let node: IpAddr = text(&node, "/status/addresses/0/address").parse()?;
+    // Connecting a UDP socket selects a route and sends nothing.
+    let socket = std::net::UdpSocket::bind(if node.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    socket.connect((node, 1))?;
+    Ok(socket.local_addr()?.ip())
+}
+
+async fn relay(listener: TcpListener, server: SocketAddr) {
+    let mut connections = JoinSet::new();
+    while let Ok((mut client, _)) = listener.accept().await {
+        connections.spawn(async move {
+            tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await
+        });
+    }
+}
