@@ -8,10 +8,9 @@ use super::BackupProblem;
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(default)]
 pub struct BackupOutput {
-    pub backup: Option<ReportedBackup>,
+    pub backup: Option<BackupOutputEntry>,
     /// One for each cluster of a cut.
-    pub backups: Vec<BackupOutput>,
-    pub cluster: Option<String>,
+    pub backups: Vec<BackupOutputEntry>,
     pub warnings: Vec<String>,
     /// This field and the following ones describe a fetched state.
     pub history: Option<String>,
@@ -22,8 +21,8 @@ pub struct BackupOutput {
 
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(default, rename_all = "camelCase")]
-pub struct ReportedBackup {
-    pub name: String,
+pub struct BackupOutputEntry {
+    pub cluster: Option<String>,
     pub history: String,
     pub revision: i64,
     pub keys: i64,

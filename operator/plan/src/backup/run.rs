@@ -70,7 +70,7 @@ pub fn backup_status(backup: &ConsistentBackup, job: BackupJob, now_ms: u64) -> 
             Some(clusters) => {
                 status.clusters = clusters;
                 let mut sentences = vec![format!("backup {name} is stored and verified")];
-                sentences.extend(output.backups.into_iter().flat_map(|result| result.warnings).chain(output.warnings));
+                sentences.extend(output.warnings);
                 (BackupPhase::Completed, Ok(("Verified", sentences.join("; "))))
             }
             None => {
@@ -107,9 +107,8 @@ pub fn backup_status(backup: &ConsistentBackup, job: BackupJob, now_ms: u64) -> 
 fn verified_clusters(backup: &ConsistentBackup, output: &BackupOutput) -> Option<Vec<BackedUpCluster>> {
     let settings = &backup.spec.settings;
     let of_cluster = |name: &String| {
-        let mut results = output.backups.iter().chain([output]);
-        let result = results.find(|result| result.cluster.as_ref().unwrap_or(&settings.cluster_name) == name)?;
-        let found = result.backup.as_ref().filter(|found| found.verified_at.is_some())?;
+        let mut verified = output.backups.iter().chain(&output.backup).filter(|found| found.verified_at.is_some());
+        let found = verified.find(|found| found.cluster.as_ref().unwrap_or(&settings.cluster_name) == name)?;
         Some(BackedUpCluster {
             name: name.clone(),
             history: found.history.clone(),

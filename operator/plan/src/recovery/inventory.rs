@@ -128,12 +128,11 @@ pub struct CopyContents {
 
 impl CopyContents {
     pub(super) fn of_fetch(outcome: Result<Box<BackupOutput>, BackupProblem>) -> Result<CopyContents, String> {
-        let BackupOutput { backup, history, revision, keys, warnings, empty, .. } =
+        let BackupOutput { history, revision, keys, warnings, empty, .. } =
             *outcome.map_err(|problem| problem.to_string())?;
         if empty {
             return Err(format!("the cluster had no data at revision {revision}"));
         }
-        let history = history.or(backup.map(|backup| backup.history));
         Ok(CopyContents { revision, keys, warnings, history, ..CopyContents::default() })
     }
 }

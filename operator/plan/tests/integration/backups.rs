@@ -170,7 +170,7 @@ fn a_cut_needs_a_verified_backup_of_every_cluster() {
     let mut rig = ScheduleRig::new(json!({"togetherWith": ["ledger"]}));
     rig.starts_after(0);
     assert_eq!(rig.observe(verified()).0, BackupPhase::Failed);
-    let both = ["ledger", "orders"].map(|name| json!({"cluster": name, "backup": {"verifiedAt": START}}));
+    let both = ["ledger", "orders"].map(|name| json!({"cluster": name, "verifiedAt": START}));
     assert_eq!(
         rig.observe(BackupJob::Succeeded(from_value(json!({"backups": both})).unwrap())).0,
         BackupPhase::Completed
