@@ -1,1 +1,0 @@
-//! PostgreSQL as a two-phase commit participant.

@@ -1,0 +1,158 @@
+//! Finishes prepared transactions whose decision does not arrive.
+//!
+//! A coordinator keeps its record until the adapter acknowledges the decision. A prepared transaction without a record
+//! therefore means that one side was restored, and it may have committed. Recovery never presumes an abort.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use futures::future::join_all;
+use quorate_client::{ClientConfig, Connection};
+use quorate_patterns::TransactionId;
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::fate_response::Fate;
+use quorate_proto::quorate::v1::participant_client::ParticipantClient;
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+use crate::config::{AdapterConfig, ClusterAccess};
+use crate::ledger::{Ledger, outcome_name};
+
+const INTERVAL: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than a coordinator waits for votes.
+const WARN_AFTER: Duration = Duration::from_secs(15);
+
+/// What the configured clusters report about one transaction.
+#[derive(Default, Debug)]
+struct OutcomeReports {
+    decisions: Vec<bool>,
+    /// The coordinator's response.
+    fate: Option<Fate>,
+    /// A reachable cluster did not say what it knows.
+    failure: Option<String>,
+}
+
+impl OutcomeReports {
+    fn decision(&self) -> Option<bool> {
+        self.decisions.first().copied().filter(|first| !self.decisions.contains(&!first))
+    }
+
+    fn permit(&self, commit: bool, coordinator_is_gone: bool) -> Result<()> {
+        match (self.decision(), self.fate, &self.failure) {
+            (Some(decided), ..) => ensure!(decided == commit, "a cluster recorded it as {}", outcome_name(decided)),
+            (None, Some(Fate::Undecided), _) => bail!("the coordinator has not decided yet: wait, or abort it there"),
+            (None, _, Some(failure)) => bail!("a cluster is reachable but did not report the outcome: {failure}"),
+            (None, Some(_), None) => {}
+            (None, None, None) => ensure!(
+                coordinator_is_gone,
+                "the coordinator did not respond: list it under clusters, or pass --coordinator-is-gone if it was destroyed"
+            ),
+        }
+        Ok(())
+    }
+
+    async fn collect(clusters: &[Connection], id: TransactionId, identity: pb::ClusterHistory) -> OutcomeReports {
+        let mut reports = OutcomeReports::default();
+        for cluster in clusters {
+            if let Err(error) = reports.ask(cluster, id, identity).await {
+                reports.failure = Some(error.to_string());
+            }
+        }
+        reports
+    }
+
+    async fn ask(&mut self, cluster: &Connection, id: TransactionId, identity: pb::ClusterHistory) -> Result<()> {
+        let mut client = ParticipantClient::new(cluster.clone());
+        // Fate comes first, so that Inspect sees any decision that Fate saw.
+        let request = pb::FateRequest { id: id.to_string(), participant: Some(identity) };
+        match timeout(CALL_TIMEOUT, client.fate(request)).await? {
+            Ok(response) => self.fate = Some(response.get_ref().fate()),
+            Err(status) => ensure!(status.code() == Code::NotFound, "{}", status.message()),
+        }
+        let inspected = timeout(CALL_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await??;
+        self.decisions.extend(inspected.get_ref().commit);
+        Ok(())
+    }
+}
+
+async fn reachable_clusters(config: &AdapterConfig) -> Vec<Connection> {
+    let open = async |cluster: &ClusterAccess| {
+        let (mut endpoints, secret_dir) = (cluster.endpoints.clone(), cluster.secret_dir.clone());
+        // A partitioned member must not be the one that every round asks.
+        fastrand::shuffle(&mut endpoints);
+        let opened = Connection::open(ClientConfig { endpoints, secret_dir, ..ClientConfig::default() }).await;
+        opened.inspect_err(|error| tracing::warn!("cannot ask a cluster for outcomes: {error}")).ok()
+    };
+    join_all(config.clusters.iter().map(open)).await.into_iter().flatten().collect()
+}
+
+pub async fn run(config: &AdapterConfig, ledger: &Ledger) {
+    loop {
+        if let Err(error) = finish_overdue(config, ledger).await {
+            tracing::warn!("cannot list prepared transactions: {error:#}");
+        } else if let Err(error) = ledger.prune().await {
+            tracing::warn!("cannot prune old outcomes: {error}");
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn finish_overdue(config: &AdapterConfig, ledger: &Ledger) -> Result<()> {
+    let mut overdue = ledger.prepared().await?;
+    overdue.retain(|(_, age)| *age >= INTERVAL);
+    if overdue.is_empty() {
+        return Ok(());
+    }
+    let (identity, clusters) = (ledger.identity().await?, reachable_clusters(config).await);
+    for (id, age) in overdue {
+        let reports = OutcomeReports::collect(&clusters, id, identity).await;
+        if let Some(commit) = reports.decision() {
+            match ledger.decide(id, identity, commit).await {
+                Ok(()) => tracing::info!(%id, outcome = outcome_name(commit), "recovered a prepared transaction"),
+                Err(error) => tracing::warn!(%id, "cannot finish a prepared transaction: {error}"),
+            }
+        } else if age >= WARN_AFTER {
+            let cause = reports.failure.as_deref().unwrap_or("no reachable cluster knows the outcome");
+            tracing::warn!(%id, ?age, cause, "a transaction is in doubt; see `quorate-postgres resolve --help`");
+        }
+    }
+    Ok(())
+}
+
+/// Applies an administrator's decision, unless a cluster contradicts it or still could.
+pub async fn resolve(
+    config: &AdapterConfig,
+    ledger: &Ledger,
+    id: TransactionId,
+    commit: bool,
+    coordinator_is_gone: bool,
+) -> Result<()> {
+    let is_prepared = ledger.prepared().await?.iter().any(|(prepared, _)| *prepared == id);
+    ensure!(is_prepared, "transaction {id} is not prepared in this database: see `quorate-postgres list`");
+    let identity = ledger.identity().await?;
+    let reports = OutcomeReports::collect(&reachable_clusters(config).await, id, identity).await;
+    reports.permit(commit, coordinator_is_gone).map_err(|error| error.context(format!("cannot resolve {id}")))?;
+    Ok(ledger.decide(id, identity, commit).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_recorded_and_unanimous_decisions_are_applied() {
+        assert_eq!(OutcomeReports { fate: Some(Fate::Abort), ..Default::default() }.decision(), None);
+        assert_eq!(OutcomeReports { decisions: vec![true, false], ..Default::default() }.decision(), None);
+        assert_eq!(OutcomeReports { decisions: vec![true, true], ..Default::default() }.decision(), Some(true));
+    }
+
+    #[test]
+    fn a_responding_coordinator_cannot_be_declared_gone() {
+        assert!(OutcomeReports { fate: Some(Fate::Undecided), ..Default::default() }.permit(false, true).is_err());
+        assert!(
+            OutcomeReports { failure: Some("no leader".into()), ..Default::default() }.permit(false, true).is_err()
+        );
+        assert!(OutcomeReports::default().permit(false, true).is_ok());
+    }
+}

@@ -1,0 +1,80 @@
+//! `quorate.v1.Participant`: translates between messages and the ledger.
+
+use std::sync::Arc;
+
+use quorate_patterns::TransactionId;
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::participant_server::Participant;
+use tonic::{Request, Response, Status};
+
+use crate::database::AdapterError;
+use crate::ledger::Ledger;
+
+const NO_THREE_PHASE: &str = "the PostgreSQL adapter does not support THREE_PHASE: use TWO_PHASE";
+const NO_COORDINATOR: &str = "the PostgreSQL adapter does not coordinate transactions";
+
+type Reply<T> = Result<Response<T>, Status>;
+
+pub struct PostgresParticipant(pub Arc<Ledger>);
+
+impl From<AdapterError> for Status {
+    fn from(error: AdapterError) -> Status {
+        tracing::warn!("{error}");
+        match error {
+            AdapterError::Unavailable(message) => Status::unavailable(message),
+            AdapterError::Rejected(message) => Status::failed_precondition(message),
+        }
+    }
+}
+
+fn transaction_id(text: &str) -> Result<TransactionId, Status> {
+    text.parse().map_err(|error| Status::invalid_argument(format!("id: {error}")))
+}
+
+fn addressee(to: Option<pb::ClusterHistory>) -> Result<pb::ClusterHistory, Status> {
+    to.ok_or_else(|| Status::invalid_argument("to is required: set it to the response of Identify"))
+}
+
+#[tonic::async_trait]
+impl Participant for PostgresParticipant {
+    async fn identify(&self, _: Request<pb::IdentifyRequest>) -> Reply<pb::ClusterHistory> {
+        Ok(Response::new(self.0.identity().await?))
+    }
+
+    async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Reply<pb::PrepareResponse> {
+        let request = request.into_inner();
+        let (id, to) = (transaction_id(&request.id)?, addressee(request.to)?);
+        let vote = if request.acceptors.is_empty() {
+            self.0.prepare(id, to, &request).await
+        } else {
+            Err(AdapterError::Rejected(NO_THREE_PHASE.to_owned()))
+        };
+        Ok(Response::new(match vote {
+            Ok(reads) => pb::PrepareResponse { yes: true, reads: Some(reads), ..Default::default() },
+            Err(AdapterError::Rejected(reason)) => pb::PrepareResponse { reason, ..Default::default() },
+            Err(error) => return Err(error.into()),
+        }))
+    }
+
+    async fn decide(&self, request: Request<pb::DecideRequest>) -> Reply<pb::DecideResponse> {
+        let request = request.into_inner();
+        self.0.decide(transaction_id(&request.id)?, addressee(request.to)?, request.commit).await?;
+        Ok(Response::new(pb::DecideResponse::default()))
+    }
+
+    async fn inspect(&self, request: Request<pb::InspectRequest>) -> Reply<pb::InspectResponse> {
+        Ok(Response::new(self.0.inspect(transaction_id(&request.get_ref().id)?).await?))
+    }
+
+    async fn agree(&self, _: Request<pb::AgreeRequest>) -> Reply<pb::AgreeResponse> {
+        Err(Status::unimplemented(NO_THREE_PHASE))
+    }
+
+    async fn give_way(&self, _: Request<pb::GiveWayRequest>) -> Reply<pb::GiveWayResponse> {
+        Err(Status::unimplemented(NO_COORDINATOR))
+    }
+
+    async fn fate(&self, _: Request<pb::FateRequest>) -> Reply<pb::FateResponse> {
+        Err(Status::not_found(NO_COORDINATOR))
+    }
+}

@@ -1,0 +1,102 @@
+//! Turns a share into calls of configured statements, and runs them.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use quorate_proto::etcdserverpb::RequestOp;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate::v1::PrepareRequest;
+use serde_json::value::RawValue;
+use tokio_postgres::{Client, Statement};
+
+use crate::config::NamedStatement;
+use crate::database::AdapterError::{self, Rejected};
+use crate::database::DatabaseSession;
+use crate::parameters;
+
+/// The coordinator stores the results of all participants in one log entry.
+const RESULT_BYTES_MAX: usize = 256 << 10;
+const USAGE: &str = "a PostgreSQL share can only call statements: put the name as key and a JSON array as value";
+
+pub struct StatementCall {
+    key: Bytes,
+    name: String,
+    sql: String,
+    rows: Option<u64>,
+    parameters: Vec<Box<RawValue>>,
+}
+
+pub fn calls(
+    known: &BTreeMap<String, NamedStatement>,
+    request: &PrepareRequest,
+) -> Result<Vec<StatementCall>, AdapterError> {
+    let usage = || Rejected(USAGE.to_owned());
+    let share = request.share.as_ref().filter(|share| share.compare.is_empty()).ok_or_else(usage)?;
+    let call = |operation: &RequestOp| {
+        let Some(Request::RequestPut(put)) = &operation.request else { return Err(usage()) };
+        let key = String::from_utf8_lossy(&put.key);
+        let name = key.split_once('#').map_or(&*key, |(name, _)| name);
+        let invalid = |why: String| Rejected(why).in_statement(name);
+        let statement = known.get(name).ok_or_else(|| invalid("not in the adapter's configuration".to_owned()))?;
+        let parameters = serde_json::from_slice(if put.value.is_empty() { b"[]" } else { &put.value })
+            .map_err(|error| invalid(format!("the parameters must be a JSON array: {error}")))?;
+        let (sql, rows) = (statement.sql.clone(), statement.rows);
+        Ok(StatementCall { key: put.key.clone(), name: name.to_owned(), sql, rows, parameters })
+    };
+    share.operations.iter().map(call).collect()
+}
+
+/// Parses one query or data change. If it returns rows, the result returns each of them as one JSON text.
+pub async fn parse(client: &Client, sql: &str) -> Result<Statement, AdapterError> {
+    let sql = sql.trim_end().trim_end_matches(';');
+    let plain = client.prepare(sql).await?;
+    // The grammar of PREPARE excludes COMMIT and the other commands that could escape the transaction.
+    client.prepare(&format!("PREPARE probe AS {sql}")).await.map_err(|error| match error.into() {
+        Rejected(_) => Rejected("use one SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES command".to_owned()),
+        other => other,
+    })?;
+    if plain.columns().is_empty() {
+        return Ok(plain);
+    }
+    let as_json = format!("WITH quorate_row AS ({sql}\n) SELECT to_json(quorate_row.*)::text FROM quorate_row");
+    Ok(client.prepare(&as_json).await?)
+}
+
+/// Runs the calls in order and stops at the first failure.
+pub async fn execute(session: &mut DatabaseSession, calls: &[StatementCall]) -> Result<Vec<KeyValue>, AdapterError> {
+    let (mut results, mut budget) = (Vec::new(), RESULT_BYTES_MAX);
+    for call in calls {
+        let rows = call.run(session, &mut budget).await.map_err(|error| error.in_statement(&call.name))?;
+        results.extend(rows.map(|json| KeyValue { key: call.key.clone(), value: json.into(), ..Default::default() }));
+    }
+    Ok(results)
+}
+
+impl StatementCall {
+    async fn run(&self, session: &mut DatabaseSession, budget: &mut usize) -> Result<Option<String>, AdapterError> {
+        if !session.parsed.contains_key(&self.name) {
+            session.parsed.insert(self.name.clone(), parse(&session.client, &self.sql).await?);
+        }
+        let statement = &session.parsed[&self.name];
+        let returns_rows = !statement.columns().is_empty();
+        let parameters = parameters::bind(&self.parameters, statement.params()).map_err(Rejected)?;
+        let mut stream = pin!(session.client.query_raw(statement, parameters).await?);
+        let mut rows = Vec::new();
+        while let Some(row) = stream.try_next().await? {
+            if returns_rows {
+                let json: String = row.try_get(0)?;
+                let too_large = || Rejected(format!("the results exceed {RESULT_BYTES_MAX} bytes: return fewer rows"));
+                *budget = budget.checked_sub(json.len() + 1).ok_or_else(too_large)?;
+                rows.push(json);
+            }
+        }
+        let count = stream.rows_affected().unwrap_or_default();
+        match self.rows {
+            Some(expected) if expected != count => Err(Rejected(format!("affected {count} rows, expected {expected}"))),
+            _ => Ok(returns_rows.then(|| format!("[{}]", rows.join(",")))),
+        }
+    }
+}

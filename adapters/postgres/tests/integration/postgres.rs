@@ -1,0 +1,133 @@
+//! A private PostgreSQL server, installed with apt if it is missing.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::LazyLock;
+
+use quorate_testbed::{free_port, wait_for};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+use tempfile::TempDir;
+
+/// PostgreSQL refuses to run as root.
+const NOBODY: u32 = 65534;
+
+static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
+    installed().unwrap_or_else(|| {
+        let sudo = if geteuid().is_root() { "" } else { "sudo -n" };
+        let apt = format!("{sudo} env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=300");
+        let script = format!("{apt} update && {apt} install -y --no-install-recommends postgresql");
+        output(Command::new("sh").args(["-c", &script])).expect("PostgreSQL can be installed");
+        installed().expect("the package postgresql provides initdb")
+    })
+});
+
+fn installed() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").ok()?.flatten();
+    versions.map(|version| version.path().join("bin")).filter(|dir| dir.join("initdb").exists()).max()
+}
+
+/// Standard output on success, and standard error on failure.
+pub fn output(command: &mut Command) -> Result<String, String> {
+    let output = command.output().unwrap();
+    let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+fn give_to_server(path: &Path) {
+    if geteuid().is_root() {
+        chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
+    }
+}
+
+pub struct Postgres {
+    pub port: u16,
+    dir: TempDir,
+    server: Option<Child>,
+}
+
+impl Postgres {
+    pub fn create() -> Postgres {
+        let mut postgres = Postgres { port: free_port(), dir: tempfile::tempdir_in("/tmp").unwrap(), server: None };
+        give_to_server(postgres.dir.path());
+        let flags = ["-D", "data", "-U", "admin", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"];
+        output(postgres.command("initdb").args(flags)).unwrap();
+        // The tests kill processes, not the machine, so the page cache survives.
+        let settings = "max_prepared_transactions = 32\nshared_buffers = 8MB\nfsync = off\n\
+            listen_addresses = '127.0.0.1'\ndynamic_shared_memory_type = mmap\n";
+        postgres.write("postgresql.conf", settings);
+        postgres.start();
+        postgres
+    }
+
+    fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(PROGRAMS.join(program));
+        command.current_dir(&self.dir).env_clear().env("PGPORT", self.port.to_string());
+        if geteuid().is_root() {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command
+    }
+
+    /// Writes a file in the data directory.
+    pub fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+        let path = self.dir.path().join("data").join(name);
+        fs::write(&path, content).unwrap();
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
+        give_to_server(&path);
+    }
+
+    fn start(&mut self) {
+        wait_for("PostgreSQL to start", || {
+            // It exits if a killed backend still has the shared memory.
+            if self.server.as_mut().is_none_or(|server| server.try_wait().unwrap().is_some()) {
+                let mut command = self.command("postgres");
+                command.args(["-D", "data", "-k"]).arg(self.dir.path());
+                self.server = Some(command.stderr(File::create(self.dir.path().join("log")).unwrap()).spawn().unwrap());
+            }
+            self.try_sql("postgres", "SELECT 1").ok()
+        });
+    }
+
+    /// Sends SIGKILL to the server and its backends, and starts it again.
+    pub fn crash(&mut self) {
+        let backends = self.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
+        let mut server = self.server.take().unwrap();
+        // While the server is stopped it cannot reap its children, so their IDs stay reserved.
+        kill_process(Pid::from_child(&server), Signal::STOP).unwrap();
+        for pid in backends.lines() {
+            let _ = kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL);
+        }
+        server.kill().unwrap();
+        server.wait().unwrap();
+        self.start();
+    }
+
+    pub fn try_sql(&self, database: &str, sql: &str) -> Result<String, String> {
+        output(
+            self.command("psql").args(["-XAtq", "-U", "admin", "-d", database, "-c", sql, "-h"]).arg(self.dir.path()),
+        )
+    }
+
+    pub fn sql(&self, sql: &str) -> String {
+        self.try_sql("postgres", sql).unwrap()
+    }
+
+    pub fn prepared(&self) -> usize {
+        self.sql("SELECT count(*) FROM pg_prepared_xacts").parse().unwrap()
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        if let Some(mut server) = self.server.take() {
+            let _ = kill_process(Pid::from_child(&server), Signal::QUIT);
+            let _ = server.wait();
+        }
+        if std::thread::panicking() {
+            eprintln!("{}", fs::read_to_string(self.dir.path().join("log")).unwrap_or_default());
+        }
+    }
+}

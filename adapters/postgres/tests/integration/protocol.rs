@@ -1,0 +1,111 @@
+//! The participant contract, with the test as coordinator.
+
+use quorate_proto::quorate::v1 as pb;
+use quorate_proto::quorate::v1::inspect_response::ShareState;
+use quorate_testbed::wait_for;
+use tonic::{Code, Status};
+
+use crate::relay::Step;
+use crate::shop::{Shop, assert_contains, share};
+
+fn request(shop: &Shop, number: u64) -> pb::PrepareRequest {
+    let to = Some(shop.call(shop.participant().identify(pb::IdentifyRequest {})).unwrap());
+    let share = Some(share("billing", &[("charge", r#"["alice",1]"#)]));
+    pb::PrepareRequest { id: format!("1f.1.{number}"), to, share, ..Default::default() }
+}
+
+fn prepare(shop: &Shop, number: u64) -> pb::PrepareResponse {
+    shop.call(shop.participant().prepare(request(shop, number))).unwrap()
+}
+
+fn decide(shop: &Shop, number: u64, commit: bool) -> Result<pb::DecideResponse, Status> {
+    let pb::PrepareRequest { id, to, .. } = request(shop, number);
+    shop.call(shop.participant().decide(pb::DecideRequest { id, to, commit }))
+}
+
+fn inspect(shop: &Shop, number: u64) -> (ShareState, Option<bool>) {
+    let report = shop.call(shop.participant().inspect(pb::InspectRequest { id: request(shop, number).id })).unwrap();
+    (report.share(), report.commit)
+}
+
+#[test]
+fn repeated_late_and_contradictory_messages_change_nothing() {
+    let mut shop = Shop::open();
+    assert_eq!(inspect(&shop, 1), (ShareState::Absent, None));
+    let vote = prepare(&shop, 1);
+    assert_eq!(vote.reads.as_ref().unwrap().kvs[0].value, r#"[{"balance":99}]"#);
+    shop.restart_adapter();
+    assert_eq!(prepare(&shop, 1), vote);
+    assert_eq!(inspect(&shop, 1), (ShareState::Prepared, None));
+    decide(&shop, 1, true).unwrap();
+    decide(&shop, 1, true).unwrap();
+    assert_eq!(inspect(&shop, 1), (ShareState::Ended, Some(true)));
+    assert_contains(&prepare(&shop, 1).reason, "already ended");
+    assert_contains(decide(&shop, 1, false).unwrap_err().message(), "it is committed");
+
+    decide(&shop, 2, false).unwrap();
+    shop.postgres.crash();
+    assert_contains(&prepare(&shop, 2).reason, "already ended");
+    assert_contains(decide(&shop, 2, true).unwrap_err().message(), "it is aborted");
+
+    assert!(prepare(&shop, 3).yes);
+    shop.postgres.sql(&format!("ROLLBACK PREPARED '{}'", shop.postgres.sql("SELECT gid FROM pg_prepared_xacts")));
+    assert_contains(decide(&shop, 3, true).unwrap_err().message(), "rolled back manually");
+
+    let other = pb::ClusterHistory { cluster_id: 7, incarnation: 1 };
+    for (request, reason) in [
+        (pb::PrepareRequest { to: Some(other), ..request(&shop, 4) }, "is for participant 7"),
+        (pb::PrepareRequest { acceptors: vec![other; 3], ..request(&shop, 4) }, "does not support THREE_PHASE"),
+    ] {
+        assert_contains(&shop.call(shop.participant().prepare(request)).unwrap().reason, reason);
+    }
+
+    shop.postgres.sql("UPDATE quorate.outcomes SET recorded_at = now() - interval '8 days'");
+    shop.restart_adapter();
+    wait_for("pruning", || (inspect(&shop, 1) == (ShareState::Ended, None)).then_some(()));
+    assert_contains(&prepare(&shop, 1).reason, "already ended");
+    assert_eq!(shop.postgres.sql("SELECT balance, (SELECT count(*) FROM quorate.votes) FROM accounts"), "99|0");
+    assert_eq!(shop.postgres.prepared(), 0);
+}
+
+#[test]
+fn an_abort_waits_for_the_prepare_of_a_dead_adapter() {
+    let mut shop = Shop::open();
+    let (mut participant, request) = (shop.participant(), request(&shop, 1));
+    let delayed = shop.relay.pause_at(Step::Before("PREPARE TRANSACTION"), || {
+        shop.runtime.spawn(async move { participant.prepare(request).await });
+    });
+    shop.restart_adapter();
+    assert_eq!(decide(&shop, 1, false).unwrap_err().code(), Code::Unavailable);
+    drop(delayed);
+    wait_for("the abort", || decide(&shop, 1, false).ok());
+    assert_eq!(shop.postgres.prepared(), 0);
+}
+
+#[test]
+fn lock_waits_end_and_do_not_block_decisions() {
+    let mut shop = Shop::open();
+    assert!(prepare(&shop, 1).yes);
+    assert_contains(&prepare(&shop, 2).reason, "lock timeout");
+
+    shop.config["database"]["connections"] = 1.into();
+    shop.config["database"]["lockTimeout"] = "8s".into();
+    shop.config["database"]["statementTimeout"] = "8s".into();
+    shop.restart_adapter();
+    let (mut participant, request) = (shop.participant(), request(&shop, 3));
+    let waiter = shop.runtime.spawn(async move { participant.prepare(request).await });
+    wait_for("a waiter", || {
+        (shop.postgres.sql("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1").then_some(())
+    });
+    decide(&shop, 1, true).unwrap();
+    assert!(shop.runtime.block_on(waiter).unwrap().unwrap().get_ref().yes);
+
+    // A second database of the same server can take part in the same transaction.
+    shop.postgres.sql("CREATE DATABASE second OWNER shop");
+    shop.config["database"]["url"] = format!("postgres://shop@127.0.0.1:{}/second", shop.postgres.port).into();
+    shop.config["statements"] = serde_json::json!({"charge": {"sql": "SELECT $1::text, $2::int"}});
+    shop.restart_adapter();
+    assert_eq!(shop.run(&["list"]).unwrap(), "");
+    assert!(prepare(&shop, 3).yes);
+    assert_eq!(shop.postgres.prepared(), 2);
+}

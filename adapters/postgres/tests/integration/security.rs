@@ -1,0 +1,50 @@
+//! TLS and authentication on both sides of the adapter.
+
+use std::fs;
+
+use quorate_client::Pem;
+use quorate_testbed::{TestAuthority, Testbed, wait_for};
+use serde_json::json;
+
+use crate::shop::{Shop, assert_contains, sale};
+
+#[test]
+fn both_sides_are_verified() {
+    let (authority, stranger) = (TestAuthority::generate(), TestAuthority::generate());
+    let (own, database) = (authority.issue("adapter"), authority.issue("database"));
+    let mut shop = Shop::without_adapter(Testbed::start_tls(1, &authority, &[]));
+    [shop.client.ca, shop.client.cert, shop.client.key] =
+        [authority.ca(), own.cert.clone(), own.key.clone()].map(|path| Some(Pem::File(path)));
+    shop.set("participant/billing", &format!("https://{}", shop.address));
+
+    shop.config["database"]["tls"] = json!({"ca": stranger.ca(), "cert": own.cert, "key": own.key});
+    assert_contains(&shop.run(&["check"]).unwrap_err(), "server does not support TLS");
+    for (name, path) in [("server.crt", database.cert), ("server.key", database.key), ("ca.crt", authority.ca())] {
+        shop.postgres.write(name, fs::read(path).unwrap());
+    }
+    shop.postgres.write("postgresql.auto.conf", "ssl = on\nssl_ca_file = 'ca.crt'\n");
+    shop.postgres.write("pg_hba.conf", "local all all trust\nhostssl all all all scram-sha-256 clientcert=verify-ca\n");
+    shop.postgres.crash();
+    assert_contains(&shop.run(&["check"]).unwrap_err(), "invalid peer certificate");
+    shop.config["database"]["tls"]["ca"] = json!(authority.ca());
+    shop.config["database"]["passwordFile"] = "password".into();
+    fs::write(shop.cluster.dir().join("password"), "wrong").unwrap();
+    assert_contains(&shop.run(&["check"]).unwrap_err(), "password authentication failed");
+    fs::write(shop.cluster.dir().join("password"), "\u{feff}pass word\r\n").unwrap();
+
+    let trusted = shop.cluster.dir().join("trusted.pem");
+    fs::copy(stranger.ca(), &trusted).unwrap();
+    shop.config["tls"] = json!({"ca": trusted, "cert": own.cert, "key": own.key, "allowedNames": ["other"]});
+    shop.restart_adapter();
+    shop.execute(sale("apple")).unwrap_err();
+    wait_for("a rejected certificate", || shop.adapter_log().contains("invalid peer certificate").then_some(()));
+    // The new CA applies without a restart.
+    fs::copy(authority.ca(), &trusted).unwrap();
+    let is_refused_by_name = || shop.execute(sale("apple")).unwrap_err().message().contains("tls.allowedNames");
+    wait_for("a rejected name", || is_refused_by_name().then_some(()));
+
+    shop.config["tls"]["allowedNames"] = json!(["server"]);
+    shop.restart_adapter();
+    wait_for("a sale", || shop.execute(sale("pear")).ok());
+    assert_eq!(shop.settled_sales(), ["pear"]);
+}
