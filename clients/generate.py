@@ -1,0 +1,99 @@
+"""Generate the Go and Python message types from node/proto, or check that they are current.
+
+Protobuf runtimes have one registry per process. Types that etcd packages also define are therefore generated under
+private file and package names, which does not change the wire format.
+"""
+
+import argparse
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+CLIENTS = Path(__file__).resolve().parent
+PROTO = CLIENTS.parent / "node/proto/proto"
+SOURCES = {
+    "mvcc": "etcd/mvccpb/kv.proto",
+    "authpb": "etcd/authpb/auth.proto",
+    **{name: f"etcd/etcdserverpb/{name}.proto" for name in ("header", "kv", "watch", "lease", "auth")},
+    "lock": "etcd/v3lockpb/lock.proto",
+    "election": "etcd/v3electionpb/election.proto",
+    "register": "quorate/v1/register.proto",
+    "transactions": "quorate/v1/transactions.proto",
+}
+GO_MODULE = "quorate.dev/client"
+GO_PACKAGES = {
+    "lock": "internal/lockpb",
+    "election": "internal/lockpb",
+    "register": "quoratepb",
+    "transactions": "quoratepb",
+}
+
+
+def write(path: Path, text: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text, encoding="utf-8")
+
+
+def private_copy(source: Path) -> str:
+    text = re.sub(r"//.*", "", source.read_text(encoding="utf-8"))
+    return re.sub(r"^package ", "package quorate.client.", text, flags=re.MULTILINE)
+
+
+def protoc(*args: str) -> None:
+    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *args], check=True)
+
+
+def generate_python(work: Path, out: Path) -> None:
+    for name, source in SOURCES.items():
+        text = private_copy(PROTO / source)
+        for imported, path in SOURCES.items():
+            text = text.replace(f'"{path}"', f'"quorate/_proto/{imported}.proto"')
+        write(work / f"quorate/_proto/{name}.proto", text)
+    out.mkdir(parents=True)
+    protoc(f"-I{work}", f"--python_out={out}", f"--pyi_out={out}", *(f"quorate/_proto/{n}.proto" for n in SOURCES))
+
+
+def generate_go(work: Path, out: Path) -> None:
+    plugin = work / "protoc-gen-go"
+    build = ["go", "build", "-o", str(plugin), "google.golang.org/protobuf/cmd/protoc-gen-go"]
+    subprocess.run(build, cwd=CLIENTS / "go", check=True)
+    args = [f"--plugin={plugin}", f"--go_out={out}", f"--go_opt=module={GO_MODULE}"]
+    for name, path in SOURCES.items():
+        if name in GO_PACKAGES:
+            copy = f"quorate/client/{name}.proto"
+            write(work / copy, private_copy(PROTO / path))
+            args += [f"--go_opt=M{copy}={GO_MODULE}/{GO_PACKAGES[name]}", copy]
+        else:
+            args.append(f"--go_opt=M{path}=go.etcd.io/etcd/api/v3/{Path(path).parent.name}")
+    out.mkdir(parents=True)
+    protoc(f"-I{work}", f"-I{PROTO}", *args)
+
+
+def generated_files(root: Path) -> dict[Path, str]:
+    paths = [*root.glob("go/**/*.pb.go"), *root.glob("python/src/quorate/_proto/*_pb2.py*")]
+    return {path.relative_to(root): path.read_text(encoding="utf-8") for path in paths}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--check", action="store_true", help="change nothing, and fail if a file is out of date")
+    check = parser.parse_args().check
+    with tempfile.TemporaryDirectory() as directory:
+        work = Path(directory)
+        generate_python(work, work / "out/python/src")
+        generate_go(work, work / "out/go")
+        fresh, present = generated_files(work / "out"), generated_files(CLIENTS)
+    stale = sorted(path for path in fresh | present if fresh.get(path) != present.get(path))
+    if check and stale:
+        sys.exit(f"out of date: {', '.join(map(str, stale))}; run `UPDATE=1 cargo xtask e2e clients`")
+    for path in stale:
+        if path in fresh:
+            write(CLIENTS / path, fresh[path])
+        else:
+            (CLIENTS / path).unlink()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,201 @@
+package quorate
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"quorate.dev/client/quoratepb"
+)
+
+// requireLeader makes a partitioned member fail a call at once.
+var requireLeader = []string{"hasleader", "true"}
+
+// channel is what etcd's client sends its calls through. It adds Quorate's headers, and retries where that is safe.
+type channel struct {
+	*Client
+	lock *Lock // Fences the writes, if not nil.
+}
+
+// call is one unary RPC.
+type call struct {
+	method         string
+	request, reply any
+	headers        []string
+	options        []grpc.CallOption
+	trailer        metadata.MD
+}
+
+func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...string) *Error {
+	headers = slices.Concat(rpc.headers, headers)
+	for i := 0; i < len(headers); i += 2 {
+		if strings.ContainsFunc(headers[i+1], func(r rune) bool { return r < ' ' || r > '~' }) {
+			return notApplied(ErrInvalidArgument, "%s is %q: use printable ASCII characters", headers[i], headers[i+1])
+		}
+	}
+	options := append(slices.Clip(rpc.options), grpc.Trailer(&rpc.trailer))
+	err := c.conn.retry(ctx, s, func(r route) error {
+		rpc.trailer = nil
+		err := r.Invoke(r.context(ctx, headers...), rpc.method, rpc.request, rpc.reply, options...)
+		return withTrailer(err, rpc.trailer)
+	})
+	if err == nil || err.Outcome == Applied {
+		c.seen.advance(first(rpc.trailer, "quorate-session"))
+	}
+	return err
+}
+
+func (c *Client) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+	if _, ok := ctx.Deadline(); ok {
+		return ctx, func() {}
+	}
+	return context.WithTimeout(ctx, c.conn.config.Timeout)
+}
+
+func (c channel) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
+	ctx, cancel := c.withTimeout(ctx)
+	defer cancel()
+	err := c.dispatch(ctx, &call{method: method, request: request, reply: reply, options: options})
+	if err == nil {
+		return nil
+	}
+	if c.lock != nil && (err.Is(ErrLockLost) || err.Is(ErrRestored)) {
+		c.lock.lease.end(err)
+	}
+	return err
+}
+
+func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
+	switch request := rpc.request.(type) {
+	case *pb.RangeRequest:
+		return c.read(ctx, rpc, request.Serializable)
+	case *pb.TxnRequest:
+		if c.lock == nil && !anyOp(request, isWrite) {
+			return c.read(ctx, rpc, anyOp(request, isSerializable))
+		}
+		return c.write(ctx, rpc)
+	case *pb.PutRequest, *pb.DeleteRangeRequest:
+		return c.write(ctx, rpc)
+	case *quoratepb.ExecuteRequest:
+		// Members reject a replication policy here, which is better than ignoring it.
+		rpc.headers = c.writeHeaders(ctx)
+		if request.ClientId != "" {
+			return c.send(ctx, repeatable, rpc)
+		}
+	case *pb.LeaseGrantRequest:
+		if request.ID == 0 { // A surplus lease is empty and expires.
+			return c.send(ctx, repeatable, rpc, requireLeader...)
+		}
+	case *pb.LeaseRevokeRequest:
+		if err := c.send(ctx, repeatable, rpc, requireLeader...); err == nil || !err.Is(ErrLeaseNotFound) || err.Outcome != Unknown {
+			return err
+		}
+		return nil // An earlier attempt revoked it.
+	case *quoratepb.ReadRegisterRequest, *quoratepb.GetTransactionRequest,
+		*pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest, *pb.MemberListRequest:
+		return c.send(ctx, readOnly, rpc)
+	}
+	return c.send(ctx, unrepeatable, rpc)
+}
+
+func (c channel) readHeaders(ctx context.Context, isWeak bool) (headers []string, token string) {
+	if level, ok := ctx.Value(consistencyKey{}).(Consistency); ok {
+		headers, isWeak = []string{"quorate-consistency", string(level)}, level != Linearizable
+	}
+	if !isWeak {
+		return append(headers, requireLeader...), ""
+	}
+	if token = c.SessionToken(); token != "" {
+		headers = append(headers, "quorate-session", token)
+	}
+	return headers, token
+}
+
+func (c channel) read(ctx context.Context, rpc *call, isWeak bool) *Error {
+	headers, token := c.readHeaders(ctx, isWeak)
+	err := c.send(ctx, readOnly, rpc, headers...)
+	if err != nil && err.Is(ErrRestored) {
+		c.seen.forget(token)
+	}
+	return err
+}
+
+func (c channel) writeHeaders(ctx context.Context) []string {
+	headers := requireLeader
+	if replication, ok := ctx.Value(replicationKey{}).(Replication); ok {
+		headers = slices.Concat(headers, replication.headers())
+	}
+	if c.lock != nil {
+		headers = slices.Concat(headers, []string{"quorate-fence", c.lock.fence})
+	}
+	return headers
+}
+
+func (c channel) write(ctx context.Context, rpc *call) *Error {
+	rpc.headers = c.writeHeaders(ctx)
+	err := c.writeOnce(ctx, rpc)
+	if receipt, ok := ctx.Value(receiptKey{}).(*Receipt); ok {
+		*receipt = Receipt{first(rpc.trailer, "quorate-acked"), first(rpc.trailer, "quorate-degraded")}
+	}
+	return err
+}
+
+func (c channel) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
+	var headers []string
+	if method == pb.KV_RangeStream_FullMethodName {
+		headers, _ = c.readHeaders(ctx, false)
+	}
+	opening, cancel := c.withTimeout(ctx)
+	defer cancel()
+	result := &reportingStream{ctx: ctx, conn: c.conn}
+	if err := c.conn.retry(opening, readOnly, func(r route) (err error) {
+		result.route = r
+		result.ClientStream, err = r.NewStream(r.context(ctx, headers...), desc, method, options...)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	return result, nil
+}
+
+// reportingStream makes the stream that replaces it use another member or a new login.
+type reportingStream struct {
+	grpc.ClientStream
+	ctx   context.Context
+	conn  *connection
+	route route
+}
+
+func (s *reportingStream) RecvMsg(message any) error {
+	err := s.ClientStream.RecvMsg(message)
+	if err == nil || err == io.EOF || hasEnded(s.ctx) {
+		return err
+	}
+	s.conn.report(s.route, classify(err))
+	return err
+}
+
+func isWrite(op *pb.RequestOp) bool { return op.GetRequestRange() == nil }
+
+func isSerializable(op *pb.RequestOp) bool { return op.GetRequestRange().GetSerializable() }
+
+func anyOp(txn *pb.TxnRequest, matches func(*pb.RequestOp) bool) bool {
+	return slices.ContainsFunc(slices.Concat(txn.Success, txn.Failure), func(op *pb.RequestOp) bool {
+		if nested := op.GetRequestTxn(); nested != nil {
+			return anyOp(nested, matches)
+		}
+		return matches(op)
+	})
+}
+
+func first(md metadata.MD, name string) string {
+	if values := md[name]; len(values) > 0 {
+		return values[0]
+	}
+	return ""
+}

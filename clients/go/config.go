@@ -1,0 +1,162 @@
+package quorate
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Config says how to reach a cluster. Fields that are set override the Secret.
+// If neither Endpoints nor SecretDir is set, they default to $QUORATE_ENDPOINTS and $QUORATE_SECRET_DIR.
+type Config struct {
+	// Endpoints are URLs or HOST:PORT pairs. The latter use TLS if there is a CA or client certificate.
+	Endpoints []string
+	// SecretDir may contain the files endpoints, ca.crt, tls.crt, tls.key, username and password.
+	SecretDir string
+	// CAFile, CertFile and KeyFile are PEM files. Like the Secret, they are reloaded when they change.
+	CAFile, CertFile, KeyFile string
+	// ServerName is the name to expect in server certificates, instead of the endpoint's host.
+	ServerName         string
+	Username, Password string
+	// Timeout limits calls whose context has no deadline, except waits for locks and events. The default is 30 s.
+	Timeout time.Duration
+}
+
+// secret is a Config with the contents of its files.
+type secret struct{ endpoints, ca, cert, key, username, password string }
+
+type endpoint struct {
+	address string
+	secure  bool
+}
+
+// settings is a validated secret.
+type settings struct {
+	secret
+	members []endpoint
+	tls     *tls.Config
+}
+
+func (c *Config) readSecret() (secret, error) {
+	var failure error
+	if c.SecretDir != "" {
+		_, failure = os.ReadDir(c.SecretDir)
+	}
+	read := func(explicit, name string) string {
+		if explicit == "" && c.SecretDir == "" {
+			return ""
+		}
+		data, err := os.ReadFile(cmp.Or(explicit, filepath.Join(c.SecretDir, name)))
+		text := strings.TrimRight(strings.ReplaceAll(string(data), "\ufeff", ""), "\r\n")
+		if strings.Contains(text, "\x00") {
+			err = fmt.Errorf("%s is not text: save it as UTF-8", cmp.Or(explicit, name))
+		} else if err == nil && explicit != "" && text == "" {
+			err = fmt.Errorf("%s is empty", explicit)
+		}
+		if explicit != "" || !errors.Is(err, fs.ErrNotExist) {
+			failure = cmp.Or(failure, err)
+		}
+		return text
+	}
+	found := secret{
+		endpoints: cmp.Or(strings.Join(c.Endpoints, ","), read("", "endpoints")),
+		ca:        read(c.CAFile, "ca.crt"),
+		cert:      read(c.CertFile, "tls.crt"),
+		key:       read(c.KeyFile, "tls.key"),
+		username:  cmp.Or(c.Username, read("", "username")),
+		password:  cmp.Or(c.Password, read("", "password")),
+	}
+	return found, failure
+}
+
+// load returns current if no file has changed.
+func (c *Config) load(current *settings) (*settings, error) {
+	var previous secret
+	for {
+		found, err := c.readSecret()
+		switch {
+		case err != nil:
+			return nil, err
+		case current != nil && found == current.secret:
+			return current, nil
+		case found == previous: // Two equal reads cannot mix the files of two versions.
+			return found.validate(c.ServerName)
+		}
+		previous = found
+	}
+}
+
+func (s secret) validate(serverName string) (*settings, error) {
+	result := &settings{secret: s, tls: &tls.Config{ServerName: serverName}}
+	for _, text := range strings.Fields(strings.ReplaceAll(s.endpoints, ",", " ")) {
+		member, err := parseEndpoint(text, s.ca != "" || s.cert != "")
+		if err != nil {
+			return nil, err
+		}
+		result.members = append(result.members, member)
+	}
+	switch {
+	case len(result.members) == 0:
+		return nil, errors.New("no endpoints: set Endpoints, or a SecretDir with the file endpoints")
+	case (s.username == "") != (s.password == ""):
+		return nil, errors.New("set both username and password, or neither")
+	case (s.cert == "") != (s.key == ""):
+		return nil, errors.New("set both tls.crt (CertFile) and tls.key (KeyFile), or neither")
+	}
+	if s.ca != "" {
+		result.tls.RootCAs = x509.NewCertPool()
+		if !result.tls.RootCAs.AppendCertsFromPEM(normalizePEM(s.ca)) {
+			return nil, errors.New("ca.crt (CAFile) contains no PEM certificate")
+		}
+	}
+	if s.cert != "" {
+		pair, err := tls.X509KeyPair(normalizePEM(s.cert), normalizePEM(s.key))
+		if err != nil {
+			return nil, fmt.Errorf("tls.crt (CertFile) and tls.key (KeyFile) are not a usable pair: %w", err)
+		}
+		result.tls.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	}
+	return result, nil
+}
+
+// normalizePEM removes indentation and separates files that were concatenated without a newline.
+func normalizePEM(text string) (pem []byte) {
+	for line := range strings.Lines(strings.NewReplacer("----------", "-----\n-----", "\r", "\n").Replace(text)) {
+		if line = strings.TrimSpace(line); line != "" {
+			pem = fmt.Appendln(pem, line)
+		}
+	}
+	return pem
+}
+
+func parseEndpoint(text string, secure bool) (endpoint, error) {
+	if strings.Contains(text, "@") {
+		return endpoint{}, errors.New("an endpoint contains credentials: set Username and Password instead")
+	}
+	invalid := fmt.Errorf("invalid endpoint %q: write HOST:PORT, http://HOST:PORT or https://HOST:PORT", text)
+	if scheme, rest, found := strings.Cut(strings.ToLower(text), "://"); found {
+		if scheme != "http" && scheme != "https" {
+			return endpoint{}, invalid
+		}
+		text, secure = rest, scheme == "https"
+	}
+	parsed, err := url.Parse("http://" + text)
+	if err != nil || parsed.Hostname() == "" || parsed.RequestURI() != "/" {
+		return endpoint{}, invalid
+	}
+	port := cmp.Or(parsed.Port(), "2379")
+	if number, err := strconv.ParseUint(port, 10, 16); err != nil || number == 0 {
+		return endpoint{}, invalid
+	}
+	return endpoint{net.JoinHostPort(parsed.Hostname(), port), secure}, nil
+}

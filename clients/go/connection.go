@@ -1,0 +1,190 @@
+package quorate
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/metadata"
+)
+
+const (
+	// gRPC's own keepalive interval cannot be shorter than ten seconds.
+	pingInterval = time.Second
+	pingTimeout  = 3 * time.Second
+	// drainTime is how long calls may continue on a link that was replaced.
+	drainTime = 3 * time.Second
+	// minLinkAge limits the rate of new connections during an election.
+	minLinkAge = 100 * time.Millisecond
+)
+
+// connection keeps a link to a responsive member, and a login, with the current credentials.
+type connection struct {
+	ctx          context.Context // Ends when the client is closed.
+	config       Config
+	settings     atomic.Pointer[settings]
+	link         atomic.Pointer[link]
+	login        atomic.Pointer[login]
+	hasConnected atomic.Bool
+
+	mu      sync.Mutex
+	pending *repair
+	next    int // The member to dial first. Only the running repair uses it.
+}
+
+type login struct {
+	settings *settings
+	token    string
+}
+
+// route is what one attempt is sent with.
+type route struct {
+	*link
+	login *login
+}
+
+// repair is one attempt to connect and log in. It is shared, and continues if its callers give up.
+type repair struct {
+	done  chan struct{}
+	route route
+	err   *Error
+}
+
+func (r route) context(ctx context.Context, headers ...string) context.Context {
+	if r.login.token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "token", r.login.token)
+	}
+	return metadata.AppendToOutgoingContext(ctx, headers...)
+}
+
+func (c *connection) isUsable(l *link) bool {
+	return l != nil && l.settings == c.settings.Load() && l.GetState() == connectivity.Ready
+}
+
+func (c *connection) route(ctx context.Context) (route, *Error) {
+	if c.ctx.Err() != nil {
+		return route{}, notApplied(ErrConfiguration, "the client is closed")
+	}
+	if r := (route{c.link.Load(), c.login.Load()}); c.isUsable(r.link) && r.login != nil && r.login.settings == r.settings {
+		return r, nil
+	}
+	c.mu.Lock()
+	pending := c.pending
+	if pending == nil {
+		pending = &repair{done: make(chan struct{})}
+		c.pending = pending
+		go func() {
+			pending.route, pending.err = c.establish()
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.pending = nil
+			close(pending.done)
+		}()
+	}
+	c.mu.Unlock()
+	select {
+	case <-pending.done:
+		return pending.route, pending.err
+	case <-ctx.Done():
+		return route{}, interrupted(ctx, notApplied(ErrUnavailable, "no member has responded yet"))
+	}
+}
+
+func (c *connection) establish() (r route, err *Error) {
+	c.reload()
+	r = route{c.link.Load(), c.login.Load()}
+	if !c.isUsable(r.link) {
+		if r.link, err = dialAny(c.ctx, c.settings.Load(), c.next); err != nil {
+			return route{}, err
+		}
+		c.next = r.index + 1
+		c.link.Store(r.link)
+		c.hasConnected.Store(true)
+		go c.monitor(r.link)
+	}
+	if r.login == nil || r.login.settings != r.settings {
+		if r.login, err = c.authenticate(r.link); err != nil {
+			if err.needsAnotherMember() {
+				c.leave(r.link)
+			}
+			return route{}, err
+		}
+		c.login.Store(r.login)
+	}
+	return r, nil
+}
+
+func (c *connection) authenticate(l *link) (*login, *Error) {
+	if l.settings.username == "" {
+		return &login{settings: l.settings}, nil
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, defaultTimeout)
+	defer cancel()
+	request := &pb.AuthenticateRequest{Name: l.settings.username, Password: l.settings.password}
+	response, err := pb.NewAuthClient(l).Authenticate(ctx, request)
+	if err != nil && !errors.Is(rpctypes.Error(err), rpctypes.ErrAuthNotEnabled) {
+		return nil, classify(err).withOutcome(NotApplied)
+	}
+	return &login{l.settings, response.GetToken()}, nil
+}
+
+// reload keeps the previous settings while the files are invalid, as they are halfway through a manual update.
+func (c *connection) reload() {
+	current := c.settings.Load()
+	if loaded, err := c.config.load(current); err == nil {
+		c.settings.CompareAndSwap(current, loaded)
+	}
+}
+
+// monitor closes a link once it is silent or replaced. That makes its calls and streams move to the next link.
+func (c *connection) monitor(l *link) {
+	defer l.Close()
+	for sleep(c.ctx, pingInterval) {
+		c.reload()
+		if c.link.Load() != l || !c.isUsable(l) {
+			sleep(c.ctx, drainTime)
+			return
+		}
+		if l.ping(c.ctx, pingTimeout) != nil {
+			return
+		}
+	}
+}
+
+func (c *connection) leave(l *link) {
+	if time.Since(l.opened) >= minLinkAge {
+		c.link.CompareAndSwap(l, nil)
+	}
+}
+
+// report reacts to a failed attempt. It returns whether the next attempt will have different credentials.
+func (c *connection) report(r route, err *Error) bool {
+	if err.needsAnotherMember() {
+		c.leave(r.link)
+	}
+	if !err.Is(ErrUnauthenticated) && !err.Is(ErrPermissionDenied) {
+		return false
+	}
+	c.reload()
+	// If authentication was enabled after the login, the member takes the certificate's name for the user.
+	if r.settings.username != "" && (err.Is(ErrUnauthenticated) || r.login.token == "") {
+		c.login.CompareAndSwap(r.login, nil)
+		return true
+	}
+	return c.settings.Load() != r.settings
+}
+
+// sleep returns false if ctx ends first.
+func sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(duration):
+		return ctx.Err() == nil
+	}
+}

@@ -1,0 +1,103 @@
+package quorate
+
+import (
+	"cmp"
+	"net"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const signedByCA = "-CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+
+func issue(t *testing.T, name, flags string) {
+	request := strings.Fields("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes " + flags)
+	run(t, "openssl", append(request, "-subj", "/CN="+name, "-out", name+".crt", "-keyout", name+".key")...)
+}
+
+// startSecure starts a member that requires client certificates. The working directory becomes its Secret.
+func startSecure(t *testing.T) *member {
+	t.Chdir(t.TempDir())
+	issue(t, "ca", "")
+	issue(t, "server", signedByCA)
+	issue(t, "tls", signedByCA)
+	m := startCluster(t, 1, "https", "--cert-file=server.crt", "--key-file=server.key", "--trusted-ca-file=ca.crt", "--bcrypt-cost=4")[0]
+	check(os.WriteFile("endpoints", []byte("\ufeff"+strings.TrimPrefix(m.url, "https://")+"/ ,\r\n"), 0o600))
+	return m
+}
+
+func TestBadConfigurationsAreNamed(t *testing.T) {
+	m := startSecure(t)
+	issue(t, "stranger", "")
+	for cause, config := range map[string]Config{
+		"no endpoints":                         {SecretDir: t.TempDir()},
+		"missing: no such file":                {SecretDir: "missing"},
+		`invalid endpoint "ftp://127.0.0.1:1"`: {Endpoints: []string{"ftp://127.0.0.1:1"}},
+		`invalid endpoint "127.0.0.1:99999"`:   {Endpoints: []string{"127.0.0.1:99999"}},
+		`invalid endpoint "127.0.0.1:1/v3"`:    {Endpoints: []string{"127.0.0.1:1/v3"}},
+		"connection refused":                   {Endpoints: []string{freeAddress()}},
+		"use https://":                         {Endpoints: []string{strings.Replace(m.url, "https", "http", 1)}},
+		"no PEM certificate":                   {CAFile: "stranger.key"},
+		"not a usable pair":                    {KeyFile: "stranger.key"},
+		"both username and password":           {Username: "app"},
+		"unknown authority":                    {CAFile: "stranger.crt"},
+		"wanted to match other":                {ServerName: "other"},
+		"client certificate":                   {CertFile: "stranger.crt", KeyFile: "stranger.key"},
+	} {
+		// Retrying until this timeout would hang the test.
+		config.SecretDir, config.Timeout = cmp.Or(config.SecretDir, "."), time.Hour
+		if _, err := Connect(t.Context(), config); OutcomeOf(err) != NotApplied || !strings.Contains(err.Error(), cause) {
+			t.Errorf("got %v, want %q", err, cause)
+		}
+	}
+}
+
+func TestUnreachableEndpointsAreSkipped(t *testing.T) {
+	silent := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer silent.Close()
+	t.Setenv("QUORATE_ENDPOINTS", freeAddress()+","+silent.Addr().String()+","+startMember(t).url)
+	equal(t, stored(t, connect(t), "a"), nil)
+}
+
+func TestLoginsAndRotation(t *testing.T) {
+	ctx, admin := t.Context(), connect(t, startSecure(t).admin)
+	addUser := func(name, role string) {
+		must(admin.UserAdd(ctx, name, "secret"))
+		must(admin.UserGrantRole(ctx, name, role))
+	}
+	must(admin.RoleAdd(ctx, "app"))
+	must(admin.RoleGrantPermission(ctx, "app", "app/", "app0", clientv3.PermissionType(clientv3.PermReadWrite)))
+	addUser("root", "root")
+	addUser("first", "app")
+	check(os.WriteFile("username", []byte("first\n"), 0o600))
+	check(os.WriteFile("password", []byte("secret\r\n"), 0o600))
+	client := connectWith(t, Config{SecretDir: "."})
+	next, lock := pull(t, must(client.Watch(ctx, "app/key"))), must(client.Lock(ctx, "app/lock", 30*time.Second))
+	works := func(value string) {
+		must(lock.Put(ctx, "app/key", value))
+		equal(t, string(must(next()).Kv.Value), value)
+	}
+
+	must(admin.AuthEnable(ctx))
+	works("authentication enabled")
+	fails(t, errorOf(client.Put(ctx, "other", "")), ErrPermissionDenied, NotApplied)
+	fails(t, errorOf(client.Watch(ctx, "other")), ErrPermissionDenied, NotApplied)
+	fails(t, errorOf(Connect(ctx, Config{SecretDir: ".", Password: "wrong"})), ErrUnauthenticated, NotApplied)
+
+	must(admin.UserChangePassword(ctx, "first", "secret"))
+	works("token invalidated")
+
+	addUser("second", "app")
+	check(os.WriteFile("username", []byte("second"), 0o600))
+	must(admin.UserDelete(ctx, "first"))
+	works("user rotated")
+
+	addUser("third", "app")
+	issue(t, "third", signedByCA)
+	check(cmp.Or(os.Rename("third.crt", "tls.crt"), os.Rename("third.key", "tls.key"), os.Remove("username"), os.Remove("password")))
+	must(admin.UserDelete(ctx, "second"))
+	works("certificate rotated")
+}

@@ -1,0 +1,97 @@
+package quorate
+
+import (
+	"context"
+	"io"
+	"math"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+)
+
+// keptLease is renewed in the background. Its context ends as soon as the lease may have expired.
+type keptLease struct {
+	id        int64
+	ttl       time.Duration
+	isQuorate bool
+	ctx       context.Context
+	end       context.CancelCauseFunc
+}
+
+func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, *Error) {
+	if c.closing.Load() {
+		return nil, notApplied(ErrConfiguration, "the client is closed")
+	}
+	// The caller's headers are meant for another call.
+	ctx, cancel := c.withTimeout(metadata.NewOutgoingContext(ctx, nil))
+	defer cancel()
+	var granted pb.LeaseGrantResponse
+	request := &pb.LeaseGrantRequest{TTL: int64(math.Ceil(ttl.Seconds()))}
+	rpc := &call{method: pb.Lease_LeaseGrant_FullMethodName, request: request, reply: &granted}
+	sent := time.Now()
+	if err := c.send(ctx, readOnly, rpc, requireLeader...); err != nil {
+		return nil, err
+	}
+	lease := &keptLease{id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second}
+	lease.isQuorate = first(rpc.trailer, "quorate-session") != ""
+	lease.ctx, lease.end = context.WithCancelCause(c.conn.ctx)
+	c.leases.Store(lease, nil)
+	go func() {
+		defer c.leases.Delete(lease)
+		var err *Error
+		for err == nil && sleep(lease.ctx, time.Until(sent.Add(lease.ttl/3))) {
+			if sent, err = c.renew(lease, sent.Add(lease.ttl)); err != nil {
+				lease.end(notApplied(ErrLockLost, "lease %x was not renewed: %s", lease.id, err.Message))
+			}
+		}
+	}()
+	return lease, nil
+}
+
+// renew returns when the successful renewal was sent. The lease lasts at least one TTL from then.
+func (c *Client) renew(lease *keptLease, expiry time.Time) (sent time.Time, failure *Error) {
+	ctx, cancel := context.WithDeadline(lease.ctx, expiry)
+	defer cancel()
+	failure = c.conn.retry(ctx, readOnly, func(r route) error {
+		ctx, cancel := context.WithTimeout(r.context(ctx, requireLeader...), lease.ttl/3)
+		defer cancel()
+		sent = time.Now()
+		stream, err := pb.NewLeaseClient(r).LeaseKeepAlive(ctx)
+		if err != nil {
+			return err
+		}
+		_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: lease.id}) // Recv reports the failure.
+		_ = stream.CloseSend()
+		response, err := stream.Recv()
+		if err != nil {
+			return streamError(stream, err)
+		}
+		if response.TTL <= 0 {
+			return notApplied(ErrLeaseNotFound, "it has expired or was revoked")
+		}
+		return nil
+	})
+	return sent, failure
+}
+
+// revoke gives up after one TTL, when the lease has expired anyway.
+func (c *Client) revoke(ctx context.Context, lease *keptLease) error {
+	lease.end(notApplied(ErrLockLost, "the lock was released"))
+	ctx, cancel := context.WithTimeout(ctx, min(lease.ttl, c.conn.config.Timeout))
+	defer cancel()
+	request, reply := &pb.LeaseRevokeRequest{ID: lease.id}, &pb.LeaseRevokeResponse{}
+	rpc := &call{method: pb.Lease_LeaseRevoke_FullMethodName, request: request, reply: reply}
+	if err := c.send(ctx, repeatable, rpc, requireLeader...); err != nil && !err.Is(ErrLeaseNotFound) {
+		return err
+	}
+	return nil
+}
+
+func streamError(stream grpc.ClientStream, err error) error {
+	if err == io.EOF {
+		return notApplied(ErrUnavailable, "the member closed the stream")
+	}
+	return withTrailer(err, stream.Trailer())
+}

@@ -1,0 +1,102 @@
+package quorate
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	sessionTTL = time.Minute
+	// window is how many results a member stores for one lease.
+	window = 32
+)
+
+// writeSession numbers writes under one lease, never so far ahead that an unfinished write's result is evicted.
+type writeSession struct {
+	*keptLease
+	last uint64
+	busy [window]atomic.Bool
+}
+
+type sessionPool struct {
+	mu       sync.Mutex
+	sessions []*writeSession
+	granting chan struct{} // A mutex that respects contexts.
+}
+
+func (p *sessionPool) take() (*writeSession, uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.sessions {
+		if s.ctx.Err() == nil && s.busy[(s.last+1)%window].CompareAndSwap(false, true) {
+			s.last++
+			return s, s.last
+		}
+	}
+	return nil, 0
+}
+
+func (p *sessionPool) add(lease *keptLease) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.sessions = slices.DeleteFunc(p.sessions, func(s *writeSession) bool { return s.ctx.Err() != nil })
+	p.sessions = append(p.sessions, &writeSession{keptLease: lease})
+}
+
+func (c *Client) reserveID(ctx context.Context) (*writeSession, uint64, *Error) {
+	if session, number := c.pool.take(); session != nil {
+		return session, number, nil
+	}
+	select {
+	case c.pool.granting <- struct{}{}:
+		defer func() { <-c.pool.granting }()
+	case <-ctx.Done():
+		return nil, 0, interrupted(ctx, nil)
+	}
+	for {
+		if session, number := c.pool.take(); session != nil {
+			return session, number, nil
+		}
+		lease, err := c.keepLease(ctx, sessionTTL)
+		if err != nil {
+			return nil, 0, err
+		}
+		c.pool.add(lease)
+	}
+}
+
+// writeOnce retries a write so that it takes effect at most once.
+func (c *Client) writeOnce(ctx context.Context, rpc *call) *Error {
+	for {
+		session, number, err := c.reserveID(ctx)
+		if err == nil {
+			err = c.sendWithID(ctx, rpc, session, number)
+		}
+		switch {
+		case err == nil || err.Outcome != NotApplied:
+			return err
+		case err.Is(ErrNoSpace) || err.Is(ErrTooManySessions):
+			// Request IDs need space, and deletes must work in a full store.
+			return c.send(ctx, unrepeatable, rpc)
+		case !err.Is(ErrSessionExpired):
+			return err
+		}
+	}
+}
+
+func (c *Client) sendWithID(ctx context.Context, rpc *call, session *writeSession, number uint64) *Error {
+	defer session.busy[number%window].Store(false)
+	if !session.isQuorate { // etcd would ignore the ID.
+		return c.send(ctx, unrepeatable, rpc)
+	}
+	id := strconv.FormatInt(session.id, 16) + "." + strconv.FormatUint(number, 10)
+	err := c.send(ctx, deduplicated, rpc, "quorate-request-id", id)
+	if err != nil && err.Is(ErrSessionExpired) {
+		session.end(err)
+	}
+	return err
+}

@@ -1,0 +1,229 @@
+package quorate
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// must panics on an error. The testing package still runs the cleanups.
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func equal[T comparable](t *testing.T, got, want T) {
+	t.Helper()
+	if got != want {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+func fails(t *testing.T, err, reason error, outcome Outcome) {
+	t.Helper()
+	if !errors.Is(err, reason) || OutcomeOf(err) != outcome {
+		t.Fatalf("got %v, want %v with outcome %s", err, reason, outcome)
+	}
+}
+
+func waitFor(t *testing.T, condition func() bool) {
+	t.Helper()
+	for start := time.Now(); !condition(); time.Sleep(50 * time.Millisecond) {
+		if time.Since(start) > time.Minute {
+			t.Fatal("timed out")
+		}
+	}
+}
+
+func run(t *testing.T, name string, args ...string) {
+	t.Helper()
+	if output, err := exec.Command(name, args...).CombinedOutput(); err != nil {
+		t.Fatalf("%s %v: %v: %s", name, args, err, output)
+	}
+}
+
+// program is in $QUORATE_PROGRAMS, or else in $PATH.
+func program(name string) string { return filepath.Join(os.Getenv("QUORATE_PROGRAMS"), name) }
+
+var nextPort atomic.Int64
+
+// freeAddress is below the ephemeral range, so it stays free while its server restarts.
+func freeAddress() string {
+	for {
+		address := fmt.Sprint("127.0.0.1:", 10_000+(int64(os.Getpid())*397+nextPort.Add(1))%10_000)
+		if listener, err := net.Listen("tcp", address); err == nil {
+			listener.Close()
+			return address
+		}
+	}
+}
+
+type member struct {
+	*exec.Cmd
+	t                         *testing.T
+	url, admin, metrics, data string
+	flags                     []string
+}
+
+func startCluster(t *testing.T, size int, scheme string, flags ...string) (members []*member) {
+	var peers []string
+	for i := range size {
+		peers = append(peers, fmt.Sprintf("m%d=http://%s", i, freeAddress()))
+	}
+	for _, peer := range peers {
+		name, url, _ := strings.Cut(peer, "=")
+		m := &member{t: t, url: scheme + "://" + freeAddress(), admin: freeAddress(), metrics: freeAddress()}
+		m.data = filepath.Join(t.TempDir(), name)
+		m.flags = append([]string{
+			"--name", name, "--data-dir", m.data, "--initial-cluster", strings.Join(peers, ","),
+			"--listen-peer-urls", url, "--initial-advertise-peer-urls", url,
+			"--listen-client-urls", m.url, "--advertise-client-urls", m.url,
+			"--listen-admin-urls", "http://" + m.admin, "--listen-metrics-urls", "http://" + m.metrics,
+			"--election-timeout=1000", "--heartbeat-interval=100",
+		}, flags...)
+		m.start()
+		t.Cleanup(m.kill)
+		members = append(members, m)
+	}
+	for _, m := range members {
+		m.waitReady()
+	}
+	return members
+}
+
+func startMember(t *testing.T, flags ...string) *member {
+	return startCluster(t, 1, "http", flags...)[0]
+}
+
+func (m *member) start(flags ...string) {
+	m.Cmd = exec.Command(program("quorate-node"), slices.Concat(m.flags, flags)...)
+	m.Stderr = m.t.Output()
+	check(m.Start())
+}
+
+func (m *member) waitReady() {
+	waitFor(m.t, func() bool {
+		response, err := http.Get("http://" + m.metrics + "/readyz")
+		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	})
+}
+
+func (m *member) kill() {
+	_ = m.Process.Kill()
+	_ = m.Wait()
+}
+
+// restore backs the member up, destroys it and restores it.
+func (m *member) restore() {
+	run(m.t, program("quorate-backup"), "--endpoints", m.url, "save", m.data+".db")
+	m.kill()
+	check(os.RemoveAll(m.data))
+	m.start("--restore-from", m.data+".db")
+	m.waitReady()
+}
+
+func (m *member) configure(settings ...string) {
+	run(m.t, program("quoratectl"), append([]string{"--endpoints", m.admin, "settings", "set"}, settings...)...)
+}
+
+func connectWith(t *testing.T, config Config) *Client {
+	config.Timeout = time.Minute
+	client := must(Connect(t.Context(), config))
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+func connect(t *testing.T, endpoints ...string) *Client {
+	return connectWith(t, Config{Endpoints: endpoints})
+}
+
+// stored returns nil if the key does not exist.
+func stored(t *testing.T, client *Client, key string) *mvccpb.KeyValue {
+	return append(must(client.Get(t.Context(), key)).Kvs, nil)[0]
+}
+
+// lossyRelay forwards connections to a member.
+type lossyRelay struct {
+	net.Listener
+	armed   atomic.Bool
+	holding sync.Mutex
+}
+
+func startRelay(t *testing.T, m *member) *lossyRelay {
+	relay := &lossyRelay{Listener: must(net.Listen("tcp", "127.0.0.1:0"))}
+	t.Cleanup(func() { relay.Close() })
+	go func() {
+		for client, err := relay.Accept(); err == nil; client, err = relay.Accept() {
+			if !relay.armed.Load() {
+				relay.wait()
+			}
+			server, err := net.Dial("tcp", strings.TrimPrefix(m.url, "http://"))
+			if err != nil {
+				client.Close()
+				continue
+			}
+			var muted atomic.Bool
+			go pump(client, server, func(data []byte) bool {
+				if bytes.Contains(data, []byte("lossy")) && relay.armed.Swap(false) {
+					muted.Store(true)
+				}
+				return true
+			})
+			go pump(server, client, func([]byte) bool {
+				if muted.Load() {
+					relay.wait()
+				}
+				return !muted.Load()
+			})
+		}
+	}()
+	return relay
+}
+
+func (r *lossyRelay) wait() {
+	r.holding.Lock()
+	defer r.holding.Unlock()
+}
+
+func pump(from, to net.Conn, passes func([]byte) bool) {
+	defer to.Close()
+	for buffer := make([]byte, 1<<16); ; {
+		n, err := from.Read(buffer)
+		if err != nil || !passes(buffer[:n]) {
+			return
+		}
+		_, _ = to.Write(buffer[:n])
+	}
+}
+
+// lose discards the response to a write that contains "lossy". The connection breaks when meanwhile returns.
+func (r *lossyRelay) lose(write func() error, meanwhile func()) error {
+	result := make(chan error, 1)
+	r.holding.Lock()
+	r.armed.Store(true)
+	go func() { result <- write() }()
+	meanwhile()
+	r.holding.Unlock()
+	return <-result
+}

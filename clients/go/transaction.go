@@ -1,0 +1,159 @@
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"quorate.dev/client/quoratepb"
+)
+
+// Share is what one participant does in a transaction. Its methods return extended copies.
+type Share struct {
+	participant string
+	compares    []clientv3.Cmp
+	ops         []clientv3.Op
+	err         error
+}
+
+// On begins the share of the named cluster or database.
+func On(participant string) Share { return Share{participant: participant} }
+
+// If aborts the transaction unless all compares hold.
+func (s Share) If(compares ...clientv3.Cmp) Share {
+	s.compares = slices.Concat(s.compares, compares)
+	return s
+}
+
+// Then adds gets, puts and deletes of single keys.
+func (s Share) Then(ops ...clientv3.Op) Share {
+	s.ops = slices.Concat(s.ops, ops)
+	return s
+}
+
+// Call runs a named statement of a PostgreSQL participant. A []byte is sent as bytea, and other parameters as JSON.
+func (s Share) Call(statement string, parameters ...any) Share {
+	values := append([]any{}, parameters...)
+	for i, value := range values {
+		if data, ok := value.([]byte); ok && data != nil {
+			values[i] = fmt.Sprintf(`\x%x`, data)
+		}
+	}
+	encoded, err := json.Marshal(values)
+	s.err = cmp.Or(s.err, err)
+	return s.Then(clientv3.OpPut(fmt.Sprintf("%s#%d", statement, len(s.ops)), string(encoded)))
+}
+
+// shareEncoder captures the request that etcd's client builds, whose encoding of an Op is not exported.
+type shareEncoder struct {
+	pb.KVClient
+	share *quoratepb.Share
+}
+
+func (e shareEncoder) Txn(_ context.Context, txn *pb.TxnRequest, _ ...grpc.CallOption) (*pb.TxnResponse, error) {
+	e.share.Compare, e.share.Operations = txn.Compare, txn.Success
+	return &pb.TxnResponse{}, nil
+}
+
+func (s Share) encode(ctx context.Context) (*quoratepb.Share, error) {
+	share := &quoratepb.Share{Participant: s.participant}
+	_, err := clientv3.NewKVFromKVClient(shareEncoder{share: share}, nil).Do(ctx, clientv3.OpTxn(s.compares, s.ops, nil))
+	return share, cmp.Or(s.err, err)
+}
+
+// Transaction changes several participants atomically.
+type Transaction struct {
+	Shares []Share
+	// ThreePhase selects three-phase commit, which needs at least three clusters.
+	ThreePhase bool
+	// LockWait is how long to wait for keys that other transactions have locked.
+	LockWait time.Duration
+	// ClientID is generated if empty. After an Unknown outcome, run the transaction again with the error's detail
+	// "client_id" to learn the outcome without executing it twice.
+	ClientID string
+}
+
+// Committed is the result of a transaction.
+type Committed struct{ *quoratepb.Transaction }
+
+// Participant returns a participant's reads, revision and session token, or nil if it took no part.
+func (c *Committed) Participant(name string) *quoratepb.ParticipantResult {
+	for _, result := range c.Participants {
+		if result.Participant == name {
+			return result
+		}
+	}
+	return nil
+}
+
+// Rows decodes the rows that all calls of a statement returned into a pointer to a slice, as json.Unmarshal does.
+func (c *Committed) Rows(participant, statement string, into any) error {
+	var all []json.RawMessage
+	found := false
+	for _, kv := range c.Participant(participant).GetKvs() {
+		if name, _, _ := strings.Cut(string(kv.Key), "#"); name == statement {
+			var rows []json.RawMessage
+			if err := json.Unmarshal(kv.Value, &rows); err != nil {
+				return err
+			}
+			all, found = append(all, rows...), true
+		}
+	}
+	if !found {
+		return fmt.Errorf("quorate: participant %q has no result for statement %q", participant, statement)
+	}
+	joined, err := json.Marshal(all)
+	return cmp.Or(err, json.Unmarshal(joined, into))
+}
+
+// Execute runs a transaction with this cluster as coordinator. An aborted transaction returns ErrAborted.
+func (c *Client) Execute(ctx context.Context, tx Transaction) (*Committed, error) {
+	return channel{Client: c}.execute(ctx, tx)
+}
+
+// Execute runs a transaction that commits only while the lock is held.
+func (l *Lock) Execute(ctx context.Context, tx Transaction) (*Committed, error) {
+	return channel{l.client, l}.execute(ctx, tx)
+}
+
+func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, error) {
+	if tx.LockWait < 0 {
+		return nil, notApplied(ErrInvalidArgument, "LockWait is %v: set zero or more", tx.LockWait)
+	}
+	id := cmp.Or(tx.ClientID, uuid.Must(uuid.NewV7()).String())
+	request := &quoratepb.ExecuteRequest{ClientId: id, LockWaitMs: uint64(tx.LockWait.Milliseconds())}
+	if tx.ThreePhase {
+		request.Protocol = quoratepb.Protocol_THREE_PHASE
+	}
+	for _, share := range tx.Shares {
+		encoded, err := share.encode(ctx)
+		if err != nil {
+			return nil, notApplied(ErrInvalidArgument, "share of %q: %v", share.participant, err)
+		}
+		request.Shares = append(request.Shares, encoded)
+	}
+	var result quoratepb.Transaction
+	if err := c.Invoke(ctx, "/quorate.v1.Transactions/Execute", request, &result); err != nil {
+		failure := *classify(err)
+		if tx.ClientID != "" && failure.Outcome == NotApplied && !failure.Is(ErrInvalidArgument) {
+			failure.Outcome = Unknown // An earlier call may have used the ID.
+		}
+		failure.Details = map[string]string{"client_id": id}
+		return nil, &failure
+	}
+	if result.State == quoratepb.TransactionState_ABORTING || result.State == quoratepb.TransactionState_ABORTED {
+		failure := notApplied(ErrAborted, "transaction %s was aborted: %s", result.Id, result.Message)
+		failure.Details = map[string]string{"transaction": result.Id}
+		return nil, failure
+	}
+	return &Committed{&result}, nil
+}

@@ -1,0 +1,129 @@
+"""Endpoints and credentials, from arguments and the Secret directory."""
+
+import codecs
+import os
+import ssl
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from ._errors import NotAppliedError, Reason
+
+StrPath = str | os.PathLike[str]
+
+
+class Endpoint(NamedTuple):
+    address: str
+    secure: bool
+
+
+@dataclass(frozen=True)
+class Settings:
+    """A configuration with the contents of its files."""
+
+    endpoints: tuple[Endpoint, ...]
+    server_name: str | None
+    ca: bytes
+    cert: bytes
+    key: bytes = field(repr=False)
+    username: str
+    password: str = field(repr=False)
+
+    def validate(self) -> None:
+        if not self.endpoints:
+            raise ValueError("no endpoints: pass endpoints, or a secret_dir with the file endpoints")
+        if bool(self.username) != bool(self.password):
+            raise ValueError("set both username and password, or neither")
+        if bool(self.cert) != bool(self.key):
+            raise ValueError("set both tls.crt (cert_file) and tls.key (key_file), or neither")
+        # gRPC reports invalid certificates only in its log.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        try:
+            if self.ca:
+                context.load_verify_locations(cadata=self.ca.decode())
+        except ssl.SSLError as error:
+            raise ValueError("ca.crt (ca_file) contains no valid PEM certificate") from error
+        if self.cert and hasattr(os, "memfd_create"):
+            with open(os.memfd_create("pair"), "wb", buffering=0) as pair:
+                pair.write(self.cert + self.key)
+                try:
+                    context.load_cert_chain(f"/dev/fd/{pair.fileno()}", password="")
+                except ssl.SSLError as error:
+                    message = f"tls.crt (cert_file) and tls.key (key_file) are not a usable pair: {error}"
+                    raise ValueError(message) from error
+
+
+@dataclass(frozen=True)
+class Config:
+    endpoints: str
+    secret_dir: StrPath | None
+    ca_file: StrPath | None
+    cert_file: StrPath | None
+    key_file: StrPath | None
+    server_name: str | None
+    username: str | None
+    password: str | None = field(repr=False)
+
+    def load(self, current: Settings | None = None) -> Settings:
+        """Read the files. Return `current` if they have not changed."""
+        try:
+            found = self._read()
+            if current is not None and found == current:
+                return current
+            # Two equal reads cannot mix the files of two versions.
+            while (again := self._read()) != found:
+                found = again
+            found.validate()
+        except (OSError, ValueError) as error:
+            raise NotAppliedError(Reason.CONFIGURATION, str(error)) from error
+        return found
+
+    def _read(self) -> Settings:
+        if self.secret_dir and not Path(self.secret_dir).is_dir():
+            raise ValueError(f"secret_dir {self.secret_dir} is not a directory")
+        ca, cert = _pem(self._text("ca.crt", self.ca_file)), _pem(self._text("tls.crt", self.cert_file))
+        endpoints = (self.endpoints or self._text("endpoints")).replace(",", " ").split()
+        return Settings(
+            endpoints=tuple(_endpoint(text, secure=bool(ca or cert)) for text in endpoints),
+            server_name=self.server_name,
+            ca=ca,
+            cert=cert,
+            key=_pem(self._text("tls.key", self.key_file)),
+            username=self.username or self._text("username"),
+            password=self.password or self._text("password"),
+        )
+
+    def _text(self, name: str, explicit: StrPath | None = None) -> str:
+        path = Path(explicit) if explicit else Path(self.secret_dir or "", name)
+        if not explicit and not (self.secret_dir and path.exists()):
+            return ""
+        data = path.read_bytes()
+        try:
+            text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
+        except UnicodeError:
+            raise ValueError(f"{path} is not text: save it as UTF-8, and certificates as PEM") from None
+        if explicit and not text.strip():
+            raise ValueError(f"{path} is empty")
+        return text.replace("\ufeff", "").rstrip("\r\n")
+
+
+def _pem(text: str) -> bytes:
+    """Remove indentation, and separate files that were concatenated without a newline."""
+    lines = (line.strip() for line in text.replace("----------", "-----\n-----").splitlines())
+    return "".join(f"{line}\n" for line in lines if line).encode("ascii", "replace")
+
+
+def _endpoint(text: str, *, secure: bool) -> Endpoint:
+    if "@" in text:
+        raise ValueError("an endpoint contains credentials: pass username and password instead")
+    invalid = ValueError(f"invalid endpoint {text!r}: write HOST:PORT, http://HOST:PORT or https://HOST:PORT")
+    try:
+        url = urlsplit(text if "://" in text else f"//{text}", scheme="https" if secure else "http")
+        host, port = url.hostname, url.port
+    except ValueError:
+        raise invalid from None
+    if url.scheme not in ("http", "https") or not host or port == 0 or url.path.strip("/") or url.query:
+        raise invalid
+    host = f"[{host}]" if ":" in host else host
+    return Endpoint(f"{host}:{port or 2379}", url.scheme == "https")

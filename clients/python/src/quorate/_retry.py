@@ -1,0 +1,109 @@
+"""Repeats attempts where that is safe, and tracks their combined outcome."""
+
+import math
+import random
+import time
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Any, NamedTuple, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from ._connection import Connection, Route
+from ._errors import TRANSIENT, Outcome, QuorateError, Reason, classify, trailers_of, with_outcome
+from ._link import Headers
+
+T = TypeVar("T")
+
+MIN_BACKOFF = 0.02
+MAX_BACKOFF = 1.0
+MAX_LOGINS = 2
+# Makes a partitioned member fail a call at once.
+REQUIRE_LEADER = ("hasleader", "true")
+
+
+class Deadline:
+    def __init__(self, seconds: float) -> None:
+        self._end = time.monotonic() + seconds
+
+    @property
+    def left(self) -> float:
+        return max(0.0, self._end - time.monotonic())
+
+    @property
+    def timeout(self) -> float | None:
+        return None if math.isinf(self._end) else self.left
+
+
+def deadline_for(timeout: float | None, default: float) -> Deadline:
+    if timeout is not None and not timeout > 0:
+        raise ValueError(f"timeout is {timeout}: pass a positive number of seconds")
+    return Deadline(timeout or default)
+
+
+class Safety(Enum):
+    """What may follow an attempt with an unknown outcome."""
+
+    UNREPEATABLE = auto()
+    REPEATABLE = auto()
+    # The call has a request ID, under which members store the first result.
+    DEDUPLICATED = auto()
+    READ_ONLY = auto()
+
+    def overall(self, error: QuorateError, *, in_doubt: bool) -> Outcome:
+        if self is Safety.READ_ONLY:
+            return Outcome.NOT_APPLIED
+        is_stored = self is Safety.DEDUPLICATED and error.reason in (Reason.LOCK_LOST, Reason.LEASE_NOT_FOUND)
+        if in_doubt and error.outcome is Outcome.NOT_APPLIED and not is_stored:
+            return Outcome.UNKNOWN
+        return error.outcome
+
+
+def retry(connection: Connection, safety: Safety, deadline: Deadline, attempt: Callable[[Route], T]) -> T:
+    """Call `attempt` until it succeeds, fails permanently, or the deadline passes."""
+    backoff, logins, outcome = MIN_BACKOFF, 0, Outcome.NOT_APPLIED
+    while True:
+        route = None
+        try:
+            route = connection.route(deadline.timeout)
+            return attempt(route)
+        except (grpc.RpcError, QuorateError) as failure:
+            error = classify(failure)
+        has_new_login = route is not None and deadline.left > 0 and connection.report(route, error)
+        logins += has_new_login
+        outcome = safety.overall(error, in_doubt=outcome is Outcome.UNKNOWN)
+        is_safe = outcome is Outcome.NOT_APPLIED or (outcome is Outcome.UNKNOWN and safety is not Safety.UNREPEATABLE)
+        is_useful = error.reason in TRANSIENT or (has_new_login and logins <= MAX_LOGINS)
+        if not (is_safe and is_useful):
+            raise with_outcome(error, outcome)
+        connection.closed.wait(min(deadline.left, random.uniform(backoff / 2, backoff)))
+        if deadline.left == 0:
+            raise with_outcome(error, outcome)
+        backoff = min(2 * backoff, MAX_BACKOFF)
+
+
+class Call(NamedTuple):
+    method: str
+    request: Message
+    deadline: Deadline
+    headers: Headers = (REQUIRE_LEADER,)
+
+
+class Reply(NamedTuple):
+    data: bytes
+    trailers: dict[str, Any]
+
+
+def send(connection: Connection, safety: Safety, call: Call) -> Reply:
+    for name, value in call.headers:
+        # gRPC's own error would print all headers, including the login token.
+        if not (value.isascii() and value.isprintable()):
+            raise ValueError(f"{name} is {value!r}: use printable ASCII characters")
+
+    def attempt(route: Route) -> Reply:
+        headers = [*route.login.headers, *call.headers]
+        data, finished = route.link.call(call.method, call.request, headers, call.deadline.timeout)
+        return Reply(data, trailers_of(finished))
+
+    return retry(connection, safety, call.deadline, attempt)

@@ -1,0 +1,66 @@
+"""The requests and results of transactions across clusters and databases."""
+
+import datetime
+import json
+import os
+import time
+import uuid
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any
+
+from . import op
+from ._errors import NotAppliedError, Reason
+from ._proto import transactions_pb2 as pb
+
+
+class Share:
+    """What one participant does: gets, puts and deletes of single keys, if all compares in `when` hold."""
+
+    def __init__(self, participant: str, *operations: op.RequestOp, when: Iterable[op.Compare] = ()) -> None:
+        self.message = pb.Share(participant=participant, operations=operations, compare=when)
+
+    def call(self, statement: str, *parameters: object) -> "Share":
+        """Return a copy that also runs a named statement of a PostgreSQL participant."""
+        share = self.message
+        encoded = json.dumps(parameters, default=_sql_text, allow_nan=False)
+        call = op.put(f"{statement}#{len(share.operations)}", encoded)
+        return Share(share.participant, *share.operations, call, when=share.compare)
+
+
+def _sql_text(value: object) -> str:
+    if isinstance(value, bytes):
+        return f"\\x{value.hex()}"
+    if isinstance(value, Decimal | uuid.UUID | datetime.date | datetime.time):
+        return str(value)
+    raise TypeError(f"cannot pass {type(value).__name__} to a statement: convert it to str")
+
+
+@dataclass(frozen=True)
+class Committed:
+    """A committed transaction, with the `kvs`, `revision` and `session` token of each participant."""
+
+    id: str
+    participants: Mapping[str, pb.ParticipantResult]
+
+    def rows(self, participant: str, statement: str) -> list[dict[str, Any]]:
+        """Return the rows of all calls of a statement. Fractions are Decimals."""
+        results = [kv.value for kv in self.participants[participant].kvs if kv.key.split(b"#")[0] == statement.encode()]
+        if not results:
+            raise KeyError(f"participant {participant!r} has no result for statement {statement!r}")
+        return [row for result in results for row in json.loads(result, parse_float=Decimal)]
+
+
+def committed(result: pb.Transaction) -> Committed:
+    if result.state in (pb.ABORTING, pb.ABORTED):
+        message = f"transaction {result.id} was aborted: {result.message}"
+        raise NotAppliedError(Reason.ABORTED, message, {"transaction": result.id})
+    return Committed(result.id, {one.participant: one for one in result.participants})
+
+
+def uuid7() -> str:
+    """The standard library has this only from Python 3.14."""
+    data = bytearray((time.time_ns() // 1_000_000).to_bytes(6, "big") + os.urandom(10))
+    data[6], data[8] = 0x70 | data[6] & 0x0F, 0x80 | data[8] & 0x3F
+    return str(uuid.UUID(bytes=bytes(data)))

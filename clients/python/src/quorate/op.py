@@ -1,0 +1,73 @@
+"""Operations and compares for `Keys.txn` and `Share`. Strings are encoded as UTF-8."""
+
+from typing import Literal
+
+from ._encoding import Data, key_range, to_bytes
+from ._lease import Lease
+from ._proto.kv_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
+
+__all__ = [
+    "Compare",
+    "RequestOp",
+    "absent",
+    "create_revision",
+    "delete",
+    "get",
+    "mod_revision",
+    "put",
+    "value",
+    "version",
+]
+
+Relation = Literal["==", "!=", "<", ">"]
+
+
+def get(key: Data, *, prefix: bool = False) -> RequestOp:
+    """Read a key, or all keys that begin with it."""
+    start, end = key_range(key, prefix=prefix)
+    return RequestOp(request_range=RangeRequest(key=start, range_end=end))
+
+
+def put(key: Data, value: Data, *, lease: Lease | None = None) -> RequestOp:
+    """Write a key. With a lease, the key is deleted when the lease ends."""
+    request = PutRequest(key=to_bytes(key), value=to_bytes(value, "value"), lease=lease.id if lease else 0)
+    return RequestOp(request_put=request)
+
+
+def delete(key: Data, *, prefix: bool = False) -> RequestOp:
+    """Delete a key, or all keys that begin with it."""
+    start, end = key_range(key, prefix=prefix)
+    return RequestOp(request_delete_range=DeleteRangeRequest(key=start, range_end=end))
+
+
+def value(key: Data, relation: Relation, other: Data) -> Compare:
+    """Compare a key's value bytewise. This never holds for a missing key."""
+    return _compare(key, relation, Compare(target=Compare.VALUE, value=to_bytes(other, "value")))
+
+
+def version(key: Data, relation: Relation, other: int) -> Compare:
+    """Compare the number of writes since the key was created."""
+    return _compare(key, relation, Compare(target=Compare.VERSION, version=other))
+
+
+def mod_revision(key: Data, relation: Relation, other: int) -> Compare:
+    """Compare the revision of the key's last write."""
+    return _compare(key, relation, Compare(target=Compare.MOD, mod_revision=other))
+
+
+def create_revision(key: Data, relation: Relation, other: int) -> Compare:
+    """Compare the revision that created the key."""
+    return _compare(key, relation, Compare(target=Compare.CREATE, create_revision=other))
+
+
+def absent(key: Data) -> Compare:
+    """Hold if the key does not exist."""
+    return version(key, "==", 0)
+
+
+def _compare(key: Data, relation: Relation, compare: Compare) -> Compare:
+    results = {"==": Compare.EQUAL, "!=": Compare.NOT_EQUAL, "<": Compare.LESS, ">": Compare.GREATER}
+    if relation not in results:
+        raise ValueError(f"relation is {relation!r}: use one of {', '.join(results)}")
+    compare.key, compare.result = to_bytes(key), results[relation]
+    return compare

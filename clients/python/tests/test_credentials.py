@@ -1,0 +1,109 @@
+"""Endpoints, TLS, authentication and rotation of the Secret."""
+
+import os
+import socket
+
+import pytest
+from conftest import fails, run
+from quorate import Client, Reason
+
+
+def issue(directory, name, *, is_ca=False):
+    request = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}".split()
+    if not is_ca:
+        request += ["-CA", directory / "ca.crt", "-CAkey", directory / "ca.key"]
+        request += ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+    cert, key = directory / f"{name}.crt", directory / f"{name}.key"
+    run(*request, "-out", cert, "-keyout", key)
+    return cert, key
+
+
+@pytest.fixture
+def secure(cluster, tmp_path):
+    """A member that requires client certificates. `tmp_path` is its Secret."""
+    ca, _ = issue(tmp_path, "ca", is_ca=True)
+    cert, key = issue(tmp_path, "server")
+    issue(tmp_path, "tls")
+    (member,) = cluster(
+        1, f"--cert-file={cert}", f"--key-file={key}", f"--trusted-ca-file={ca}", "--bcrypt-cost=4", scheme="https"
+    )
+    (tmp_path / "endpoints").write_bytes(f"\ufeff{member.url.removeprefix('https://')}/ ,\r\n".encode())
+    return member
+
+
+@pytest.mark.parametrize(
+    "endpoint", ["ftp://127.0.0.1:1", "127.0.0.1:99999", "127.0.0.1:x", "http://", "127.0.0.1:1/v3"]
+)
+def test_malformed_endpoints(endpoint):
+    with fails(Reason.CONFIGURATION, match=f"invalid endpoint '{endpoint}'"):
+        Client(endpoint)
+
+
+def test_unreachable_endpoints(cluster, monkeypatch):
+    with socket.socket() as refusing, socket.create_server(("127.0.0.1", 0)) as silent:
+        refusing.bind(("127.0.0.1", 0))
+        addresses = [f"127.0.0.1:{one.getsockname()[1]}" for one in (refusing, silent)]
+        with fails(Reason.UNAVAILABLE, match=f"{addresses[0]}.*refused"):
+            Client(addresses[0])
+        monkeypatch.setenv("QUORATE_ENDPOINTS", ",".join([*addresses, cluster()[0].url]))
+        with Client() as client:
+            assert client.get("a") is None
+            with monkeypatch.context() as forked, fails(Reason.CONFIGURATION, match="fork"):
+                forked.setattr(os, "getpid", lambda: 0)
+                client.get("a")
+
+
+def test_bad_certificates_are_named(secure, tmp_path):
+    stranger, stranger_key = issue(tmp_path, "stranger", is_ca=True)
+    for options, reason, cause in [
+        ({"secret_dir": tmp_path / "missing"}, Reason.CONFIGURATION, "missing is not a directory"),
+        ({"ca_file": stranger_key}, Reason.CONFIGURATION, "no valid PEM"),
+        ({"key_file": stranger_key}, Reason.CONFIGURATION, "not a usable pair"),
+        ({"username": "app"}, Reason.CONFIGURATION, "password"),
+        ({"ca_file": stranger}, Reason.UNAVAILABLE, "CERTIFICATE_VERIFY_FAILED"),
+        ({"server_name": "other"}, Reason.UNAVAILABLE, "(?i)name"),
+        ({"cert_file": stranger, "key_file": stranger_key}, Reason.UNAVAILABLE, "client certificate"),
+        ({"endpoints": secure.url.replace("https", "http")}, Reason.UNAVAILABLE, "use https://"),
+    ]:
+        with fails(reason, match=cause):
+            Client(**{"secret_dir": tmp_path} | options)
+
+
+def test_logins_and_rotation(secure, tmp_path, connect):
+    def log_in_as(user):
+        secure.etcdctl(f"user add {user}:secret", f"user grant-role {user} app")
+        (tmp_path / "password").write_text("secret\r\n")
+        (tmp_path / "username").write_text(f"{user}\n")
+
+    def check(value):
+        lock.put("app/key", value)
+        assert next(watch).kv.value == value
+
+    secure.etcdctl("role add app", "role grant-permission app readwrite app/ --prefix")
+    log_in_as("first")
+    client = connect(secret_dir=tmp_path)
+    watch, lock = client.watch("app/key"), client.lock("app/lock", ttl=30)
+    secure.etcdctl("user add root:secret", "user grant-role root root", "auth enable")
+    check(b"authentication enabled")
+    with fails(Reason.PERMISSION_DENIED):
+        client.put("other", "")
+    with fails(Reason.PERMISSION_DENIED):
+        client.watch("other")
+    with fails(Reason.UNAUTHENTICATED):
+        Client(secret_dir=tmp_path, password="wrong")
+
+    secure.etcdctl("user delete first")
+    log_in_as("first")
+    check(b"token invalidated")
+
+    log_in_as("second")
+    secure.etcdctl("user delete first")
+    check(b"user rotated")
+
+    secure.etcdctl("user add third --no-password", "user grant-role third app")
+    for path in issue(tmp_path, "third"):
+        path.rename(path.with_stem("tls"))
+    (tmp_path / "username").unlink()
+    (tmp_path / "password").unlink()
+    secure.etcdctl("user delete second")
+    check(b"certificate rotated")

@@ -1,0 +1,65 @@
+"""Locks, elections and the end of blocking calls."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from conftest import fails, wait_for
+from quorate import Reason, op
+
+
+def test_a_lock_is_renewed_scoped_and_fenced(cluster, connect):
+    client = connect(*cluster())
+    with pytest.raises(ZeroDivisionError), client.lock("a b/é", ttl=4) as lock:
+        with fails(Reason.UNAVAILABLE):
+            client.lock("a b/é", timeout=4.5)
+        lock.put("key", "first")
+        raise ZeroDivisionError
+    assert lock.lost.is_set()
+    wait_for(lambda: not client.get_prefix("a b/").kvs)
+    with client.lock("a b/é"):
+        with fails(Reason.LOCK_LOST):
+            lock.put("key", "stale")
+        with fails(Reason.LOCK_LOST):
+            lock.txn(op.get("key"))
+    assert client.get("key").value == b"first"
+
+
+def test_a_holder_notices_an_unreachable_cluster(cluster, connect):
+    (member,) = cluster()
+    lock = connect(member).lock("held", ttl=2)
+    member.kill()
+    assert lock.lost.wait(30)
+
+
+def test_elections(cluster, connect):
+    (member,) = cluster()
+    client = connect(member)
+    leaders = client.observe("boss")
+    assert next(leaders) is None
+    with ThreadPoolExecutor() as pool, client.campaign("boss", "first") as first:
+        assert next(leaders).value == b"first"
+        second = pool.submit(client.campaign, "boss", "second")
+        # A candidate whose lease ends joins the queue again.
+        (waiter,) = wait_for(lambda: [kv for kv in client.get_prefix("boss/").kvs if kv.value == b"second"])
+        member.etcdctl(f"lease revoke {waiter.lease:x}")
+        first.proclaim("renamed")
+        assert next(leaders).value == b"renamed"
+    with second.result():
+        with fails(Reason.LOCK_LOST):
+            first.proclaim("stale")
+        assert next(leaders).value == client.leader("boss").value == b"second"
+
+
+def test_close_ends_waits(cluster, connect):
+    (member,) = cluster()
+    client, holder = connect(member), connect(member)
+    first, second = client.watch("a"), client.watch("a")
+    with ThreadPoolExecutor() as pool, holder.lock("held"):
+        waits = [pool.submit(list, first), pool.submit(list, second), pool.submit(client.lock, "held")]
+        wait_for(lambda: len(holder.get_prefix("held/").kvs) == 2)
+        first.close()
+        assert waits[0].result(30) == []
+        client.close()
+        assert waits[1].result(30) == []
+        with fails(Reason.CONFIGURATION):
+            waits[2].result(30)
