@@ -6,6 +6,7 @@
 mod baseline;
 mod bench;
 mod chaos;
+mod clients;
 mod cmd;
 mod compatibility;
 mod conformance;

@@ -54,6 +54,8 @@ enum Which {
     Monitoring,
     /// A hundred clusters under one operator on Kubernetes, their members in one pod: its memory, and one that hangs
     Hosted,
+    /// The Go and Python clients, and the inventory drill with all three clients installed from packages
+    Clients,
     /// Data directories, backups and public names of earlier versions
     Fixtures,
     /// Rolling upgrades and rollbacks between the previous release and this build, as local processes
@@ -133,6 +135,7 @@ pub fn test(fast: bool) -> Result<()> {
         parts.part("end to end, local processes", || local_suite(&programs));
         parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs));
         if !fast {
+            parts.part("client libraries", || crate::clients::suite(&programs));
             parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs));
             release_parts(&mut parts, &programs, false);
             parts.part("end to end, kind", || kubernetes_suite(&programs, &E2eArgs::on_kind()));
@@ -161,6 +164,7 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         Which::Kubernetes | Which::Both => parts.part("end to end, Kubernetes", || kubernetes_suite(&programs, args)),
         Which::Monitoring => parts.part("end to end, monitoring", || monitoring_suite(&programs)),
         Which::Hosted => parts.part("end to end, a hundred clusters", || hosted_suite(&programs, args)),
+        Which::Clients => parts.part("client libraries", || crate::clients::suite(&programs)),
         Which::Fixtures => {
             parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs))
         }
