@@ -31,14 +31,14 @@ const META_BYTES: usize = 56;
 
 /// Both meta pages and the list of free pages, which is empty.
 const FIRST_FREE_PAGE: u64 = 3;
-/// Most pages below one branch page: the keys written here have at most 18 bytes.
+/// Most pages below one branch page: it fits one page if the keys are revisions, and overflows if they are longer.
 const CHILDREN_MAX: usize = (PAGE_BYTES - PAGE_HEADER_BYTES) / (ELEMENT_BYTES + 18);
 
 /// What a bucket holds, ascending by key. It is asked twice for each entry: for its size first, and when it is written.
 pub trait BucketEntries: Send + Sync + std::fmt::Debug {
     fn len(&self) -> usize;
 
-    /// Bytes of the key, at most 18 where there are many entries, and of the value.
+    /// Bytes of the key and of the value.
     fn lengths(&self, at: usize) -> (usize, usize);
 
     fn put_key(&self, at: usize, out: &mut BytesMut);
@@ -124,8 +124,13 @@ impl Database {
             let to = children.start + children.len() * (page + 1) / page_count;
             let entry = self.pages[from].entry;
             let branch = PagePlan { number: self.page_count, bucket, entry, below: Some(from), elements: to - from };
-            self.plan(branch, PAGE_BYTES);
+            self.plan(branch, self.branch_bytes(&self.pages[from..to]));
         }
+    }
+
+    fn branch_bytes(&self, below: &[PagePlan]) -> usize {
+        let element = |child: &PagePlan| ELEMENT_BYTES + self.buckets[child.bucket].entries.lengths(child.entry).0;
+        PAGE_HEADER_BYTES + below.iter().map(element).sum::<usize>()
     }
 
     fn plan(&mut self, page: PagePlan, bytes: usize) {
@@ -158,8 +163,9 @@ impl Database {
 
     fn branch(&self, page: &PagePlan, below: &[PagePlan]) -> Bytes {
         let entries = &self.buckets[page.bucket].entries;
-        let mut out = BytesMut::with_capacity(PAGE_BYTES);
-        put_header(&mut out, page.number, BRANCH, below.len(), 0);
+        let pages = self.branch_bytes(below).div_ceil(PAGE_BYTES);
+        let mut out = BytesMut::with_capacity(pages * PAGE_BYTES);
+        put_header(&mut out, page.number, BRANCH, below.len(), pages - 1);
         let mut keys = BytesMut::new();
         for (at, child) in below.iter().enumerate() {
             let position = (below.len() - at) * ELEMENT_BYTES + keys.len();
@@ -170,7 +176,7 @@ impl Database {
             entries.put_key(child.entry, &mut keys);
         }
         out.put(keys);
-        out.resize(PAGE_BYTES, 0);
+        out.resize(pages * PAGE_BYTES, 0);
         out.freeze()
     }
 
