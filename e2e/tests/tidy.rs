@@ -95,6 +95,7 @@ const NODE_LAYERS: [&[&str]; 13] = [
     &["tls"],
     &["dial"],
     &["config", "Args"],
+    &["auth"],
     &["storage"],
     &["mailbox"],
     &["transport"],

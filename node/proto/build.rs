@@ -24,12 +24,21 @@ const FILES: [&str; 16] = [
     "quorate/v1/archive.proto",
 ];
 
+/// Messages with passwords, hashes or tokens. `src/redacted.rs` implements `Debug` for them.
+const SECRET: [&str; 5] = [
+    ".authpb.User",
+    ".etcdserverpb.AuthenticateRequest",
+    ".etcdserverpb.AuthenticateResponse",
+    ".etcdserverpb.AuthUserAddRequest",
+    ".etcdserverpb.AuthUserChangePasswordRequest",
+];
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let descriptors = protox::compile(FILES, ["proto"])?;
     // For whoever has to know the types at run time.
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
     // `Bytes` keeps keys and values shared from the socket to the log and back.
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure().bytes(".").skip_debug(SECRET).compile_fds(descriptors)?;
     Ok(())
 }

@@ -155,7 +155,11 @@ async fn destination(to: &Path, format: OutputFormat) -> Result<PathBuf> {
 fn backup_summary(path: &Path) -> Result<Value> {
     let (path, file) = open(path, false)?;
     let living = file.living().with_context(|| path.display().to_string())?;
-    ensure!(!living.is_empty(), "{}: there is no key in the file: choose another backup", path.display());
+    ensure!(
+        !living.is_empty() || !file.auth().is_empty(),
+        "{}: there is no key in the file: choose another backup",
+        path.display()
+    );
     let (mut warnings, mut bytes) = (file.warnings(), 0);
     warnings.retain(|warning| {
         bytes += warning.len();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb;
+use quorate_state::auth::AuthImage;
 use quorate_state::{ImageSource, KeyValue, RestoreImage};
 
 use crate::extension::{self, BackupExtension};
@@ -60,6 +61,7 @@ pub struct BackupFile {
     leases: BTreeMap<i64, i64>,
     term: u64,
     extension: BackupExtension,
+    auth: AuthImage,
     /// What a restore cannot carry over.
     omitted: Vec<String>,
 }
@@ -117,6 +119,7 @@ impl Living<'_> {
             leases: self.file.leases.clone(),
             settings: self.file.extension.settings.clone(),
             transactions: self.file.extension.transactions.to_vec(),
+            auth: self.file.auth.encode(),
         })
     }
 
@@ -179,7 +182,7 @@ impl BackupFile {
             let lease = SavedLease::decode(value).map_err(damaged)?;
             leases.insert(lease.id, lease.ttl);
         }
-        let (mut extension, mut omitted) = (BackupExtension::default(), Vec::from_iter(authentication(&pages)?));
+        let (mut extension, mut omitted) = (BackupExtension::default(), Vec::new());
         // Only etcd lists members. It keeps our bucket when it is restored from our backup, but never updates it.
         if pages.entries_of("members")?.is_empty() {
             for TreeEntry { page, key, value, .. } in pages.entries_of(extension::BUCKET)? {
@@ -189,7 +192,12 @@ impl BackupFile {
                 omitted.push("backups of release 0.1 have no settings, registers or transactions".to_owned());
             }
         }
-        Ok(BackupFile { pages, keys, compact_revision, leases, term, extension, omitted })
+        let auth = crate::users::read(&pages)?;
+        Ok(BackupFile { pages, keys, compact_revision, leases, term, extension, auth, omitted })
+    }
+
+    pub fn auth(&self) -> &AuthImage {
+        &self.auth
     }
 
     pub fn extension(&self) -> &BackupExtension {
@@ -256,13 +264,4 @@ fn check_storage_version(version: &str) -> Result<(), BackupError> {
         Some(found) if found > ETCD_STORAGE_MAX => Err(BackupError::Newer(format!("etcd storage version {version}"))),
         Some(_) | None => Ok(()),
     }
-}
-
-fn authentication(pages: &Pages) -> Result<Option<String>, BackupError> {
-    let (users, roles) = (pages.entries_of("authUsers")?.len(), pages.entries_of("authRoles")?.len());
-    Ok((users + roles > 0).then(|| {
-        format!(
-            "{users} users and {roles} roles cannot be restored, as Quorate has no authentication: every client that can connect may read and write every key"
-        )
-    }))
 }

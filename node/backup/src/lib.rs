@@ -17,6 +17,7 @@ mod replay;
 mod restore;
 mod retry;
 mod save;
+mod users;
 
 pub use extension::{BackupExtension, BackupOrigin};
 pub use file::{BackupError, BackupFile, Living, SavedVersion};
@@ -24,6 +25,7 @@ pub use key_hash::KeyHash;
 pub use records::{Backup, STORAGE_VERSION};
 pub use restore::{RestoreOptions, Restored, lease_warning, restore};
 pub use save::{Contents, file_name, save, save_with_progress, write};
+pub use users::{permission_from_wire, permission_to_wire};
 
 /// The fuzzing entry point: whatever the reader accepts must install as a state that survives a checkpoint.
 ///

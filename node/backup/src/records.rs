@@ -10,12 +10,12 @@ use ring::digest::{Context, SHA256};
 
 use crate::bolt::{Bucket, BucketEntries, Database};
 use crate::extension::{self, BackupExtension};
+use crate::users;
 
 pub const KEYS: &str = "key";
 pub const META: &str = "meta";
 pub const LEASES: &str = "lease";
-/// Where etcd notes users and members. It fills them itself.
-const EMPTY_BEFORE: [&str; 5] = ["alarm", "auth", "authRoles", "authUsers", "cluster"];
+/// etcd fills these itself.
 const EMPTY_BETWEEN: [&str; 2] = ["members", "members_removed"];
 
 pub const COMPACTED: &str = "finishedCompactRev";
@@ -48,7 +48,9 @@ impl Backup {
         let mut leases: Vec<_> = leases.collect();
         leases.sort_unstable();
         let bucket = |name, entries: Few| Bucket { name, entries: Box::new(entries) };
-        let mut buckets: Vec<Bucket> = EMPTY_BEFORE.map(|name| bucket(name, Few::default())).into();
+        let mut buckets = vec![bucket("alarm", Few::default())];
+        buckets.extend(users::buckets(view.catalog().auth()).map(|(name, entries)| bucket(name, Few(entries))));
+        buckets.push(bucket("cluster", Few::default()));
         buckets.push(Bucket { name: KEYS, entries: Box::new(keys) });
         buckets.push(bucket(LEASES, Few(leases)));
         buckets.extend(EMPTY_BETWEEN.map(|name| bucket(name, Few::default())));

@@ -18,8 +18,8 @@ use tokio::time::{Duration, Instant};
 use tonic::{Code, Response};
 
 use crate::file::{BackupError, BackupFile, Living};
-use crate::replay;
 use crate::retry::{UNDER_WAY, patiently};
+use crate::{replay, users};
 
 /// Well below the default request limit. A larger key and value is sent alone.
 const PART_BYTES: usize = 256 << 10;
@@ -63,7 +63,7 @@ pub async fn restore(
 ) -> Result<Restored> {
     let channel = channel.into();
     let living = file.living()?;
-    ensure!(!living.is_empty(), "there is no key in the file: nothing was restored");
+    ensure!(!living.is_empty() || !file.auth().is_empty(), "there is no key in the file: nothing was restored");
     if !options.overwrite {
         refuse_keys(&channel).await?;
     }
@@ -87,10 +87,16 @@ pub async fn restore(
             revision
         }
         None => {
+            warnings.extend(users::leave_behind(file.auth())?);
             warnings.push(replay::WARNING.to_owned());
             replay::replay(&channel, &living, options, count_sent).await?
         }
     };
+    if file.auth().is_enabled {
+        warnings.push(
+            "authentication is enabled, and the backup's users have access: delete any that should not".to_owned(),
+        );
+    }
     Ok(Restored { keys, revision, warnings })
 }
 
@@ -135,7 +141,10 @@ impl Upload<'_> {
         let mut staged = stream::iter((1..).zip(metadata_parts(self.file).map(Ok).chain(key_parts(living))))
             .map(|(number, part)| async move {
                 let request = StageRequest { upload: self.lease, number, ..part? };
-                let response = patiently(async || client.clone().stage(request.clone()).await).await?;
+                let mut response = patiently(async || client.clone().stage(request.clone()).await).await?;
+                if !request.auth.is_empty() && !response.accepts_auth {
+                    response.warnings.extend(users::leave_behind(self.file.auth())?);
+                }
                 anyhow::Ok((request.keys.len(), response.warnings))
             })
             .buffer_unordered(UNDER_WAY);
@@ -220,6 +229,9 @@ fn metadata_parts(file: &BackupFile) -> impl Iterator<Item = StageRequest> {
     }
     for chunk in transactions.chunks(PART_BYTES) {
         parts.push(StageRequest { transactions: transactions.slice_ref(chunk), ..StageRequest::default() });
+    }
+    for chunk in file.auth().encode().chunks(PART_BYTES) {
+        parts.push(StageRequest { auth: Bytes::copy_from_slice(chunk), ..StageRequest::default() });
     }
     parts.into_iter()
 }

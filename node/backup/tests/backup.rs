@@ -157,3 +157,19 @@ fn a_backup_of_a_newer_release_is_refused() {
         assert!(matches!(versions(file(&bytes).path(), false), Err(BackupError::Newer(_))));
     }
 }
+
+#[test]
+fn many_long_names_of_users_and_registers_are_read_back() {
+    let mut machine = view_after(&[]).to_machine();
+    let names = (0..2_000).map(|number| Bytes::from(format!("{number:0200}")));
+    for user in names.clone() {
+        let add = Command::Auth(quorate_state::AuthCommand::AddUser { user, password: None });
+        machine.apply(machine.applied_index() + 1, 1, Some(&add)).outcome.unwrap();
+    }
+    let view = machine.view();
+    let extension = BackupExtension::new(&view, 1, names.map(|name| (name, "v".into())).collect(), Vec::new());
+    let mut file = NamedTempFile::new().unwrap();
+    Backup::of(&view, extension.clone()).pieces(PIECE_BYTES).for_each(|piece| file.write_all(&piece).unwrap());
+    let read = BackupFile::open(file.path(), false).unwrap();
+    assert!(*read.auth() == view.catalog().auth().image() && *read.extension() == extension);
+}

@@ -4,6 +4,8 @@
 //! The texts under `proto/` are our own; names and numbers agree with etcd 3.7, so that its clients understand us.
 //! No logic belongs here.
 
+mod redacted;
+
 macro_rules! package {
     ($module:ident, $name:literal) => {
         #[allow(

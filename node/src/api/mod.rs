@@ -33,7 +33,7 @@ use quorate_proto::quorate::v1::restore_server::RestoreServer;
 use quorate_proto::quorate::v1::transactions_server::TransactionsServer;
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
-use quorate_state::{Limits, Overview};
+use quorate_state::{Caller, Feature, Limits, Overview};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::Status;
 use tonic::codec::CompressionEncoding;
@@ -41,6 +41,7 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 
 use crate::Args;
+use crate::auth::Authenticator;
 pub use crate::config::args::ETCD_VERSION;
 use crate::features::leases::LeaseService;
 use crate::features::registers::Registers;
@@ -78,6 +79,10 @@ const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 const OPEN_POLL: Duration = Duration::from_millis(20);
 
+/// The cluster version rises shortly after the last member starts.
+const VERSION_WAIT: Duration = Duration::from_secs(2);
+const VERSION_POLL: Duration = Duration::from_millis(100);
+
 /// Sockets, bound already.
 #[derive(Debug)]
 pub struct Listeners {
@@ -102,11 +107,12 @@ pub struct Options {
     pub notify_socket: Option<String>,
     /// Learners at one time, for calls by hand. The operator's own calls are not bound by it.
     pub learners_max: usize,
+    pub authenticator: Arc<Authenticator>,
 }
 
 impl Options {
-    pub fn from_args(args: &Args) -> Options {
-        Options {
+    pub fn from_args(args: &Args) -> Result<Options> {
+        Ok(Options {
             data_dir: args.data_dir.clone(),
             max_request_bytes: args.max_request_bytes,
             allowed_origins: args.cors.clone(),
@@ -115,13 +121,14 @@ impl Options {
             progress_notify_every: args.watch_progress_notify_interval,
             notify_socket: args.notify_socket.clone(),
             learners_max: args.max_learners,
-        }
+            authenticator: Arc::new(Authenticator::open(&args.auth)?),
+        })
     }
 }
 
-/// What all services share. Cheap to clone.
+/// The services, acting for one caller. Each RPC gets its own copy, so its streams and tasks keep the caller. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Api(Arc<Inner>);
+pub(crate) struct Api(Arc<Inner>, Caller);
 
 #[derive(Debug)]
 struct Inner {
@@ -158,7 +165,7 @@ impl Api {
         let hub = Hub::start(handle.clone());
         let (readiness, calls) = (Readiness::default(), Arc::default());
         let transactions = Transactions::new(handle.clone(), tls.clone());
-        Api(Arc::new(Inner {
+        let inner = Inner {
             handle,
             options,
             tls,
@@ -170,7 +177,16 @@ impl Api {
             scans: Scans::default(),
             calls,
             connections,
-        }))
+        };
+        Api(Arc::new(inner), Caller::Anonymous)
+    }
+
+    fn caller(&self) -> &Caller {
+        &self.1
+    }
+
+    fn acting_as(&self, caller: Caller) -> Api {
+        Api(self.0.clone(), caller)
     }
 
     fn connections(&self) -> &Connections {
@@ -238,6 +254,18 @@ impl Api {
         self.handle().current_overview().await.map_err(status::of_call)
     }
 
+    /// The latest state, which may still lack the feature after a short wait.
+    async fn await_feature(&self, feature: Feature) -> Result<Arc<Overview>, Status> {
+        let deadline = tokio::time::Instant::now() + VERSION_WAIT;
+        loop {
+            let overview = self.latest_overview().await?;
+            if overview.require(feature).is_ok() || tokio::time::Instant::now() >= deadline {
+                return Ok(overview);
+            }
+            tokio::time::sleep(VERSION_POLL).await;
+        }
+    }
+
     fn header(&self, revision: i64) -> ResponseHeader {
         let identity = self.handle().identity();
         ResponseHeader {
@@ -279,7 +307,8 @@ pub async fn serve(
     let json_bytes_max = api.options().max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: api.options().allowed_origins.clone() });
     let client = client_routes(&api);
-    let admin = with_http(Routes::new(AdminServer::new(api.clone())), &api);
+    // The admin port needs no login, so no change of users can lock out the operator.
+    let admin = client_routes(&api.acting_as(Caller::System)).add_service(AdminServer::new(api.clone()));
     let metrics = with_http(Routes::default(), &api);
     let (mut clients, mut others) = (Vec::new(), Vec::new());
     for (what, routes, plane, sockets) in [
@@ -348,15 +377,17 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
 fn client_routes(api: &Api) -> Routes {
     let decode_max = api.options().max_request_bytes + REQUEST_OVERHEAD_BYTES;
     macro_rules! server {
-        ($server:ident, $service:expr) => {{
-            let service = $server::new($service)
-                .max_decoding_message_size(decode_max)
-                .max_encoding_message_size(response::wire::MESSAGE_BYTES_MAX)
-                .accept_compressed(CompressionEncoding::Gzip)
-                .accept_compressed(CompressionEncoding::Deflate)
-                .send_compressed(CompressionEncoding::Gzip)
-                .send_compressed(CompressionEncoding::Deflate);
-            Budgeted { service, api: api.clone(), message_bytes_max: decode_max }
+        ($server:ident, $api:expr) => {{
+            let service = move |api: Api| {
+                $server::new(api)
+                    .max_decoding_message_size(decode_max)
+                    .max_encoding_message_size(response::wire::MESSAGE_BYTES_MAX)
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .accept_compressed(CompressionEncoding::Deflate)
+                    .send_compressed(CompressionEncoding::Gzip)
+                    .send_compressed(CompressionEncoding::Deflate)
+            };
+            Budgeted { service: Arc::new(service), api: $api, message_bytes_max: decode_max }
         }};
     }
     let routes = Routes::new(server!(KvServer, api.clone()))

@@ -1,6 +1,7 @@
 //! Flags of a member and settings of a cluster.
 
 pub mod args;
+pub mod auth;
 pub mod compaction;
 pub(crate) mod consistency;
 pub(crate) mod settings;

@@ -16,6 +16,8 @@ pub(crate) const PARTICIPANT: &str = "participant/";
 const PARTICIPANT_BYTES_MAX: usize = 253;
 /// Followed by the same name: by which certificates the members of that cluster are known.
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
+/// Followed by the same name: a secret by which the two clusters recognize each other. It is never shown.
+pub(crate) const PARTICIPANT_SECRET: &str = "participant-secret/";
 
 /// `refused`: nobody begins or joins a transaction with other clusters here, as this one is about to stop. Those that have begun go on.
 pub(crate) const TRANSACTIONS: &str = "transactions";
@@ -39,6 +41,7 @@ const KNOWN: &[Known] = &[
     Known { name: FAILURE_DOMAIN, check: check_failure_domain },
     Known { name: PARTICIPANT, check: check_participant },
     Known { name: PARTICIPANT_TLS, check: check_participant_tls },
+    Known { name: PARTICIPANT_SECRET, check: check_participant_secret },
     Known { name: TRANSACTIONS, check: check_transactions },
     Known { name: REGISTER_QUORUM, check: check_register_quorum },
     Known { name: REGISTERS_LOST, check: check_registers_lost },
@@ -49,6 +52,7 @@ const KNOWN: &[Known] = &[
     Known { name: synchronous::TIMEOUT, check: |_, value| unset_or(value, synchronous::timeout) },
     Known { name: synchronous::ON_TIMEOUT, check: |_, value| unset_or(value, synchronous::on_timeout) },
     Known { name: synchronous::ON_UNAVAILABLE, check: |_, value| unset_or(value, synchronous::may_degrade) },
+    Known { name: synchronous::OVERRIDES, check: |_, value| unset_or(value, synchronous::only_stricter) },
 ];
 
 /// An empty value takes a setting back to its default.
@@ -65,7 +69,41 @@ pub(crate) fn check(name: &str, value: &str) -> Result<(), String> {
         let names: Vec<&str> = KNOWN.iter().map(|known| known.name).collect();
         return Err(format!("{name:?} is no setting; there are {}", names.join(", ")));
     };
-    (known.check)(rest, value).map_err(|why| format!("{name}: {value:?}: {why}"))
+    (known.check)(rest, value).map_err(|why| format!("{name}: {:?}: {why}", displayed(name, value)))
+}
+
+/// A value as logs, errors and status show it.
+pub(crate) fn displayed<'a>(name: &str, value: &'a str) -> &'a str {
+    if name.starts_with(PARTICIPANT_SECRET) && !value.is_empty() { "(redacted)" } else { value }
+}
+
+fn check_participant_secret(name: &str, value: &str) -> Result<(), String> {
+    check_participant_name(name)?;
+    let is_valid = (16..=256).contains(&value.len()) && value.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid || value.is_empty() {
+        Ok(())
+    } else {
+        Err("use 16 to 256 printable ASCII characters without spaces".to_owned())
+    }
+}
+
+/// A secret identifies its cluster, so no two participants may share one. `set` has the current secrets.
+pub(crate) fn check_distinct_secrets<'a>(
+    set: impl Iterator<Item = (&'a str, &'a str)>,
+    changes: &'a HashMap<String, String>,
+) -> Result<(), String> {
+    let kept = set.filter(|(name, _)| !changes.contains_key(*name));
+    let mut owners: HashMap<&str, &str> = kept.map(|(name, secret)| (secret, name)).collect();
+    for (name, secret) in
+        changes.iter().filter(|(name, secret)| name.starts_with(PARTICIPANT_SECRET) && !secret.is_empty())
+    {
+        if let Some(other) = owners.insert(secret, name) {
+            return Err(format!(
+                "{name}: {other} has the same value: use a different secret for each pair of clusters"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn check_consistency(_: &str, value: &str) -> Result<(), String> {

@@ -13,6 +13,7 @@ pub(crate) const COMMIT: &str = "synchronous-commit";
 pub(crate) const TIMEOUT: &str = "synchronous-timeout";
 pub(crate) const ON_TIMEOUT: &str = "on-timeout";
 pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
+pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// Shorter ones end before any disk can answer; longer ones keep what waits in everybody's memory.
@@ -93,6 +94,15 @@ pub(crate) fn may_degrade(text: &str) -> Result<bool, String> {
     }
 }
 
+/// Whether requests may only strengthen the cluster's policy.
+pub(crate) fn only_stricter(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "any" => Ok(false),
+        "stricter" => Ok(true),
+        _ => Err("use any or stricter".to_owned()),
+    }
+}
+
 /// What the settings demand. One that cannot be read is as if it were not set: it may come from a later release.
 pub(crate) fn demand(catalog: &Catalog) -> ReplicationDemand {
     ReplicationDemand {
@@ -112,6 +122,22 @@ pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
 }
 
 impl OwnTerms {
+    /// Describes how the request weakens the cluster's policy, if the settings forbid that.
+    pub(crate) fn forbidden_override(&self, catalog: &Catalog) -> Option<String> {
+        if (self.policy.is_none() && self.on_timeout.is_none()) || read(catalog, OVERRIDES, only_stricter) != Some(true)
+        {
+            return None;
+        }
+        let required = demand(catalog).policy;
+        if let Some(policy) = self.policy.as_ref().filter(|policy| !policy.is_at_least(&required)) {
+            return Some(format!("quorate-ack: {policy} is weaker than the cluster's policy {required}"));
+        }
+        let rolls_back = required != ReplicationPolicy::Majority
+            && read(catalog, ON_TIMEOUT, on_timeout) == Some(UnmetPolicy::Rollback);
+        (rolls_back && self.on_timeout == Some(UnmetPolicy::Report))
+            .then(|| "quorate-on-timeout: report is weaker than the cluster's rollback".to_owned())
+    }
+
     /// A client that gives up first never hears who lacks its write, nor whether it was rolled back. `etcdctl` waits for five
     /// seconds, just as long as the settings do.
     fn answered_within(&self, set: Duration) -> Duration {

@@ -45,7 +45,7 @@ impl SeedState {
         }
         let file = BackupFile::open(&directory::resolve(path)?, false)?;
         let living = file.living()?;
-        ensure!(!living.is_empty(), "there is no key in the file: choose another backup");
+        ensure!(!living.is_empty() || !file.auth().is_empty(), "there is no key in the file: choose another backup");
         SeedState::new(living.image()?, living.source(), file.term(), &file.extension().registers, file.warnings())
     }
 

@@ -201,7 +201,9 @@ impl Applier {
                     }
                 }
                 let mut applied = turn.apply(index, term, Some(&command));
-                if matches!(command, Command::Restore(RestoreCommand::Install { .. })) && applied.outcome.is_ok() {
+                if matches!(command.without_caller(), Command::Restore(RestoreCommand::Install { .. }))
+                    && applied.outcome.is_ok()
+                {
                     tracing::info!(revision = applied.revision, "installed a backup");
                     self.was_restored = true;
                     owed.transactions.push(TransactionNews::Jumped);

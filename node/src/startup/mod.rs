@@ -58,6 +58,7 @@ const LAST_ANSWERS: Duration = Duration::from_millis(50);
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
+    let options = api::Options::from_args(&args)?;
     let mut interrupts = take_directory(&args)?;
     let _lock = restore::lock_and_resume(&args)?;
     restore::restore(&args)?;
@@ -110,9 +111,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
     let served = async {
-        api::serve(handle, leases, registers, api::Options::from_args(&args), tls, listeners.api)
-            .await
-            .context("serving ended")?;
+        api::serve(handle, leases, registers, options, tls, listeners.api).await.context("serving ended")?;
         inbox.tell(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };

@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 
 use anyhow::{Context, Result, ensure};
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -34,14 +35,16 @@ const SERVICE: &str = "/quorate.v1.Participant/";
 #[derive(Clone, Debug)]
 pub(crate) enum CallRights {
     All,
-    /// A member of another cluster, for as long as that one takes part.
-    Participant(Weak<()>),
+    /// The same, with the common name of a verified certificate.
+    Named(Bytes),
+    /// A member of another cluster, with its participant name, for as long as that one takes part.
+    Participant(Weak<str>),
 }
 
 impl CallRights {
     pub fn may_call(&self, path: &str) -> bool {
         match self {
-            CallRights::All => true,
+            CallRights::All | CallRights::Named(_) => true,
             CallRights::Participant(stands) => stands.strong_count() > 0 && path.starts_with(SERVICE),
         }
     }
@@ -53,13 +56,13 @@ struct Participant {
     members: Rule,
     callers: Arc<dyn ClientCertVerifier>,
     called: Arc<Called>,
-    /// Held as long as the cluster takes part, whichever authorities vouch for it.
-    stands: Arc<()>,
+    /// Its name. Held as long as the cluster takes part, whichever authorities vouch for it.
+    stands: Arc<str>,
 }
 
 impl Participant {
     /// `CLUSTER PEM`: what its members have as `--tls-cluster`, and all authorities that sign for them.
-    fn parse(text: &str) -> Result<Participant> {
+    fn parse(name: &str, text: &str) -> Result<Participant> {
         let (cluster, pem) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         ensure!(
             (1..=CLUSTER_BYTES_MAX).contains(&cluster.len()) && !cluster.starts_with('-') && !cluster.contains('/'),
@@ -85,7 +88,7 @@ impl Participant {
             members: rule(Role::Peer),
             callers: WebPkiClientVerifier::builder_with_provider(roots, provider).build()?,
             called: Arc::new(Called { chain: servers, anchors: Anchors(Vec::new()), rule: rule(Role::Server) }),
-            stands: Arc::new(()),
+            stands: name.into(),
         })
     }
 
@@ -97,7 +100,7 @@ impl Participant {
 /// # Errors
 /// What is wrong with the value of a setting `participant-tls/NAME`.
 pub(crate) fn check_participant(text: &str) -> Result<(), String> {
-    Participant::parse(text).map(drop).map_err(|error| format!("{error:#}"))
+    Participant::parse("", text).map(drop).map_err(|error| format!("{error:#}"))
 }
 
 /// The settings as they were taken last, and what they say; both by name.
@@ -126,7 +129,8 @@ impl Participants {
             return;
         }
         let read = |(name, text): (&String, &String)| {
-            let read = Participant::parse(text).inspect_err(|error| tracing::warn!(name, "participant-tls: {error:#}"));
+            let read =
+                Participant::parse(name, text).inspect_err(|error| tracing::warn!(name, "participant-tls: {error:#}"));
             let mut participant = read.ok()?;
             let before = known.by_name.get(name);
             if let Some(before) = before.filter(|before| before.members.cluster == participant.members.cluster) {

@@ -181,7 +181,10 @@ impl Callers {
         };
         let participants = || self.rule.participants.as_ref()?.caller(end_entity, intermediates, now);
         match chain.and_then(|()| self.rule.check_certificate(end_entity)) {
-            Ok(()) => Ok(CallRights::All),
+            Ok(()) => {
+                let name = Facts::of(end_entity).ok().map(|facts| facts.common_name).filter(|name| !name.is_empty());
+                Ok(name.map_or(CallRights::All, |name| CallRights::Named(name.into())))
+            }
             Err(error) => participants().ok_or(error),
         }
     }

@@ -5,10 +5,14 @@
 //! watchers, so that a store nobody wrote to stays at revision 1. Each table belongs to one module, which alone knows the bytes in it
 //! and keeps them few: every checkpoint holds the whole catalog.
 
+use std::fmt;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use imbl::OrdMap;
+
+use crate::auth::AuthStore;
 
 /// Bytes that an entry costs besides its key and value: an estimate, but the same on every member.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
@@ -41,11 +45,24 @@ pub enum Table {
     RestoreParts = 11,
     /// The active CORRUPT alarms.
     CorruptAlarms = 20,
+    /// Users, roles and the public keys of tokens.
+    Auth = 40,
 }
 
 /// All entries at one applied index. A clone is O(1).
-#[derive(Clone, Default, Debug)]
-pub struct Catalog(OrdMap<Bytes, Bytes>);
+#[derive(Clone, Default)]
+pub struct Catalog {
+    entries: OrdMap<Bytes, Bytes>,
+    /// Derived from the entries of [`Table::Auth`], because every request consults them.
+    auth: Arc<AuthStore>,
+}
+
+/// Omits the values, which include secrets.
+impl fmt::Debug for Catalog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.entries.keys()).finish()
+    }
+}
 
 /// An entry with its table.
 fn key_of(table: Table, key: &[u8]) -> Bytes {
@@ -56,36 +73,47 @@ fn key_of(table: Table, key: &[u8]) -> Bytes {
 }
 
 impl Catalog {
+    pub fn auth(&self) -> &AuthStore {
+        &self.auth
+    }
+
+    fn update_auth(&mut self, key: &Bytes, value: Option<&Bytes>) {
+        if key.first() == Some(&(Table::Auth as u8)) {
+            Arc::make_mut(&mut self.auth).update(&key.slice(1..), self.entries.get(key), value);
+        }
+    }
+
     pub fn get(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
-        self.0.get(&key_of(table, key))
+        self.entries.get(&key_of(table, key))
     }
 
     /// The entries of a table from `key` on, ascending.
     pub fn scan<'a>(&'a self, table: Table, key: &[u8]) -> impl Iterator<Item = (&'a [u8], &'a Bytes)> + use<'a> {
         let from = Bound::Included(key_of(table, key));
-        let entries = self.0.range((from, Bound::Unbounded));
+        let entries = self.entries.range((from, Bound::Unbounded));
         entries.take_while(move |(key, _)| key[0] == table as u8).map(|(key, value)| (&key[1..], value))
     }
 
     /// Does not allocate a key, so it is cheap enough for every read.
     pub(crate) fn has_entries(&self, table: Table) -> bool {
-        self.0.get_next(&[table as u8][..]).is_some_and(|(key, _)| key[0] == table as u8)
+        self.entries.get_next(&[table as u8][..]).is_some_and(|(key, _)| key[0] == table as u8)
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.entries.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.entries.is_empty()
     }
 
     /// Gives what the entry was before. `None` takes it out.
     pub(crate) fn set(&mut self, table: Table, key: &[u8], value: Option<Bytes>) -> (Bytes, Option<Bytes>) {
         let key = key_of(table, key);
+        self.update_auth(&key, value.as_ref());
         let before = match value {
-            Some(value) => self.0.insert(key.clone(), value),
-            None => self.0.remove(&key),
+            Some(value) => self.entries.insert(key.clone(), value),
+            None => self.entries.remove(&key),
         };
         (key, before)
     }
@@ -93,16 +121,17 @@ impl Catalog {
     /// The entry behind `key`, tables included; the first one for `None`.
     pub(crate) fn next_after(&self, key: Option<&Bytes>) -> Option<(&Bytes, &Bytes)> {
         let from = key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone()));
-        self.0.range((from, Bound::Unbounded)).next()
+        self.entries.range((from, Bound::Unbounded)).next()
     }
 
     /// Takes an entry from a checkpoint, and gives the one that had its key.
     pub(crate) fn restore(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
-        self.0.insert(key, value)
+        self.update_auth(&key, Some(&value));
+        self.entries.insert(key, value)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        self.0.iter()
+        self.entries.iter()
     }
 }
 

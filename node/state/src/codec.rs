@@ -7,6 +7,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::auth::AuthField;
 use crate::cluster_version::ClusterVersion;
 use crate::command::{
     Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range, SortOrder, SortTarget, Txn,
@@ -23,6 +24,8 @@ pub const FORMAT_VERSION: u8 = 1;
 pub const TXN_DEPTH_MAX: usize = 128;
 /// Most compares or operations of one list in the log; requests are held to a lower, configurable limit.
 pub const LIST_LEN_MAX: usize = 65_536;
+
+pub(crate) const AS_CALLER: u8 = 42;
 
 /// Why bytes are not a command. In a committed entry it means corruption or a newer format: the member must stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -141,6 +144,15 @@ impl Command {
                 out.put_u8(16);
                 decision.put(out);
             }
+            Command::Auth(command) => {
+                out.put_u8(41);
+                command.put(out);
+            }
+            Command::As { caller, command } => {
+                out.put_u8(AS_CALLER);
+                caller.put(out);
+                command.encode_body(out);
+            }
         }
     }
 
@@ -152,7 +164,12 @@ impl Command {
         if version != FORMAT_VERSION {
             return Err(DecodeError::Version { got: version });
         }
-        let command = match get_u8(input, "command")? {
+        let command = Command::decode_body(input)?;
+        if input.is_empty() { Ok(command) } else { Err(DecodeError::Trailing { left: input.len() }) }
+    }
+
+    fn decode_body(input: &mut Bytes) -> Result<Command> {
+        Ok(match get_u8(input, "command")? {
             kind @ 1..=3 => get_write(input, kind)?,
             4 => Command::Compact { revision: get_i64(input, "compact revision")? },
             5 => Command::ClusterVersion(ClusterVersion::new(get_u16(input, "major")?, get_u16(input, "minor")?)),
@@ -189,9 +206,17 @@ impl Command {
             15 => Command::KeepWrite(PendingWrite::get(input)?),
             16 => Command::DecideWrite(WriteDecision::get(input)?),
             25 => Command::Audit { round: get_u64(input, "audit round")? },
+            41 => Command::Auth(AuthField::get(input)?),
+            AS_CALLER => {
+                let caller = AuthField::get(input)?;
+                // These contain a caller themselves. Refusing them bounds the recursion.
+                if let Some(&got @ (AS_CALLER | 15)) = input.first() {
+                    return Err(DecodeError::Tag { field: "command with a caller", got });
+                }
+                Command::decode_body(input)?.on_behalf_of(caller)
+            }
             got => return Err(DecodeError::Tag { field: "command", got }),
-        };
-        if input.is_empty() { Ok(command) } else { Err(DecodeError::Trailing { left: input.len() }) }
+        })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::auth::{AuthCommand, Caller};
 use crate::cluster_version::ClusterVersion;
 use crate::guard::Guard;
 use crate::lease::LEASE_BYTES;
@@ -84,6 +85,13 @@ pub enum Command {
         guard: Guard,
         write: Box<Command>,
     },
+    /// Changes users or roles.
+    Auth(AuthCommand),
+    /// A command with its caller. Without this wrapper the caller is anonymous.
+    As {
+        caller: Caller,
+        command: Box<Command>,
+    },
 }
 
 impl Command {
@@ -102,7 +110,9 @@ impl Command {
             | Command::Audit { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
-            | Command::LeaseRemainders(_) => false,
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_) => false,
+            Command::As { command, .. } => command.grows(),
             Command::KeepWrite(pending) => pending.write.grows(),
             Command::Restore(command) => command.growth() > 0,
             Command::Txn(txn) => txn.puts(),
@@ -130,7 +140,9 @@ impl Command {
             | Command::Audit { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
-            | Command::LeaseRemainders(_) => 0,
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_) => 0,
+            Command::As { command, .. } => command.growth(value_bytes),
             Command::KeepWrite(pending) => pending.growth(),
             Command::Restore(command) => command.growth(),
             Command::LeaseGrant { .. } => LEASE_BYTES,
@@ -154,6 +166,7 @@ impl Command {
     /// Whether it takes microseconds: it names the few keys that it touches. What is not brief is right anywhere, only dearer.
     pub(crate) fn is_brief(&self) -> bool {
         match self {
+            Command::As { command, .. } => command.is_brief(),
             Command::Put(put) => put.is_brief(),
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),

@@ -17,6 +17,9 @@ pub enum StateError {
     /// A backup was not installed.
     #[error("{}", .0.message())]
     Restore(crate::RestoreRefusal),
+    /// The caller lacks a permission, or a change of users or roles is invalid.
+    #[error("{}", .0.message())]
+    Auth(crate::AuthError),
     /// A key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
@@ -139,6 +142,7 @@ impl StateError {
                 "etcdserver: the revision can be raised before the first write only: restore into a new cluster"
             }
             StateError::Restore(refusal) => refusal.message(),
+            StateError::Auth(error) => error.message(),
             StateError::EmptyKey => "etcdserver: key is not provided",
             StateError::KeyNotFound => "etcdserver: key not found",
             StateError::ValueProvided => "etcdserver: value is provided",

@@ -56,7 +56,11 @@ impl Leases {
 
     /// The keys that belong to a lease, ascending.
     pub fn keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
-        let from = Bound::Included((id, Bytes::new()));
+        self.keys_from(id, Bytes::new())
+    }
+
+    pub(crate) fn keys_from(&self, id: i64, first: Bytes) -> impl Iterator<Item = &Bytes> {
+        let from = Bound::Included((id, first));
         self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 

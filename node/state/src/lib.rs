@@ -63,10 +63,11 @@
 //!
 //! A write can be kept as it came until a later entry executes or drops it; see [`pending_write`].
 //!
-//! What is not here: the clock by which leases expire, users, quotas, watch delivery. This crate must not know about Raft
+//! What is not here: the clock by which leases expire, password checks, quotas, watch delivery. This crate must not know about Raft
 //! messages, protobuf, files or sockets.
 
 pub mod audit;
+pub mod auth;
 pub mod catalog;
 pub mod cluster_version;
 pub mod codec;
@@ -98,6 +99,7 @@ pub mod version;
 pub mod view;
 
 pub use audit::AuditMark;
+pub use auth::{AuthCommand, AuthError, Caller, KeyAccess};
 pub use catalog::Catalog;
 pub use cluster_version::{ClusterVersion, Feature};
 pub use codec::DecodeError;

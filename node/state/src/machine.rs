@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::audit::AuditMark;
+use crate::auth::Caller;
 use crate::catalog::{self, Catalog, Table};
 use crate::cluster_version::{ClusterVersion, Feature};
 use crate::command::Command;
@@ -297,10 +298,17 @@ impl<S: Store> Machine<S> {
         let revision_before = state.revision;
         let (outcome, events) = match command {
             None => (Ok(Response::Nothing { revision: state.revision }), Vec::new()),
-            Some(command) => execute(state, command),
+            Some(command) => match state.authorize(&Caller::Anonymous, command) {
+                Ok(()) => {
+                    let (outcome, events) = execute(state, command);
+                    (outcome.and_then(|response| state.disclose(command, response)), events)
+                }
+                Err(denied) => (Err(denied.into()), Vec::new()),
+            },
         };
         state.forget_some();
-        let is_bump = matches!(command, Some(Command::BumpRevision { .. } | Command::Restore(_)));
+        let is_bump =
+            matches!(command.map(Command::without_caller), Some(Command::BumpRevision { .. } | Command::Restore(_)));
         let revision = revision_before + i64::from(!events.is_empty());
         assert!(is_bump || state.revision == revision, "changes make one revision");
         Applied { index, outcome, events, revision: state.revision }
@@ -371,7 +379,9 @@ impl<S: Store> Machine<S> {
     }
 }
 
+/// The command must have been authorized.
 pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Result<Response, StateError>, Vec<Event>) {
+    let command = command.without_caller();
     if let Command::Guarded { guard, write } = command {
         return guard::execute(state, guard, write);
     }
@@ -402,6 +412,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
         }
         Command::KeepWrite(pending) => return (state.keep_write(pending), Vec::new()),
         Command::DecideWrite(decision) => return state.decide_write(decision),
+        Command::Auth(command) => return (state.manage_auth(command), Vec::new()),
         Command::Audit { round } => return (state.mark_audit(*round), Vec::new()),
         Command::LeaseGrant { id, ttl } => return (state.grant(*id, *ttl), Vec::new()),
         Command::LeaseRemainders(noted) => return (state.note_remainders(noted), Vec::new()),
@@ -414,6 +425,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
         | Command::DeleteRange(_)
         | Command::Txn(_)
         | Command::Guarded { .. }
+        | Command::As { .. }
         | Command::LeaseRevoke { .. } => {}
     }
     let mut writer = RevisionWriter::new(state);
@@ -436,6 +448,8 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
         | Command::DecideWrite(_)
         | Command::Audit { .. }
         | Command::LeaseRemainders(_)
+        | Command::Auth(_)
+        | Command::As { .. }
         | Command::LeaseGrant { .. } => unreachable!("handled above"),
     };
     let events = writer.finish();

@@ -9,9 +9,10 @@
 
 use bytes::{Bytes, BytesMut};
 
+use crate::auth::Caller;
 use crate::catalog::{Catalog, Table};
 use crate::cluster_version::Feature;
-use crate::codec::{DecodeError, get_bytes, get_flags, get_u64, put_bytes, put_flags, put_u64};
+use crate::codec::{AS_CALLER, DecodeError, get_bytes, get_flags, get_u64, put_bytes, put_flags, put_u64};
 use crate::command::Command;
 use crate::error::StateError;
 use crate::guard::RequestId;
@@ -80,9 +81,9 @@ impl PendingWrite {
         let demand = get_bytes(input, "demand of a pending write")?;
         let write = get_bytes(input, "pending write")?;
         // Looked at before it is decoded, so that nothing is nested in itself.
-        match write.get(1) {
-            Some(1..=3 | 11) => {}
-            got => return Err(DecodeError::Tag { field: "kind of a pending write", got: got.copied().unwrap_or(0) }),
+        match write.get(1).copied() {
+            Some(1..=3 | 11 | AS_CALLER) => {}
+            got => return Err(DecodeError::Tag { field: "kind of a pending write", got: got.unwrap_or(0) }),
         }
         let write = Box::new(Command::decode(write)?);
         Ok(PendingWrite { origin, token, incarnation, demand, timeout_us, write })
@@ -90,7 +91,7 @@ impl PendingWrite {
 
     pub(crate) fn validate(&self, limits: Limits) -> Result<(), StateError> {
         let is_write = matches!(
-            &*self.write,
+            self.write.without_caller(),
             Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. }
         );
         if !is_write || self.demand.len() > PENDING_TEXT_BYTES_MAX {
@@ -141,7 +142,7 @@ impl Catalog {
 }
 
 fn request_id_of(write: &Command) -> Option<RequestId> {
-    if let Command::Guarded { guard, .. } = write { guard.request } else { None }
+    if let Command::Guarded { guard, .. } = write.without_caller() { guard.request } else { None }
 }
 
 fn read(value: &Bytes) -> Option<PendingWrite> {
@@ -185,7 +186,7 @@ impl<S: Store> State<S> {
     fn outcome_of_dropped(&self, write: &Command) -> Result<Response, StateError> {
         let request = request_id_of(write).filter(|_| self.require(Feature::CombinedGuarantees).is_ok());
         let Some(request) = request else { return Err(StateError::RolledBack) };
-        if let Command::Guarded { write, .. } = write
+        if let Command::Guarded { write, .. } = write.without_caller()
             && let Some(first) = self.session(request.session)?.find(request.number, write.content_hash())?
         {
             return first;
@@ -199,11 +200,15 @@ impl<S: Store> State<S> {
         let Some(pending) = self.take_pending(decision.index) else {
             return (Err(StateError::NoPendingWrite), Vec::new());
         };
-        let (outcome, events) = if decision.is_executed {
+        // The permission may have been revoked while the write waited.
+        let (outcome, events) = if let Err(denied) = self.authorize(&Caller::Anonymous, &pending.write) {
+            (Err(denied.into()), Vec::new())
+        } else if decision.is_executed {
             machine::execute(self, &pending.write)
         } else {
             (self.outcome_of_dropped(&pending.write), Vec::new())
         };
+        let outcome = outcome.and_then(|response| self.disclose(&pending.write, response));
         let decided = DecidedWrite { revision: self.revision, outcome, report: decision.report.clone() };
         (Ok(Response::Decided(Box::new(decided))), events)
     }

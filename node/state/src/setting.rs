@@ -15,10 +15,17 @@ pub const SETTINGS_MAX: usize = 1_024;
 pub const SETTING_BYTES_MAX: usize = 4_096;
 
 /// A setting's new value; `None` takes it back to its default.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct SettingChange {
     pub name: Bytes,
     pub value: Option<Bytes>,
+}
+
+/// Omits the value, which may be a secret.
+impl std::fmt::Debug for SettingChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SettingChange").field("name", &self.name).finish_non_exhaustive()
+    }
 }
 
 impl SettingChange {

@@ -34,6 +34,7 @@ impl Command {
     /// [`StateError`] with etcd's text; the command must not be proposed.
     pub fn validate(&self, limits: Limits) -> Result<(), StateError> {
         match self {
+            Command::As { command, .. } => command.validate(limits),
             Command::Put(put) => put.validate(),
             Command::DeleteRange(delete) => delete.validate(),
             Command::Txn(txn) => txn.validate(limits),
@@ -59,7 +60,8 @@ impl Command {
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::LeaseExpire { .. }
-            | Command::LeaseRemainders(_) => Ok(()),
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_) => Ok(()),
         }
     }
 }

@@ -202,8 +202,7 @@ async fn refusals_have_the_code_and_text_of_etcd() {
 
     let mut auth = AuthClient::new(channel.clone());
     let (code, text) = refused(auth.auth_enable(pb::AuthEnableRequest {}).await);
-    assert_eq!(code, Code::Unimplemented);
-    assert!(text.contains("authentication"), "{text}");
+    assert_eq!((code, text.as_str()), (Code::FailedPrecondition, "etcdserver: root user does not exist"));
     // Go's client goes on without a token after this very answer.
     let login = pb::AuthenticateRequest { name: "root".into(), password: "x".into() };
     let text = "etcdserver: authentication is not enabled".to_owned();

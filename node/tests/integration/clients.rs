@@ -387,7 +387,7 @@ async fn who_has_no_grpc_calls_by_json() {
         ("/v3/kv/range", r#"{"key": 5}"#, 400, "base64"),
         ("/v3/kv/put", r#"{"key": "Zm9v", "value": "#, 400, "this is no JSON"),
         ("/v3/lease/revoke", r#"{"ID": 70}"#, 404, "requested lease not found"),
-        ("/v3/auth/enable", "{}", 501, "is not implemented"),
+        ("/v3/maintenance/downgrade", "{}", 501, "is not implemented"),
     ] {
         let (code, why) = call(path, json);
         assert!(code == wanted && why.contains(words), "{path} {json}: {code} {why}");

@@ -2,6 +2,7 @@
 
 mod api;
 mod auditor;
+mod auth;
 mod backups;
 mod clients;
 mod cluster;

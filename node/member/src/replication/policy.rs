@@ -32,6 +32,22 @@ pub enum ReplicationPolicy {
     Any(DomainChoice),
 }
 
+impl ReplicationPolicy {
+    /// Whether this policy demands at least the replicas that `other` does, judged from the two texts alone.
+    pub fn is_at_least(&self, other: &ReplicationPolicy) -> bool {
+        use ReplicationPolicy::{All, Any, First, Majority};
+        match (self, other) {
+            (All, _) | (_, Majority) => true,
+            (First(own), First(other)) => own.count >= other.count && own.domains == other.domains,
+            (First(own) | Any(own), Any(other)) => {
+                let counts = |domain| other.domains.contains(domain) || other.domains.contains(&DomainName::Others);
+                own.count >= other.count && own.domains.iter().all(counts)
+            }
+            _ => false,
+        }
+    }
+}
+
 /// How many of which failure domains.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct DomainChoice {

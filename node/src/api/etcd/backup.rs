@@ -15,6 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 use crate::api::request::headers::{self, CONSISTENCY};
+use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::config::consistency;
 use crate::recovery::survivor;
@@ -56,6 +57,8 @@ impl Api {
                 (Arc::new(salvaged.view), self.registers().export_local().await, warnings)
             }
         };
+        // The log can be ahead of the state on which the call was admitted.
+        view.rights(self.caller()).and_then(|rights| rights.root()).map_err(status::of_auth)?;
         let registers = registers.inspect_err(|why| warnings.push(format!("registers are not included: {why}")));
         warnings.iter().for_each(|warning| tracing::warn!("backup: {warning}"));
         let cluster_id = self.handle().identity().cluster_id;

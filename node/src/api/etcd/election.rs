@@ -1,11 +1,12 @@
 //! `v3electionpb.Election`.
 
 use std::pin::Pin;
+use std::sync::Arc;
 
 use futures::Stream;
 use quorate_proto::v3electionpb as pb;
 use quorate_proto::v3electionpb::election_server::Election;
-use quorate_state::{KeyRange, KeyValue};
+use quorate_state::{KeyAccess, KeyRange, KeyValue, View};
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::lock_queue;
@@ -21,10 +22,16 @@ fn leader_key(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
 }
 
 impl Api {
+    async fn view_of_election(&self, name: &[u8]) -> Result<Arc<View>, Status> {
+        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        self.authorize(&view, |rights| rights.range(KeyAccess::Read, &lock_queue::line_of(name))).await?;
+        Ok(view)
+    }
+
     /// The next state of an election that differs from the last one told: its create and mod revision.
     async fn next_leader(&self, name: &[u8], told: (i64, i64)) -> Result<(pb::LeaderResponse, (i64, i64)), Status> {
         loop {
-            let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+            let view = self.view_of_election(name).await?;
             let leader = lock_queue::first_in_line(&view, name)?;
             if let Some(leader) = &leader
                 && (leader.create_revision, leader.mod_revision) != told
@@ -67,7 +74,7 @@ impl Election for Api {
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        let view = self.view_of_election(&request.get_ref().name).await?;
         let leader =
             lock_queue::first_in_line(&view, &request.into_inner().name)?.ok_or_else(status::nobody_elected)?;
         Ok(Response::new(self.leader_response(view.revision(), &leader)))

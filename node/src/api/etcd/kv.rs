@@ -73,7 +73,14 @@ impl Api {
 
     pub(crate) async fn propose_applied(&self, command: &Command) -> Result<Applied, Status> {
         command.validate(self.options().limits).map_err(status::of_state)?;
-        self.handle().propose(command).await.map_err(status::of_call)
+        loop {
+            let with_caller = self.with_caller(command).await?;
+            let proposed = with_caller.as_ref().unwrap_or(command);
+            let applied = self.handle().propose(proposed).await.map_err(status::of_call)?;
+            if !self.lacked_caller(proposed, &applied) {
+                return Ok(applied);
+            }
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use futures::{Stream, StreamExt};
 use quorate_member::LeaseTime;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_state::{Command, Feature, StateError};
+use quorate_state::{Command, Feature, KeyAccess, StateError};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -43,9 +43,7 @@ impl Api {
         let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
         loop {
             let id = if id == 0 { random_id()? } else { id };
-            let command = Command::LeaseGrant { id, ttl };
-            command.validate(self.options().limits).map_err(status::of_state)?;
-            let applied = self.handle().propose(&command).await.map_err(status::of_call)?;
+            let applied = self.propose_applied(&Command::LeaseGrant { id, ttl }).await?;
             match applied.outcome {
                 Ok(_) => return Ok(Granted { id, ttl, revision: applied.revision }),
                 Err(StateError::LeaseExists) if id == 0 => {}
@@ -67,6 +65,7 @@ impl Api {
     }
 
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        self.authorize(&*self.recent_overview().await, |rights| rights.lease(KeyAccess::Write, id)).await?;
         // Taken before: the lease was there at that revision.
         let header = Some(self.header(self.handle().overview().revision()));
         let renewed = self.leases().ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
@@ -140,6 +139,7 @@ impl Lease for Api {
         } else {
             self.handle().overview()
         };
+        self.authorize(&overview, |rights| if keys { rights.lease(KeyAccess::Read, id) } else { Ok(()) }).await?;
         let LeaseTime { remaining, granted } = time.unwrap_or(LeaseTime { remaining: TTL_OF_NONE, granted: 0 });
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header: Some(self.header(overview.revision())),
@@ -156,7 +156,9 @@ impl Lease for Api {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-        let leases = overview.leases().iter().map(|(id, _)| pb::LeaseStatus { id }).collect();
+        let leases: Vec<_> = overview.leases().iter().map(|(id, _)| pb::LeaseStatus { id }).collect();
+        self.authorize(&overview, |rights| leases.iter().try_for_each(|lease| rights.lease(KeyAccess::Read, lease.id)))
+            .await?;
         Ok(Response::new(pb::LeaseLeasesResponse { header: Some(self.header(overview.revision())), leases }))
     }
 }

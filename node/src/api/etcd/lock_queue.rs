@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_state::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, KeyRange, KeyValue, Put, Range, Response,
-    SortOrder, SortTarget, Txn, TxnOp, View,
+    Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, KeyAccess, KeyRange, KeyValue, Put,
+    Range, Response, SortOrder, SortTarget, Txn, TxnOp, View,
 };
 use tokio::time::sleep;
 use tonic::Status;
@@ -104,15 +104,13 @@ struct Place {
 impl Drop for Place {
     fn drop(&mut self) {
         let Some(written) = self.written else { return };
-        let (handle, key) = (self.api.handle().clone(), self.contender.key.clone());
+        // The key must go even if the caller has lost the permission to delete it.
+        let (api, key) = (self.api.acting_as(Caller::System), self.contender.key.clone());
         tokio::spawn(async move {
             let compares = vec![is_changed_last_at(&key, written)];
             let delete = TxnOp::DeleteRange(DeleteRange { range: KeyRange::one(key), prev_kv: false });
             let deletion = Txn { compares, success: vec![delete], failure: Vec::new() }.into();
-            while let Err(error) = handle.propose(&deletion).await {
-                if matches!(error, CallError::Stopped) {
-                    return;
-                }
+            while api.propose_applied(&deletion).await.is_err() && !api.handle().shared.is_ending() {
                 sleep(LEAVE_PAUSE).await;
             }
         });
@@ -122,6 +120,8 @@ impl Drop for Place {
 impl Api {
     /// Stands in line for `name` until it is this contender's turn.
     pub(crate) async fn await_turn(&self, name: &[u8], lease: i64, value: Bytes) -> Result<(Contender, i64), Status> {
+        let line = line_of(name);
+        self.authorize(&self.handle().overview(), |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
         let lease = if lease == 0 { self.grant(0, TTL_WITHOUT_LEASE).await?.id } else { lease };
         loop {
             // In a task of its own, which ends also when nobody waits for it any more: what it wrote is then taken back.
@@ -186,10 +186,12 @@ impl Api {
     /// lease lives on.
     async fn wait_in_line(&self, place: &mut Place) -> Result<Option<i64>, Status> {
         let contender = place.contender.clone();
+        let line = KeyRange::prefix(contender.prefix.clone());
         loop {
             // One view tells both that nobody stands before this key and that the key is still there: a contender whose lease has
             // ended never gets the turn.
             let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+            self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
                 return Err(status::session_expired());
             }

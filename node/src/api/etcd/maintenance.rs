@@ -28,6 +28,9 @@ impl Maintenance for Api {
         let for_learner =
             if request.get_ref().action() == AlarmAction::Get { ForLearner::Allowed } else { ForLearner::Refused };
         self.admit(request.metadata(), for_learner)?;
+        if request.get_ref().action() != AlarmAction::Get {
+            self.require_root().await?;
+        }
         let pb::AlarmRequest { action, member_id, alarm } = request.into_inner();
         let kind = pb::AlarmType::try_from(alarm).map_err(|_| {
             Status::invalid_argument(format!("etcdserver: alarm {alarm} is unknown: use NOSPACE or CORRUPT"))

@@ -1,6 +1,7 @@
 //! The services of etcd's v3 API.
 
 mod alarms;
+mod auth;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod election;
@@ -9,5 +10,4 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod lock_queue;
 pub(crate) mod maintenance;
-pub(crate) mod unimplemented;
 pub(crate) mod watch;

@@ -4,6 +4,7 @@
 //! not read costs its queue and no more.
 
 mod batching;
+mod permissions;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -32,6 +33,7 @@ use crate::features::watch::{Filters, ProgressAnswer, QueuedItem, Sink, WatcherK
 use crate::mailbox::channels::{EventBatch, value_bytes};
 use crate::system::memory::budget::{BudgetKind, Reservation};
 use batching::{keep_bytes, parts};
+use permissions::WatchPermissions;
 
 /// What answers of no watcher in particular carry.
 const NO_WATCH_ID: i64 = -1;
@@ -92,6 +94,12 @@ impl StreamWatcher {
     }
 }
 
+fn watched_range(request: &pb::WatchCreateRequest) -> KeyRange {
+    let key = if request.key.is_empty() { FROM_KEY } else { &request.key };
+    // Copied, because a slice would keep the request buffer alive.
+    KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end))
+}
+
 fn watcher_bytes(range: &KeyRange) -> usize {
     WATCHER_BYTES + range.key.len() + range.range_end.len()
 }
@@ -123,6 +131,7 @@ struct Session {
     ticks: Interval,
     /// A progress response for the whole stream is queued. Requests wait until it is sent: it does not hold for a new watcher.
     is_progress_queued: bool,
+    permissions: WatchPermissions,
 }
 
 impl Drop for Session {
@@ -168,6 +177,7 @@ impl Session {
             moves,
             ticks,
             is_progress_queued: false,
+            permissions: WatchPermissions::default(),
         }
     }
 
@@ -176,6 +186,9 @@ impl Session {
         loop {
             if !self.outbox.is_full() {
                 self.outbox_memory.release(self.outbox_memory.bytes());
+            }
+            if self.permissions.unconfirmed.is_some() {
+                Box::pin(self.confirm_denial()).await?;
             }
             let deadline = Instant::now() + TIME_SLICE;
             let is_idle = self.fill_outbox(deadline)?;
@@ -197,7 +210,10 @@ impl Session {
                 Woken::Pushed => {}
                 Woken::Moved => self.progress(),
                 Woken::Tick if self.lacks_leader() => return Err(status::no_leader()),
-                Woken::Tick => self.notify_idle(),
+                Woken::Tick => {
+                    self.cancel_revoked();
+                    self.notify_idle();
+                }
             }
         }
     }
@@ -205,7 +221,7 @@ impl Session {
     /// Works until the outbox is full or the deadline passes. Returns true if no work is left.
     fn fill_outbox(&mut self, deadline: Instant) -> Result<bool, Status> {
         let mut may_have_requests = true;
-        while !self.outbox.is_full() {
+        while !self.outbox.is_full() && self.permissions.unconfirmed.is_none() {
             // Requests go first, so that a cancellation does not wait behind a backlog of events.
             if may_have_requests && self.has_requests && !self.is_progress_queued {
                 match self.requests.message().now_or_never() {
@@ -227,7 +243,7 @@ impl Session {
     }
 
     async fn wait(&mut self) -> Result<Woken, Status> {
-        let needs_ticks = self.needs_leader || self.notified_watchers > 0;
+        let needs_ticks = self.needs_leader || self.notified_watchers > 0 || self.permissions.checked_at.is_some();
         Ok(tokio::select! {
             request = self.requests.message(), if self.has_requests => Woken::Request(request?),
             () = self.sink.pushed() => Woken::Pushed,
@@ -254,7 +270,7 @@ impl Session {
             return;
         };
         match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => self.create(request),
+            Some(RequestUnion::CreateRequest(request)) => self.create_if_permitted(request),
             Some(RequestUnion::CancelRequest(request)) => {
                 if let Some(key) = self.keys.get(&request.watch_id).copied() {
                     self.forget(key);
@@ -273,9 +289,7 @@ impl Session {
     }
 
     fn create(&mut self, request: pb::WatchCreateRequest) {
-        let key = if request.key.is_empty() { FROM_KEY } else { &request.key };
-        // Copied, because a slice would keep the request buffer alive.
-        let range = KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
+        let range = watched_range(&request);
         let reason = if range.is_empty() {
             Some(EMPTY_RANGE)
         } else if request.start_revision < 0 {
@@ -430,6 +444,7 @@ impl Session {
     }
 
     fn send(&mut self, key: WatcherKey, mut events: Vec<Event>) -> Result<(), Status> {
+        self.cancel_revoked();
         let Some(watcher) = self.watchers.get_mut(&key) else { return Ok(()) };
         if events.len() > 4 * EVENTS_AT_ONCE {
             // Only a single revision with many changes is this long.

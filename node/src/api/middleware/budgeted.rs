@@ -1,4 +1,4 @@
-//! Applies the memory budgets to every call of a gRPC service.
+//! Applies the memory budgets and the access rule to every call of a gRPC service.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_body::Body as _;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
@@ -21,6 +22,7 @@ use super::outbound::{CallMemory, OverBudget};
 use super::schema::{TYPES, can_expand};
 use crate::api::Api;
 use crate::api::response::StreamedResponse;
+use crate::auth::rules::{AccessRule, rule_of};
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::tls::CallRights;
 
@@ -62,6 +64,7 @@ pub(super) fn budget_of(method: &MethodDescriptor) -> BudgetKind {
 }
 
 struct MethodBudget {
+    rule: AccessRule,
     kind: BudgetKind,
     reads_whole_store: bool,
     over_budget: OverBudget,
@@ -87,6 +90,7 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
             let reads = method.is_server_streaming() || READING.contains(&method.name());
             let path = format!("/{}/{}", service.full_name(), method.name());
             let budget = MethodBudget {
+                rule: rule_of(service.full_name(), method.name()),
                 direct: direct::method(&path),
                 kind: budget_of(&method),
                 reads_whole_store: WHOLE_STORE.contains(&method.name()),
@@ -99,9 +103,10 @@ static METHODS: LazyLock<HashMap<String, MethodBudget>> = LazyLock::new(|| {
     methods
 });
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Budgeted<S> {
-    pub service: S,
+    /// Builds the service for the caller of one RPC. Generated services are always ready.
+    pub service: Arc<dyn Fn(Api) -> S + Send + Sync>,
     pub api: Api,
     /// The largest request message, after decompression.
     pub message_bytes_max: usize,
@@ -113,26 +118,28 @@ impl<S: NamedService> NamedService for Budgeted<S> {
 
 impl<S> Service<Request<Body>> for Budgeted<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + 'static,
     S::Future: Send + 'static,
 {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = ResponseFuture;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.service.poll_ready(context)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut parts, body) = request.into_parts();
+        let refuse = |status: Status| Box::pin(std::future::ready(Ok(status.into_http())));
         let (Some(method), Some(client)) = (METHODS.get(parts.uri.path()), parts.extensions.get_mut::<ClientContext>())
         else {
-            return Box::pin(self.service.call(Request::from_parts(parts, body)));
+            // The gate names the unknown method.
+            return refuse(Status::unimplemented(""));
         };
         let call = match method.admit(&client.account, &parts.headers) {
             Ok(call) => call,
-            Err(refused) => return Box::pin(std::future::ready(Ok(refused.into_http()))),
+            Err(refused) => return refuse(refused),
         };
         let has_encoding = parts.headers.get(ENCODING).is_some_and(|name| name != "identity");
         let encoding = if has_encoding { MessageEncoding::of_request(&parts.headers) } else { None };
@@ -141,26 +148,42 @@ where
         let reader = MessageReader {
             body,
             unread: Bytes::new(),
-            call: call.clone(),
+            call,
             encoding,
             expanding: method.expanding.as_ref(),
             bytes_max: self.message_bytes_max,
         };
-        if let Some(serve) = method.direct.filter(|_| !has_encoding && !wants_json) {
-            return serve(self.api.clone(), parts, reader);
+        let service = self.service.clone();
+        let serve = move |api: Api, parts: Parts| -> ResponseFuture {
+            if let Some(serve) = method.direct.filter(|_| !has_encoding && !wants_json) {
+                return serve(api, parts, reader);
+            }
+            let call = reader.call.clone();
+            let responding = service(api).call(Request::from_parts(parts, reader.into_body()));
+            Box::pin(async move {
+                let mut response = responding.await?;
+                if response.body().is_end_stream() {
+                    return Ok(response);
+                }
+                let streamed = if wants_json { None } else { StreamedResponse::take(response.extensions_mut()) };
+                let Some(chunks) = streamed else {
+                    return Ok(response.map(|body| call.meter(body, method.over_budget)));
+                };
+                if let Some(encoding) = response_encoding {
+                    response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));
+                }
+                Ok(response.map(|_| call.meter_chunks(chunks)))
+            })
+        };
+        if let Some(api) = self.api.admit_caller_now(method.rule, &parts) {
+            return serve(api, parts);
         }
-        let responding = self.service.call(Request::from_parts(parts, reader.into_body()));
+        let api = self.api.clone();
         Box::pin(async move {
-            let mut response = responding.await?;
-            if response.body().is_end_stream() {
-                return Ok(response);
+            match api.admit_caller(method.rule, &parts).await {
+                Ok(api) => serve(api, parts).await,
+                Err(refused) => Ok(refused.into_http()),
             }
-            let streamed = if wants_json { None } else { StreamedResponse::take(response.extensions_mut()) };
-            let Some(chunks) = streamed else { return Ok(response.map(|body| call.meter(body, method.over_budget))) };
-            if let Some(encoding) = response_encoding {
-                response.headers_mut().insert(ENCODING, HeaderValue::from_static(encoding.name()));
-            }
-            Ok(response.map(|_| call.meter_chunks(chunks)))
         })
     }
 }

@@ -18,6 +18,7 @@ use tonic::codegen::Service;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
+use crate::api::middleware::authentication::PlainHttp;
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, code_in};
 use crate::api::middleware::{gateway, quarantine};
 use crate::api::request::headers;
@@ -101,6 +102,9 @@ impl Service<Request<Body>> for Gated {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if !is_grpc(request.headers()) {
+            request.extensions_mut().insert(PlainHttp);
+        }
         let caller = request.extensions().get::<CallRights>();
         if caller.is_some_and(|caller| !caller.may_call(request.uri().path())) {
             let refusal =

@@ -1,5 +1,6 @@
 //! The layers between a client connection and a service.
 
+pub(crate) mod authentication;
 pub(crate) mod authority;
 pub(crate) mod budgeted;
 pub(crate) mod calls;

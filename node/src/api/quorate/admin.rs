@@ -12,7 +12,8 @@ use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
 use crate::api::{Api, VERSION, is_learner};
-use crate::config::settings::REGISTER_QUORUM;
+use crate::config::settings::{PARTICIPANT_SECRET, REGISTER_QUORUM, check_distinct_secrets, displayed};
+use crate::config::synchronous::OVERRIDES;
 use crate::features::registers::change_members;
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
@@ -89,7 +90,7 @@ fn tls_plane(plane: &Plane) -> pb::TlsPlane {
 
 fn settings(overview: &Overview) -> HashMap<String, String> {
     let all = overview.catalog().settings("");
-    all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    all.map(|(name, value)| (name.to_owned(), displayed(name, value).to_owned())).collect()
 }
 
 /// Equal keys give equal ids in one cluster, so that a repeat finds the member it made.
@@ -179,6 +180,8 @@ impl Admin for Api {
             led_ms: if is_leader { age_ms(now_us, status.led_since_us) } else { 0 },
             cluster_version: overview.cluster_version().to_string(),
             settings: settings(&overview),
+            auth_enabled: overview.catalog().auth().is_enabled(),
+            auth_revision: overview.catalog().auth().revision(),
             registers: Some(self.register_status()),
             consistency_violation: self.handle().audit_findings().last(clock::now()),
             snapshot_chunks: self.handle().snapshot_chunks(),
@@ -290,8 +293,20 @@ impl Admin for Api {
             let set = overview.catalog().settings(REGISTER_QUORUM).map(|(name, _)| name);
             crate::config::settings::check_quorum_count(set, &settings).map_err(Status::invalid_argument)?;
         }
+        // An older member would show a secret in its status and would not enforce the restriction.
+        let is_new = |name: &str| name.starts_with(PARTICIPANT_SECRET) || name == OVERRIDES;
+        if let Some((name, _)) = settings.iter().find(|(name, value)| is_new(name) && !value.is_empty()) {
+            let feature = Feature::Authentication;
+            let overview = self.await_feature(feature).await?;
+            overview
+                .require(feature)
+                .map_err(|_| status::not_all_members_can(name, feature, overview.cluster_version()))?;
+            check_distinct_secrets(overview.catalog().settings(PARTICIPANT_SECRET), &settings)
+                .map_err(Status::invalid_argument)?;
+        }
         let overview = self.current_overview().await?;
         overview.require(Feature::Settings).map_err(status::of_state)?;
+        let settings: HashMap<_, _> = settings.iter().map(|(name, value)| (name, displayed(name, value))).collect();
         tracing::info!(?settings, "the cluster's settings are changed");
         self.propose(&Command::Configure(changes)).await?;
         Ok(Response::new(pb::ConfigureResponse {}))

@@ -7,7 +7,7 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::register_server::Register;
 use quorate_raft::types::MemberId;
 use quorate_register::{Done, FixedQuorum, Tag, Task, Unreached, VALUE_BYTES_MAX, check_key};
-use quorate_state::StateError;
+use quorate_state::{KeyAccess, StateError};
 use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
@@ -57,6 +57,11 @@ impl Api {
         }
     }
 
+    /// Registers work without a leader, so the check cannot wait for a linearizable read.
+    async fn authorize_register(&self, access: KeyAccess, key: &[u8]) -> Result<(), Status> {
+        self.authorize(&*self.recent_overview().await, |rights| rights.key(access, key)).await
+    }
+
     async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
         self.registers().call(task).await.map_err(|error| of_error(&error))
     }
@@ -71,6 +76,7 @@ impl Register for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let key = request.into_inner().key;
         check_key(&key).map_err(Status::invalid_argument)?;
+        self.authorize_register(KeyAccess::Read, &key).await?;
         let (Done::Read { stamped, held_by }, epoch) = self.call_register(Task::Read { key }).await? else {
             return Err(crate::api::etcd::kv::mismatch());
         };
@@ -92,6 +98,7 @@ impl Register for Api {
         if self.is_corrupt() {
             return Err(status::of_state(StateError::Corrupt));
         }
+        self.authorize_register(KeyAccess::Write, &key).await?;
         let (Done::Written { tag: written, held_by }, epoch) = self.call_register(Task::Write { key, value }).await?
         else {
             return Err(crate::api::etcd::kv::mismatch());

@@ -9,7 +9,6 @@ use quorate_proto::quorate::v1::{
 };
 use quorate_state::restore::is_portable_setting;
 use quorate_state::{Command, Feature, ImageSource, KeyValue, Overview, RestoreCommand, RestoreImage, RestorePlan};
-use tokio::time::{Duration, Instant, sleep};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -19,27 +18,17 @@ use crate::config::settings;
 use crate::features::leases::LeaseQuestion;
 use crate::recovery;
 
-/// The cluster version rises shortly after the last member starts. A restore waits for that instead of falling back.
-const VERSION_WAIT: Duration = Duration::from_secs(2);
-const VERSION_POLL: Duration = Duration::from_millis(100);
-
 impl Api {
     /// A cluster below version 0.2 answers UNIMPLEMENTED, as its older members do.
     async fn admit_restore(&self, metadata: &MetadataMap) -> Result<Arc<Overview>, Status> {
         self.admit(metadata, ForLearner::Refused)?;
-        let deadline = Instant::now() + VERSION_WAIT;
-        loop {
-            let overview = self.handle().linearizable_overview().await.map_err(status::of_call)?;
-            if overview.require(Feature::Restore).is_ok() {
-                return Ok(overview);
-            }
-            if Instant::now() >= deadline {
-                self.check_voters_started()?;
-                let refused = status::not_all_members_can("a restore", Feature::Restore, overview.cluster_version());
-                return Err(Status::unimplemented(refused.message()));
-            }
-            sleep(VERSION_POLL).await;
+        let overview = self.await_feature(Feature::Restore).await?;
+        if overview.require(Feature::Restore).is_ok() {
+            return Ok(overview);
         }
+        self.check_voters_started()?;
+        let refused = status::not_all_members_can("a restore", Feature::Restore, overview.cluster_version());
+        Err(Status::unimplemented(refused.message()))
     }
 
     /// A cluster that is bootstrapped again with its old flags has its old member IDs. A voter that has not started in it
@@ -59,6 +48,7 @@ impl Api {
 
     /// Applies a command to a copy of the state, and returns the resulting revision and incarnation.
     async fn rehearse(&self, command: Command) -> Result<InstallResponse, Status> {
+        let command = command.on_behalf_of(self.caller().clone());
         let view = self.handle().view();
         let rehearsed = tokio::task::spawn_blocking(move || {
             let mut copy = view.to_machine();
@@ -79,18 +69,20 @@ fn key_value(saved: mvccpb::KeyValue) -> Arc<KeyValue> {
 impl Restore for Api {
     async fn stage(&self, request: Request<StageRequest>) -> Result<Response<StageResponse>, Status> {
         let overview = self.admit_restore(request.metadata()).await?;
-        let StageRequest { upload, number, keys, leases, settings, transactions } = request.into_inner();
+        let StageRequest { upload, number, keys, leases, settings, transactions, auth } = request.into_inner();
+        let accepts_auth = overview.require(Feature::Authentication).is_ok();
         let mut part = RestoreImage {
             keys: keys.into_iter().map(key_value).collect(),
             leases: leases.into_iter().collect(),
             transactions: transactions.into(),
+            auth: if accepts_auth { auth.into() } else { Vec::new() },
             ..RestoreImage::default()
         };
         let mut warnings = Vec::new();
         for (name, value) in settings.into_iter().filter(|(name, _)| is_portable_setting(name)) {
             settings::check(&name, &value).map_err(|why| Status::invalid_argument(format!("settings: {why}")))?;
             // Whom the cluster trusts is decided on the admin port, never by a client.
-            if name.starts_with(settings::PARTICIPANT_TLS) {
+            if name.starts_with(settings::PARTICIPANT_TLS) || name.starts_with(settings::PARTICIPANT_SECRET) {
                 if overview.catalog().setting(&name) != Some(&value) {
                     warnings.push(format!("the setting {name} was not restored: set it through the admin port"));
                 }
@@ -104,7 +96,7 @@ impl Restore for Api {
         }
         self.leases().ask(LeaseQuestion::KeepAlive(upload)).await.map_err(status::of_call)?;
         self.propose(&Command::Restore(RestoreCommand::Stage { upload, number, part: part.encode() })).await?;
-        Ok(Response::new(StageResponse { warnings }))
+        Ok(Response::new(StageResponse { warnings, accepts_auth }))
     }
 
     async fn install(&self, request: Request<InstallRequest>) -> Result<Response<InstallResponse>, Status> {
@@ -125,6 +117,7 @@ impl Restore for Api {
             let (revision, incarnation) = (overview.revision(), overview.catalog().incarnation());
             return Ok(Response::new(InstallResponse { revision, incarnation }));
         }
+        self.authorize(&overview, |rights| rights.root()).await?;
         let stamp = recovery::stamp().map_err(|error| Status::unavailable(error.to_string()))?;
         let source = ImageSource { revision, incarnation, dataset_id };
         let plan = RestorePlan { source, stamp, bump: bump_revision, overwrite };
@@ -151,8 +144,7 @@ impl Restore for Api {
             .require(feature)
             .map_err(|_| status::not_all_members_can("raising the revision", feature, overview.cluster_version()))?;
         let command = Command::BumpRevision { revision: request.get_ref().revision };
-        let applied = self.handle().propose(&command).await.map_err(status::of_call)?;
-        let response = applied.outcome.map_err(status::of_state)?;
+        let response = self.propose(&command).await?;
         Ok(Response::new(BumpRevisionResponse { revision: response.revision() }))
     }
 }

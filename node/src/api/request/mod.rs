@@ -3,6 +3,7 @@
 pub(crate) mod convert;
 pub(crate) mod guards;
 pub(crate) mod headers;
+mod permissions;
 pub(crate) mod reads;
 pub(crate) mod replication;
 pub(crate) mod status;

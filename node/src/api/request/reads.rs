@@ -7,7 +7,8 @@ use futures::future::try_join_all;
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish, SessionToken};
 use quorate_patterns::TransactionId;
 use quorate_raft::types::Index;
-use quorate_state::{Catalog, Range, StateError, Txn, View};
+use quorate_state::auth::Rights;
+use quorate_state::{AuthError, Catalog, KeyAccess, Range, StateError, Txn, View};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -23,8 +24,9 @@ fn level_of(metadata: &MetadataMap) -> Result<Option<Consistency>, Status> {
 }
 
 impl Api {
+    /// A view for a caller that reads all of it.
     pub(crate) async fn view_for(&self, metadata: &MetadataMap, is_serializable: bool) -> Result<Arc<View>, Status> {
-        self.settled_view(metadata, is_serializable, |_| BTreeSet::new()).await
+        self.settled_view(metadata, is_serializable, |rights| rights.root(), |_| BTreeSet::new()).await
     }
 
     pub(crate) async fn view_for_range(
@@ -33,7 +35,8 @@ impl Api {
         is_serializable: bool,
         range: &Range,
     ) -> Result<Arc<View>, Status> {
-        self.settled_view(metadata, is_serializable, |catalog| catalog.writers_of_range(range)).await
+        let check = |rights: Rights<'_>| rights.range(KeyAccess::Read, &range.range);
+        self.settled_view(metadata, is_serializable, check, |catalog| catalog.writers_of_range(range)).await
     }
 
     pub(crate) async fn view_for_txn(
@@ -42,7 +45,8 @@ impl Api {
         is_serializable: bool,
         txn: &Txn,
     ) -> Result<Arc<View>, Status> {
-        self.settled_view(metadata, is_serializable, |catalog| catalog.writers_of_txn(txn)).await
+        self.settled_view(metadata, is_serializable, |rights| rights.txn(txn), |catalog| catalog.writers_of_txn(txn))
+            .await
     }
 
     /// `writers` finds the prepared transactions that would change the result of the read.
@@ -50,6 +54,7 @@ impl Api {
         &self,
         metadata: &MetadataMap,
         is_serializable: bool,
+        check: impl Fn(Rights<'_>) -> Result<(), AuthError>,
         writers: impl FnOnce(&Catalog) -> BTreeSet<TransactionId>,
     ) -> Result<Arc<View>, Status> {
         let wish = ReadWish { consistency: level_of(metadata)?, is_serializable, seen: self.seen_by(metadata)? };
@@ -61,6 +66,7 @@ impl Api {
         let is_local = is_serializable || !matches!(level, ReadLevel::Latest(_));
         self.admit(metadata, if is_local { ForLearner::Allowed } else { ForLearner::Refused })?;
         let view = self.handle().view_at(level).await.map_err(status::of_call)?;
+        self.authorize(&view, &check).await?;
         // A restore may have been applied during the wait.
         self.seen_by(metadata)?;
         let may_be_stale = matches!(level, ReadLevel::From { from: 0 });
@@ -71,7 +77,9 @@ impl Api {
         drop(view);
         self.await_writers(metadata, writers).await?;
         // A transaction that was prepared meanwhile cannot have been reported as committed before this read began.
-        Ok(self.handle().view())
+        let view = self.handle().view();
+        self.authorize(&view, &check).await?;
+        Ok(view)
     }
 
     async fn await_writers(&self, metadata: &MetadataMap, writers: BTreeSet<TransactionId>) -> Result<(), Status> {

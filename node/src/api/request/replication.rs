@@ -85,6 +85,12 @@ pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
 impl Api {
     /// None: the write waits for its commit only. Read before anything happens.
     fn write_terms(overview: &Overview, own: OwnTerms) -> Result<Option<WriteTerms>, Status> {
+        if let Some(why) = own.forbidden_override(overview.catalog()) {
+            return Err(Status::permission_denied(format!(
+                "{why}, which the setting {} forbids; nothing was done. Leave the header out",
+                synchronous::OVERRIDES
+            )));
+        }
         let terms = WriteTerms::of(overview.catalog(), own).map_err(meaningless)?;
         let feature = Feature::SynchronousReplication;
         if terms.is_some() && overview.require(feature).is_err() {
@@ -146,7 +152,14 @@ impl Api {
         command.validate(self.options().limits).map_err(status::of_state)?;
         // Nothing can serve it before it is executed; that is waited for afterwards.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
-        let applied = self.handle().propose_pending(command, &demand, terms.timeout).await.map_err(status::of_call)?;
+        let applied = loop {
+            let write = self.with_caller(&command).await?.unwrap_or_else(|| command.clone());
+            let applied =
+                self.handle().propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
+            if !self.lacked_caller(&write, &applied) {
+                break applied;
+            }
+        };
         let Applied { index, outcome, events, revision } = applied;
         let decided = match outcome.map_err(status::of_state)? {
             Answer::Decided(decided) => *decided,

@@ -5,7 +5,7 @@
 
 use quorate_member::{CarriedError, ReplicationReport};
 use quorate_raft::io::Refusal;
-use quorate_state::{ClusterVersion, Feature, StateError};
+use quorate_state::{AuthError, ClusterVersion, Feature, StateError};
 use tonic::{Code, Status};
 
 use crate::api::request::headers;
@@ -31,6 +31,33 @@ pub(crate) fn not_leader() -> Status {
 
 pub(crate) fn authentication_not_enabled() -> Status {
     Status::failed_precondition("etcdserver: authentication is not enabled")
+}
+
+pub(crate) fn of_auth(error: AuthError) -> Status {
+    of_state(error.into())
+}
+
+fn auth_code(error: AuthError) -> Code {
+    match error {
+        AuthError::PermissionDenied => Code::PermissionDenied,
+        AuthError::InvalidToken => Code::Unauthenticated,
+        AuthError::NoPasswordUser => Code::Unknown,
+        AuthError::StoreFull => Code::ResourceExhausted,
+        AuthError::UserEmpty
+        | AuthError::RoleEmpty
+        | AuthError::PermissionNotGiven
+        | AuthError::InvalidManagement
+        | AuthError::LoginFailed
+        | AuthError::NameTooLong => Code::InvalidArgument,
+        AuthError::UserExists
+        | AuthError::UserNotFound
+        | AuthError::RoleExists
+        | AuthError::RoleNotFound
+        | AuthError::RoleNotGranted
+        | AuthError::PermissionNotGranted
+        | AuthError::RootUserMissing
+        | AuthError::RootRoleMissing => Code::FailedPrecondition,
+    }
 }
 
 pub(crate) fn not_for_learner() -> Status {
@@ -160,6 +187,7 @@ pub(crate) fn replication_unknown() -> Status {
 pub(crate) fn of_state(error: StateError) -> Status {
     let code = match error {
         StateError::Compacted | StateError::FutureRevision => Code::OutOfRange,
+        StateError::Auth(error) => auth_code(error),
         StateError::LeaseNotFound => Code::NotFound,
         StateError::LeaseTtlTooLarge => Code::OutOfRange,
         StateError::EmptyKey

@@ -45,7 +45,6 @@ const fn switch(flag: Flag) -> Flag {
 }
 
 const NO_DISCOVERY: &str = "list all members in --initial-cluster";
-const NO_AUTH: &str = "users and passwords are not supported: use client certificates";
 const NO_BBOLT: &str = "there is no bbolt file";
 const NO_V2: &str = "there is no v2 API";
 const NO_TRACING: &str = "there is no tracing";
@@ -148,9 +147,9 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("host-whitelist", "*", "the Host header is not checked: require client certificates"),
     same("tls-min-version", "between members it is always TLS1.3"),
     same("tls-max-version", ""),
-    moot("auth-token", "simple", NO_AUTH),
-    moot("bcrypt-cost", "10", NO_AUTH),
-    moot("auth-token-ttl", "300", NO_AUTH),
+    same("auth-token", "ES512 is not supported, and EC keys must be PKCS #8"),
+    same("bcrypt-cost", ""),
+    same("auth-token-ttl", ""),
     switch(moot("enable-pprof", "false", "there is no profiler inside: use perf")),
     moot("metrics", "basic|extensive", "all metrics are always exported"),
     same("listen-metrics-urls", ""),

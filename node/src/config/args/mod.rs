@@ -17,6 +17,7 @@ use clap::parser::ValueSource;
 use clap::{CommandFactory, Error, FromArgMatches, Parser, ValueEnum};
 use quorate_state::ClusterVersion;
 
+use crate::config::auth::AuthArgs;
 use crate::config::compaction::CompactionArgs;
 use crate::config::urls::{authority, parse_cluster};
 pub use crate::tls::TlsArgs;
@@ -64,7 +65,7 @@ pub struct Args {
     /// URLs on which this member listens for clients: gRPC, and HTTP for health and metrics
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2379")]
     pub listen_client_urls: Vec<String>,
-    /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, health and metrics [default: none]
+    /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, every gRPC service without a login, health and metrics [default: none]
     #[arg(long, value_delimiter = ',')]
     pub listen_admin_urls: Vec<String>,
     /// Additional URLs that serve only health and metrics
@@ -173,6 +174,8 @@ pub struct Args {
     pub log_format: LogFormat,
     #[command(flatten)]
     pub tls: TlsArgs,
+    #[command(flatten)]
+    pub auth: AuthArgs,
     /// Plant a known bug, to check that a test finds it
     #[cfg(feature = "mutants")]
     #[arg(long)]

@@ -11,7 +11,7 @@ use quorate_proto::quorate::v1 as pb;
 use quorate_state::{Command, TransactionCommand};
 use tonic::Status;
 
-use super::wire::to_wire;
+use super::wire::{ShareCaller, to_wire};
 use super::{REASON_CHARS_MAX, Transactions, links};
 
 /// Who decides. Nobody but the coordinator, with two phases.
@@ -104,6 +104,7 @@ impl Transactions {
             acceptors: acceptors_of(record).into_iter().map(to_wire).collect(),
             began_ms: record.began_ms,
             waits,
+            caller_roles: ShareCaller::of(one).roles,
         };
         let ask = |mut client: links::Client| {
             let request = request.clone();

@@ -14,12 +14,15 @@ use quorate_proto::quorate::v1::participant_client::ParticipantClient;
 use quorate_raft::codec::ENTRY_DATA_BYTES_MAX;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
+use tonic::metadata::AsciiMetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
 use tower::service_fn;
 
-use super::wire::history_of;
-use crate::config::settings::{PARTICIPANT, PARTICIPANT_TLS};
+use super::wire::{SECRET_HEADER, history_of};
+use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
 use crate::replica::handle::Handle;
 use crate::tls::{Stream, Tls};
 
@@ -42,7 +45,25 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);
 /// How a learner refuses a call. The status code does not distinguish this from a refusal by the whole cluster.
 const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
-pub(super) type Client = ParticipantClient<Channel>;
+pub(super) type Client = ParticipantClient<InterceptedService<Channel, SendSecret>>;
+
+/// Adds the current secret of one participant to each call.
+#[derive(Clone, Debug)]
+pub(crate) struct SendSecret {
+    handle: Handle,
+    setting: String,
+}
+
+impl Interceptor for SendSecret {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let overview = self.handle.overview();
+        if let Some(Ok(mut secret)) = overview.catalog().setting(&self.setting).map(AsciiMetadataValue::try_from) {
+            secret.set_sensitive(true);
+            request.metadata_mut().insert(SECRET_HEADER, secret);
+        }
+        Ok(request)
+    }
+}
 
 /// One other cluster.
 #[derive(Clone, Debug)]
@@ -138,6 +159,7 @@ impl Links {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_TIMEOUT);
+        let secret = SendSecret { handle: self.handle.clone(), setting: format!("{PARTICIPANT_SECRET}{name}") };
         let (tls, name) = (self.tls.clone(), name.to_owned());
         let connect = service_fn(move |_| {
             let (tls, name, uri) = (tls.clone(), name.clone(), uri.clone());
@@ -145,7 +167,7 @@ impl Links {
         });
         let channel = endpoint.connect_with_connector_lazy(connect);
         // What a participant has read goes into one entry of the log.
-        Ok(ParticipantClient::new(channel).max_decoding_message_size(ENTRY_DATA_BYTES_MAX))
+        Ok(ParticipantClient::with_interceptor(channel, secret).max_decoding_message_size(ENTRY_DATA_BYTES_MAX))
     }
 
     /// One client for each member of a cluster. Empty if no setting has this name.

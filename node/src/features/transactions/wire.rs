@@ -1,11 +1,29 @@
 //! Between the protocol's types and the wire's.
 
+use bytes::Bytes;
+use prost::Message;
 use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
-use quorate_patterns::{AcceptorAnswer, Ballot, ClusterHistory, Fate};
+use quorate_patterns::{AcceptorAnswer, Ballot, ClusterHistory, Enlisted, Fate};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::agree_response::Answer;
 use quorate_proto::quorate::v1::fate_response::Fate as WireFate;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
+
+/// Carries the setting `participant-secret/NAME`. Older members would refuse a name that begins with `quorate-`.
+pub(crate) const SECRET_HEADER: &str = "participant-secret";
+
+/// Follows the encoded share in the coordinator's record, under a field number that `Share` reserves. Without roles it is empty.
+#[derive(Clone, Message)]
+pub(crate) struct ShareCaller {
+    #[prost(bytes = "bytes", repeated, tag = "15")]
+    pub roles: Vec<Bytes>,
+}
+
+impl ShareCaller {
+    pub(crate) fn of(participant: &Enlisted) -> ShareCaller {
+        ShareCaller::decode(participant.operations.clone()).unwrap_or_default()
+    }
+}
 
 pub(crate) fn to_wire(history: ClusterHistory) -> pb::ClusterHistory {
     pb::ClusterHistory { cluster_id: history.cluster, incarnation: history.incarnation }

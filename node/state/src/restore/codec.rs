@@ -15,6 +15,9 @@ const IDENTIFY: u8 = 1;
 const STAGE: u8 = 2;
 const INSTALL: u8 = 3;
 
+/// Users and roles are stored under a name that no setting can have, so parts without them keep the format of version 0.2.
+const AUTH_SETTING: &[u8] = b"";
+
 impl RestoreCommand {
     pub(crate) fn put(&self, out: &mut BytesMut) {
         match self {
@@ -88,8 +91,9 @@ impl RestoreImage {
             put_i64(&mut out, *id);
             put_i64(&mut out, *ttl);
         }
-        put_u64(&mut out, self.settings.len() as u64);
-        for (name, value) in &self.settings {
+        let auth = (!self.auth.is_empty()).then_some((AUTH_SETTING, &self.auth[..]));
+        put_u64(&mut out, self.settings.len() as u64 + u64::from(auth.is_some()));
+        for (name, value) in self.settings.iter().map(|(name, value)| (&name[..], &value[..])).chain(auth) {
             put_bytes(&mut out, name);
             put_bytes(&mut out, value);
         }
@@ -118,6 +122,7 @@ impl RestoreImage {
         for _ in 0..get_u64(input, "settings")? {
             image.settings.insert(copy(input, "setting")?, copy(input, "value of a setting")?);
         }
+        image.auth = image.settings.remove(AUTH_SETTING).unwrap_or_default().into();
         image.transactions = part.to_vec();
         Ok(image)
     }

@@ -34,6 +34,8 @@ pub struct RestoreImage {
     pub settings: BTreeMap<Bytes, Bytes>,
     /// From [`crate::Catalog::export_transactions`]. The parts of an image are concatenated.
     pub transactions: Vec<u8>,
+    /// From [`crate::auth::AuthImage::encode`], concatenated in the same way.
+    pub auth: Vec<u8>,
 }
 
 /// Whether a setting still applies to a cluster with other members. `transactions` only marks a shutdown in progress.
@@ -47,6 +49,7 @@ impl RestoreImage {
         self.leases.extend(part.leases);
         self.settings.extend(part.settings);
         self.transactions.extend(part.transactions);
+        self.auth.extend(part.auth);
     }
 
     /// Whether a cluster can have held this at `revision`. The keys must be sorted.
@@ -78,7 +81,7 @@ impl View {
         ImageSource { revision: self.revision(), incarnation: catalog.incarnation(), dataset_id }
     }
 
-    /// The settings and transactions of the cluster with this ID.
+    /// The settings, transactions, users and roles of the cluster with this ID.
     pub fn catalog_image(&self, cluster: u64) -> RestoreImage {
         let catalog = self.catalog();
         let settings = catalog.settings("").filter(|(name, _)| is_portable_setting(name));
@@ -86,6 +89,7 @@ impl View {
         RestoreImage {
             settings: settings.map(|(name, value)| (name.to_owned().into(), value.to_owned().into())).collect(),
             transactions: catalog.export_transactions(own).to_vec(),
+            auth: catalog.auth().image().encode(),
             ..RestoreImage::default()
         }
     }

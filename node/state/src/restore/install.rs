@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{RestoreImage, RestorePlan, RestoreRefusal};
+use crate::auth::AuthImage;
 use crate::catalog::{Table, entry_bytes};
 use crate::cluster_version::ClusterVersion;
 use crate::command::KeyRange;
@@ -54,6 +55,7 @@ impl<S: Store> State<S> {
         if !image.is_valid(plan.source.revision) || i64::try_from(incarnation).is_err() {
             return Err(RestoreRefusal::Invalid);
         }
+        let auth = AuthImage::decode(&image.auth).map_err(|_| RestoreRefusal::Invalid)?;
         let used = self.merge_own_keys(&mut image, plan.source.revision.max(self.revision));
         let revision = plan.revision_after(used).ok_or(RestoreRefusal::Invalid)?;
 
@@ -73,6 +75,7 @@ impl<S: Store> State<S> {
         if plan.source.dataset_id != 0 {
             self.set_history_number(DATASET_ID, plan.source.dataset_id);
         }
+        self.import_auth(&auth);
         self.import_transactions(&image.transactions.into());
         self.expire_client_ids(plan.stamp.unix_us / 1_000);
         Ok(())

@@ -17,7 +17,7 @@ pub fn unconfirmed_decisions(entries: impl IntoIterator<Item = (u64, Command)>) 
     for (index, command) in entries {
         let Command::Transaction(
             TransactionCommand::Step { number, step } | TransactionCommand::StepAfterRestore { number, step, .. },
-        ) = command
+        ) = command.without_caller().clone()
         else {
             continue;
         };

@@ -267,7 +267,8 @@ impl<S: Store> State<S> {
 impl<S: Store> Machine<S> {
     /// The record that the entry just applied has begun or stepped: its number and its state.
     pub fn changed_transaction(&self, command: &Command, applied: &Applied) -> Option<(u64, TransactionState)> {
-        let (Command::Transaction(command), Ok(Response::Transaction { answer, .. })) = (command, &applied.outcome)
+        let (Command::Transaction(command), Ok(Response::Transaction { answer, .. })) =
+            (command.without_caller(), &applied.outcome)
         else {
             return None;
         };

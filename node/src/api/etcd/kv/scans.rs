@@ -70,6 +70,8 @@ impl Api {
         }
         txn.validate(self.options().limits).map_err(status::of_state)?;
         let view = self.handle().view();
+        // A refusal for size would reveal something about the keys.
+        self.authorize(&view, |rights| rights.txn(&txn)).await?;
         let is_brief = is_brief(&view, &txn);
         let admit = move |_: &Api| {
             reserve_txn(&view, &txn, &responder)?;

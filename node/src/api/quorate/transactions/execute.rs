@@ -18,6 +18,7 @@ use super::why_refused;
 use crate::api::Api;
 use crate::api::etcd::kv;
 use crate::api::request::{headers, status};
+use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, unix_ms};
 use crate::replica::handle::{CallError, TransactionNews};
 
@@ -49,6 +50,7 @@ impl Api {
         let request_hash = hash_of(&shares);
         let overview =
             if client_id.is_some() { self.latest_overview().await? } else { self.current_overview().await? };
+        let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
         let fence = self.guard(metadata)?.and_then(|guard| guard.fence);
         // What became of it is told even if its participants are gone by now, or if nothing new is taken.
@@ -64,7 +66,7 @@ impl Api {
             let what = format!("{} on Execute", headers::FENCE);
             return Err(status::not_all_members_can(&what, Feature::CombinedGuarantees, overview.cluster_version()));
         }
-        let participants = self.enlist(shares).await?;
+        let participants = self.enlist(shares, &caller).await?;
         let begin = BeginTransaction { client_id, request_hash, now_ms, lock_wait_ms, protocol, participants };
         let command = match fence {
             Some(fence) => TransactionCommand::BeginFenced { begin, fence, incarnation },
@@ -80,7 +82,7 @@ impl Api {
     }
 
     /// Each participant by its name, and which cluster that is now.
-    async fn enlist(&self, shares: Vec<pb::Share>) -> Result<Vec<Enlisted>, Status> {
+    async fn enlist(&self, shares: Vec<pb::Share>, caller: &ShareCaller) -> Result<Vec<Enlisted>, Status> {
         if shares.is_empty() || shares.len() > PARTICIPANTS_MAX {
             let count = shares.len();
             return Err(Status::invalid_argument(format!(
@@ -93,7 +95,8 @@ impl Api {
                 let refused = status::of_state(error);
                 Status::new(refused.code(), format!("shares of {:?}: {}", one.participant, refused.message()))
             })?;
-            let (name, operations) = (one.participant.clone(), Bytes::from(one.encode_to_vec()));
+            let operations = Bytes::from([one.encode_to_vec(), caller.encode_to_vec()].concat());
+            let name = one.participant;
             let history = self.transactions().links.history(&name).await?;
             if !clusters.insert(history.cluster) {
                 return Err(Status::invalid_argument(format!(

@@ -3,11 +3,10 @@
 mod execute;
 mod messages;
 mod participant;
+mod permissions;
 mod resolve;
 mod service;
 mod watch;
-
-use std::sync::Arc;
 
 use quorate_patterns::{TransactionId, TransactionRecord};
 use quorate_state::{Command, Overview, TransactionAnswer, TransactionCommand};
@@ -32,10 +31,6 @@ impl Api {
             quorate_state::Response::Transaction { answer, .. } => Ok(answer),
             _ => Err(kv::mismatch()),
         }
-    }
-
-    async fn latest_overview(&self) -> Result<Arc<Overview>, Status> {
-        self.handle().linearizable_overview().await.map_err(status::of_call)
     }
 
     /// The record of a transaction that this cluster coordinates or has restored.

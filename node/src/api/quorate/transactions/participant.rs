@@ -97,7 +97,8 @@ impl Participant for Api {
 
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Result<Response<pb::PrepareResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let pb::PrepareRequest { id: text, to, share: asked, acceptors, began_ms, waits } = request.into_inner();
+        let delegate = self.acting_as(self.share_caller(&request).await?);
+        let pb::PrepareRequest { id: text, to, share: asked, acceptors, began_ms, waits, .. } = request.into_inner();
         let message = self.addressed(&text, to).await?;
         let share = share(asked.unwrap_or_default())?;
         if acceptors.len() > PARTICIPANTS_MAX {
@@ -122,7 +123,9 @@ impl Participant for Api {
             None => {
                 let now_ms = unix_ms();
                 let command = TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors };
-                let TransactionAnswer::Voted(vote) = self.transact(command).await? else { return Err(kv::mismatch()) };
+                let TransactionAnswer::Voted(vote) = delegate.transact(command).await? else {
+                    return Err(kv::mismatch());
+                };
                 vote
             }
         };
@@ -172,6 +175,9 @@ impl Participant for Api {
 
     async fn decide(&self, request: Request<pb::DecideRequest>) -> Result<Response<pb::DecideResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        if !self.authorize_decision(&request).await? {
+            return Ok(Response::new(pb::DecideResponse::default()));
+        }
         let pb::DecideRequest { id: text, to, commit } = request.into_inner();
         let message = self.addressed(&text, to).await?;
         let before = self.handle().overview();

@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::messages::{details, id, summary};
 use super::watch::{TransactionStates, TransactionWatch};
+use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::features::transactions::unix_ms;
 
@@ -26,7 +27,8 @@ impl Transactions for Api {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let id = id(&request.get_ref().id)?;
         let overview = self.latest_overview().await?;
-        Ok(Response::new(details(overview.catalog(), id, &self.record(&overview, id)?)))
+        let transaction = details(overview.catalog(), id, &self.record(&overview, id)?);
+        self.redact(transaction).map(Response::new).map_err(status::of_auth)
     }
 
     async fn list(

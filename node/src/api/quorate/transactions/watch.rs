@@ -38,6 +38,9 @@ impl TransactionWatch {
         // First: what changes while the view is awaited must not be missed.
         let news = api.handle().transaction_news();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
+        if wanted.is_none() {
+            api.authorize(&overview, |rights| rights.root()).await?;
+        }
         let wanted = wanted.map(|id| api.record(&overview, id).map(|_| id.number)).transpose()?;
         let watch = TransactionWatch { api: api.clone(), wanted, news, overview, next: Some(0), is_over: false };
         Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
@@ -51,7 +54,7 @@ impl TransactionWatch {
             return None;
         }
         if let Some((number, record)) = self.next_there() {
-            return Some(Ok(self.tell(number, record)));
+            return Some(self.tell(number, record));
         }
         loop {
             let news = self.news.recv().await;
@@ -68,7 +71,7 @@ impl TransactionWatch {
                     let record = latest.catalog().transaction(number).map(|(record, _)| record);
                     // Forgotten already: its end was told long ago to whoever reads in time.
                     let Some(record) = record else { continue };
-                    return Some(Ok(self.tell(number, as_of(record, state))));
+                    return Some(self.tell(number, as_of(record, state)));
                 }
                 Ok(TransactionNews::Jumped) => {
                     "this member has caught up by a snapshot, and changes are missing".to_owned()
@@ -92,10 +95,19 @@ impl TransactionWatch {
         found
     }
 
-    fn tell(&mut self, number: u64, record: TransactionRecord) -> pb::Transaction {
+    fn tell(&mut self, number: u64, record: TransactionRecord) -> Result<pb::Transaction, Status> {
         self.is_over = self.wanted.is_some() && record.state.is_over();
         let catalog = self.overview.catalog();
-        summary(catalog, catalog.transaction_id(self.api.transactions().cluster(), number), &record)
+        let transaction = summary(catalog, catalog.transaction_id(self.api.transactions().cluster(), number), &record);
+        if self.wanted.is_none() {
+            self.api
+                .handle()
+                .overview()
+                .rights(self.api.caller())
+                .and_then(|rights| rights.root())
+                .map_err(status::of_auth)?;
+        }
+        self.api.redact(transaction).map_err(status::of_auth)
     }
 }
 

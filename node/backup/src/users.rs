@@ -1,0 +1,84 @@
+//! Users and roles in etcd's buckets.
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::authpb;
+use quorate_state::auth::{AuthImage, AuthStore, KeyPermission, PasswordHash, UserRecord};
+use quorate_state::{KeyAccess, KeyRange};
+
+use crate::file::BackupError;
+use crate::pages::{Pages, TreeEntry};
+
+const AUTH: &str = "auth";
+const ROLES: &str = "authRoles";
+const USERS: &str = "authUsers";
+const ENABLED: &[u8] = b"authEnabled";
+const REVISION: &[u8] = b"authRevision";
+
+type NamedEntries = (&'static str, Vec<(Vec<u8>, Bytes)>);
+
+/// The buckets and their entries, both in ascending order.
+pub fn buckets(store: &AuthStore) -> [NamedEntries; 3] {
+    let AuthImage { is_enabled, users, roles } = store.image();
+    let header = [(ENABLED, vec![u8::from(is_enabled)]), (REVISION, store.revision().to_be_bytes().to_vec())];
+    let header = header.into_iter().filter(|_| store.is_in_use()).map(|(key, value)| (key.to_vec(), value.into()));
+    let roles = roles.into_iter().map(|(name, permissions)| {
+        let key_permission = permissions.into_iter().map(permission_to_wire).collect();
+        (name.to_vec(), authpb::Role { name, key_permission }.encode_to_vec().into())
+    });
+    let users = users.into_iter().map(|(name, user)| {
+        let stored = authpb::User {
+            name,
+            options: Some(authpb::UserAddOptions { no_password: user.password.is_none() }),
+            password: user.password.map(|hash| hash.0).unwrap_or_default(),
+            roles: user.roles.iter().map(|role| String::from_utf8_lossy(role).into_owned()).collect(),
+        };
+        (stored.name.to_vec(), stored.encode_to_vec().into())
+    });
+    [(AUTH, header.collect()), (ROLES, roles.collect()), (USERS, users.collect())]
+}
+
+pub fn read(pages: &Pages) -> Result<AuthImage, BackupError> {
+    let is_enabled = pages.entries_of(AUTH)?.iter().any(|entry| entry.key == ENABLED && entry.value[..] == [1]);
+    let mut image = AuthImage { is_enabled, ..AuthImage::default() };
+    for TreeEntry { page, key, value, .. } in pages.entries_of(USERS)? {
+        let user =
+            authpb::User::decode(value).map_err(|_| BackupError::Damaged { page, what: "a user cannot be decoded" })?;
+        let has_password = !user.options.is_some_and(|options| options.no_password);
+        let password = has_password.then_some(PasswordHash(user.password));
+        let roles = user.roles.into_iter().map(Bytes::from).collect();
+        image.users.insert(key, UserRecord { password, roles, tokens_from: 0 });
+    }
+    for TreeEntry { page, key, value, .. } in pages.entries_of(ROLES)? {
+        let role =
+            authpb::Role::decode(value).map_err(|_| BackupError::Damaged { page, what: "a role cannot be decoded" })?;
+        // etcd stores permissions of unknown types, and they grant nothing.
+        image.roles.insert(key, role.key_permission.into_iter().filter_map(permission_from_wire).collect());
+    }
+    Ok(image)
+}
+
+pub fn permission_to_wire(KeyPermission { access, range }: KeyPermission) -> authpb::Permission {
+    authpb::Permission { perm_type: access as i32, key: range.key, range_end: range.range_end }
+}
+
+/// `None` if the type is unknown.
+pub fn permission_from_wire(permission: authpb::Permission) -> Option<KeyPermission> {
+    let access = KeyAccess::from_number(permission.perm_type)?;
+    Some(KeyPermission { access, range: KeyRange::new(permission.key, permission.range_end) })
+}
+
+/// Returns the warning for a target that cannot take the users of a backup.
+///
+/// # Errors
+/// The backup has authentication enabled, so its keys would lose their protection.
+pub fn leave_behind(image: &AuthImage) -> anyhow::Result<Option<String>> {
+    anyhow::ensure!(
+        !image.is_enabled,
+        "the backup has authentication enabled, but the target cannot restore users because it is etcd or below cluster \
+         version 0.3, so nothing was restored: upgrade the target, or use `etcdutl snapshot restore` for etcd"
+    );
+    let (users, roles) = (image.users.len(), image.roles.len());
+    Ok((!image.is_empty())
+        .then(|| format!("{users} users and {roles} roles were not restored: that needs cluster version 0.3")))
+}

@@ -1,0 +1,45 @@
+//! `Auth.Authenticate`.
+
+use bytes::Bytes;
+use quorate_state::{AuthCommand, AuthError, Command};
+use tonic::Status;
+
+use crate::api::Api;
+use crate::api::request::status;
+use crate::auth::significant_part;
+use crate::features::transactions::unix_ms;
+
+impl Api {
+    /// Without a quorum the local state is used, so that an administrator can still take a backup. That is safe: a token for an
+    /// outdated password is invalid wherever the change has been applied.
+    pub(super) async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
+        let latest = self.latest_overview().await.map(drop);
+        let overview = self.handle().overview();
+        if !overview.catalog().auth().is_enabled() {
+            return Err(status::authentication_not_enabled());
+        }
+        if let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth()) {
+            latest.clone()?;
+            self.propose(&Command::Auth(AuthCommand::AddTokenKey { public_key })).await?;
+        }
+        drop(overview);
+        self.check_password(name, password).await.map_err(|refused| latest.err().unwrap_or(refused))
+    }
+
+    async fn check_password(&self, name: &str, password: &str) -> Result<String, Status> {
+        let store = self.handle().overview().catalog().auth().clone();
+        let hash = store.user(name.as_bytes()).map(|user| user.password.clone().ok_or(AuthError::NoPasswordUser));
+        let hash = hash.transpose().map_err(status::of_auth)?;
+        // An unknown name is neither kept nor logged: it may be a password in the wrong field.
+        let user = if hash.is_some() { name.to_owned() } else { String::new() };
+        let (authenticator, password) = (self.options().authenticator.clone(), significant_part(password));
+        let checking = self.options().authenticator.passwords.run(move |checker| {
+            if !checker.matches(&password, hash.as_ref()) {
+                tracing::info!(?user, "login failed");
+                return Err(status::of_auth(AuthError::LoginFailed));
+            }
+            authenticator.issue(&store, Bytes::from(user), unix_ms())
+        });
+        checking.await
+    }
+}

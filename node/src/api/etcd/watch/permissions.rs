@@ -1,0 +1,69 @@
+//! Permissions of watchers: checked when one is created, and again whenever users or roles change.
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_state::{AuthError, KeyAccess, KeyRange, Overview};
+use tonic::Status;
+
+use super::{Session, watched_range};
+use crate::api::request::status;
+
+#[derive(Default)]
+pub(super) struct WatchPermissions {
+    /// The auth revision at which all watchers were last checked. `None` while authentication is disabled.
+    pub checked_at: Option<u64>,
+    /// A request that the local state denies. Later requests wait until it is answered.
+    pub unconfirmed: Option<Box<pb::WatchCreateRequest>>,
+}
+
+/// etcd's clients recognize these exact strings.
+fn cancel_reason(error: AuthError) -> String {
+    format!("rpc error: code = {:?} desc = {}", status::of_auth(error).code(), error.message())
+}
+
+impl Session {
+    fn may_read(&self, overview: &Overview, range: &KeyRange) -> Result<(), AuthError> {
+        overview.rights(self.api.caller())?.range(KeyAccess::Read, range)
+    }
+
+    pub(super) fn create_if_permitted(&mut self, request: pb::WatchCreateRequest) {
+        self.cancel_revoked();
+        match self.may_read(&self.api.handle().overview(), &watched_range(&request)) {
+            Ok(()) => self.create(request),
+            Err(_) => self.permissions.unconfirmed = Some(Box::new(request)),
+        }
+    }
+
+    /// Answers a denied request from the latest state, because a grant may have been on its way.
+    pub(super) async fn confirm_denial(&mut self) -> Result<(), Status> {
+        let Some(request) = self.permissions.unconfirmed.take() else { return Ok(()) };
+        let overview = self.api.latest_overview().await?;
+        match self.may_read(&overview, &watched_range(&request)) {
+            Ok(()) => self.create(*request),
+            Err(denied) => self.refuse(&cancel_reason(denied)),
+        }
+        Ok(())
+    }
+
+    /// Must run before events are sent. The state is published before its events, so no event after a revocation gets through.
+    pub(super) fn cancel_revoked(&mut self) {
+        let overview = self.api.handle().overview();
+        let store = overview.catalog().auth();
+        let revision = store.is_enabled().then(|| store.revision());
+        if std::mem::replace(&mut self.permissions.checked_at, revision) == revision {
+            return;
+        }
+        let denials = self
+            .watchers
+            .iter()
+            .filter_map(|(key, watcher)| Some((*key, watcher.id, self.may_read(&overview, &watcher.range).err()?)));
+        for (key, id, denied) in denials.collect::<Vec<_>>() {
+            self.forget(key);
+            let response = pb::WatchResponse {
+                canceled: true,
+                cancel_reason: cancel_reason(denied),
+                ..self.response(id, overview.revision())
+            };
+            self.write(&response, Vec::new());
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Permission checks for the caller of a request.
+
+use std::sync::Arc;
+
+use quorate_state::auth::Rights;
+use quorate_state::{Applied, AuthError, Caller, Command, Overview, StateError, View};
+use tonic::Status;
+
+use crate::api::Api;
+use crate::api::request::status;
+use crate::replica::handle::CallError;
+
+impl Api {
+    pub(crate) async fn latest_overview(&self) -> Result<Arc<Overview>, Status> {
+        self.handle().linearizable_overview().await.map_err(status::of_call)
+    }
+
+    /// A state that is at most a few seconds old if there is a quorum, and otherwise the local one.
+    pub(crate) async fn recent_overview(&self) -> Arc<Overview> {
+        self.overview_after(self.handle().current_overview()).await
+    }
+
+    /// Most administrative calls are not checked again in the log, so they need the latest state. They must also work without
+    /// a quorum.
+    pub(crate) async fn overview_for_root(&self) -> Arc<Overview> {
+        if !self.handle().overview().catalog().auth().is_in_use() {
+            return self.recent_overview().await;
+        }
+        self.overview_after(self.handle().linearizable_overview()).await
+    }
+
+    async fn overview_after(&self, read: impl Future<Output = Result<Arc<Overview>, CallError>>) -> Arc<Overview> {
+        if self.handle().status().raft.leader.is_some() {
+            let _ = tokio::time::timeout(self.handle().probe_every(), read).await;
+        }
+        self.handle().overview()
+    }
+
+    /// Checks the caller's rights in `view`. A denial is confirmed on the latest state, because a grant may be on its way.
+    pub(crate) async fn authorize<S>(
+        &self,
+        view: &View<S>,
+        check: impl Fn(Rights<'_>) -> Result<(), AuthError>,
+    ) -> Result<(), Status> {
+        if view.rights(self.caller()).and_then(&check).is_ok() {
+            return Ok(());
+        }
+        // Boxed to keep the future of every permitted request small.
+        Box::pin(self.latest_overview()).await?.rights(self.caller()).and_then(check).map_err(status::of_auth)
+    }
+
+    pub(crate) async fn require_root(&self) -> Result<(), Status> {
+        self.authorize(&*self.overview_for_root().await, |rights| rights.root()).await
+    }
+
+    /// The command with its caller, or `None` if it needs none. Commands that would be denied are kept out of the log.
+    pub(crate) async fn with_caller(&self, command: &Command) -> Result<Option<Command>, Status> {
+        let overview = self.handle().overview();
+        if overview.authorize(self.caller(), command).is_err() {
+            Box::pin(self.latest_overview()).await?.authorize(self.caller(), command).map_err(status::of_auth)?;
+        }
+        let needs_caller = overview.catalog().auth().is_in_use() && *self.caller() != Caller::Anonymous;
+        Ok(needs_caller.then(|| command.clone().on_behalf_of(self.caller().clone())))
+    }
+
+    /// Whether a command was refused only because this member proposed it before learning of authentication. It can be repeated.
+    pub(crate) fn lacked_caller(&self, proposed: &Command, applied: &Applied) -> bool {
+        matches!(applied.outcome, Err(StateError::Auth(AuthError::UserEmpty)))
+            && !matches!(proposed, Command::As { .. })
+            && *self.caller() != Caller::Anonymous
+            && self.handle().overview().catalog().auth().is_in_use()
+    }
+}

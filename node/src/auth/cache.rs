@@ -1,0 +1,79 @@
+//! Verified tokens, so that a signature is checked once and not with every request.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::{TokenClaims, TokenRefusal};
+
+const TOKENS_MAX: usize = 16_384;
+
+pub(super) struct TokenCache {
+    tokens: Mutex<HashMap<Box<[u8]>, TokenClaims>>,
+    /// Each use keeps a token valid on this member for at least this long.
+    renewal_ms: u64,
+}
+
+impl TokenCache {
+    pub fn new(renewal_ms: u64) -> TokenCache {
+        TokenCache { tokens: Mutex::default(), renewal_ms }
+    }
+
+    pub fn get_or_verify(
+        &self,
+        token: &[u8],
+        now_ms: u64,
+        verify: impl FnOnce() -> Result<TokenClaims, TokenRefusal>,
+    ) -> Result<TokenClaims, TokenRefusal> {
+        if let Some(claims) = self.lock().get_mut(token) {
+            return self.renew(claims, now_ms);
+        }
+        let claims = self.renew(&mut verify()?, now_ms)?;
+        let mut tokens = self.lock();
+        if tokens.len() >= TOKENS_MAX {
+            let mut expiries: Vec<u64> = tokens.values().map(|claims| claims.expires_ms).collect();
+            let cutoff_ms = now_ms.max(*expiries.select_nth_unstable(TOKENS_MAX / 4).1);
+            tokens.retain(|_, claims| claims.expires_ms > cutoff_ms);
+        }
+        tokens.insert(token.into(), claims.clone());
+        Ok(claims)
+    }
+
+    fn renew(&self, claims: &mut TokenClaims, now_ms: u64) -> Result<TokenClaims, TokenRefusal> {
+        if now_ms >= claims.expires_ms {
+            return Err(TokenRefusal::Invalid);
+        }
+        claims.expires_ms = claims.expires_ms.max(now_ms.saturating_add(self.renewal_ms));
+        Ok(claims.clone())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Box<[u8]>, TokenClaims>> {
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn accepts(cache: &TokenCache, token: &[u8], expires_ms: u64, now_ms: u64) -> bool {
+        cache.get_or_verify(token, now_ms, || Ok(TokenClaims { user: "a".into(), revision: 2, expires_ms })).is_ok()
+    }
+
+    #[test]
+    fn use_extends_only_renewable_tokens() {
+        for (renewal_ms, expected) in [(100, [true, true, false, false]), (0, [true, false, false, false])] {
+            let cache = TokenCache::new(renewal_ms);
+            assert_eq!([99, 198, 298, 299].map(|now_ms| accepts(&cache, b"t", 100, now_ms)), expected);
+        }
+    }
+
+    #[test]
+    fn a_full_cache_keeps_the_tokens_in_use() {
+        let cache = TokenCache::new(1_000_000);
+        for now_ms in 0..2 * TOKENS_MAX as u64 {
+            assert!(accepts(&cache, b"busy", 1, now_ms));
+            assert!(accepts(&cache, &now_ms.to_le_bytes(), now_ms + 1, now_ms));
+        }
+        assert!(cache.lock().len() <= TOKENS_MAX);
+    }
+}

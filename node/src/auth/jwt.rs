@@ -1,0 +1,138 @@
+//! JSON Web Tokens with etcd's claims.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use super::TokenClaims;
+use crate::config::auth::JwtOptions;
+use crate::tls::pem::normalize;
+
+#[derive(Serialize, Deserialize)]
+struct JwtPayload {
+    username: String,
+    revision: u64,
+    exp: u64,
+}
+
+pub(super) struct JwtKeys {
+    header: Header,
+    /// `None` if tokens are issued elsewhere.
+    private: Option<EncodingKey>,
+    public: DecodingKey,
+    validation: Validation,
+}
+
+impl JwtKeys {
+    pub fn load(options: &JwtOptions) -> Result<JwtKeys> {
+        let algorithm = options.algorithm;
+        let private = options
+            .private_key
+            .as_deref()
+            .map(|path| private_key(path, algorithm).with_context(|| format!("priv-key={}", path.display())));
+        let private = private.transpose()?;
+        let public =
+            match (options.public_key.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac), &private) {
+                (Some(path), _) => {
+                    public_key(path, algorithm).with_context(|| format!("pub-key={}", path.display()))?
+                }
+                (None, Some(private)) => Jwk::from_encoding_key(private, algorithm)
+                    .and_then(|jwk| DecodingKey::from_jwk(&jwk))
+                    .context("cannot derive the public key from priv-key: check sign-method, or add pub-key=FILE")?,
+                (None, None) => bail!("no key is given: add priv-key=FILE"),
+            };
+        let mut validation = Validation::new(algorithm);
+        // The cache checks the expiry, and etcd ignores the audience.
+        (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, true);
+        let keys = JwtKeys { header: Header::new(algorithm), private, public, validation };
+        if keys.private.is_some() {
+            let probe = keys.sign(&TokenClaims { user: "probe".into(), revision: 0, expires_ms: 0 });
+            let probe = probe.map_err(|_| anyhow!("priv-key cannot sign with {algorithm:?}: check sign-method"))?;
+            ensure!(keys.verify(probe.as_bytes()).is_some(), "pub-key does not match priv-key: use one key pair");
+        }
+        Ok(keys)
+    }
+
+    pub fn sign(&self, claims: &TokenClaims) -> Result<String, Status> {
+        let key = self
+            .private
+            .as_ref()
+            .ok_or_else(|| Status::unknown("auth: token signing attempted with verify-only key"))?;
+        let username = String::from_utf8_lossy(&claims.user).into_owned();
+        let payload = JwtPayload { username, revision: claims.revision, exp: claims.expires_ms.div_ceil(1_000) };
+        jsonwebtoken::encode(&self.header, &payload, key)
+            .map_err(|error| Status::internal(format!("auth: cannot sign a token: {error}")))
+    }
+
+    pub fn verify(&self, token: &[u8]) -> Option<TokenClaims> {
+        let JwtPayload { username, revision, exp } =
+            jsonwebtoken::decode(token, &self.public, &self.validation).ok()?.claims;
+        Some(TokenClaims { user: username.into(), revision, expires_ms: exp.saturating_mul(1_000) })
+    }
+}
+
+fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
+    let bytes = std::fs::read(path)?;
+    ensure!(!bytes.trim_ascii().is_empty(), "the file is empty: write the key into it");
+    let key = match algorithm.family() {
+        // Every byte counts, as in etcd, so that external issuers agree on the secret.
+        AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
+        AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem,
+        AlgorithmFamily::Ec => EncodingKey::from_ec_pem,
+        _ => EncodingKey::from_ed_pem,
+    };
+    key(&normalize(&bytes)).map_err(|_| {
+        anyhow!("not a PEM private key for {algorithm:?}: check sign-method, or convert it with `openssl pkcs8 -topk8 -nocrypt`")
+    })
+}
+
+fn public_key(path: &Path, algorithm: Algorithm) -> Result<DecodingKey> {
+    let key = match algorithm.family() {
+        AlgorithmFamily::Rsa => DecodingKey::from_rsa_pem,
+        AlgorithmFamily::Ec => DecodingKey::from_ec_pem,
+        _ => DecodingKey::from_ed_pem,
+    };
+    key(&normalize(&std::fs::read(path)?))
+        .map_err(|_| anyhow!("not a PEM public key or certificate for {algorithm:?}: check sign-method"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::KeyPair;
+
+    use super::*;
+
+    fn load(algorithm: Algorithm, private: Option<&str>, public: Option<&str>) -> Result<JwtKeys> {
+        let dir = tempfile::tempdir()?;
+        let [private_key, public_key] = [("private", private), ("public", public)].map(|(name, text)| {
+            std::fs::write(dir.path().join(name), text?).unwrap();
+            Some(dir.path().join(name))
+        });
+        JwtKeys::load(&JwtOptions { algorithm, private_key, public_key, ttl: Duration::ZERO })
+    }
+
+    #[test]
+    fn only_the_configured_key_and_algorithm_verify() {
+        let claims = TokenClaims { user: "a".into(), revision: 7, expires_ms: 5_000 };
+        for (algorithm, kind) in
+            [(Algorithm::ES256, &rcgen::PKCS_ECDSA_P256_SHA256), (Algorithm::ES384, &rcgen::PKCS_ECDSA_P384_SHA384)]
+        {
+            let [own, other] = [(); 2].map(|()| KeyPair::generate_for(kind).unwrap());
+            let sign = |algorithm, key: &str| load(algorithm, Some(key), None).unwrap().sign(&claims).unwrap();
+            let verifier = load(algorithm, None, Some(&own.public_key_pem())).unwrap();
+            let from_windows = format!("\u{feff}{}\r\n", own.serialize_pem().replace('\n', "\r\n"));
+            assert_eq!(verifier.verify(sign(algorithm, &from_windows).as_bytes()), Some(claims.clone()));
+            assert_eq!(verifier.verify(sign(algorithm, &other.serialize_pem()).as_bytes()), None);
+            assert_eq!(verifier.verify(sign(Algorithm::HS256, &own.public_key_pem()).as_bytes()), None);
+            assert!(verifier.sign(&claims).is_err());
+            let mismatch = load(algorithm, Some(&other.serialize_pem()), Some(&own.public_key_pem()));
+            assert!(mismatch.is_err_and(|error| error.to_string().contains("does not match")));
+        }
+    }
+}

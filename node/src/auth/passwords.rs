@@ -1,0 +1,174 @@
+//! Hashes and checks passwords on a few low-priority threads, so that logins do not delay other requests.
+
+use std::collections::HashMap;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use quorate_state::auth::PasswordHash;
+use ring::hmac;
+use ring::rand::SystemRandom;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use crate::system::threads;
+
+const QUEUE_MAX: usize = 1_024;
+const THREADS_MAX: usize = 4;
+/// About a tenth of a contended core. At the lowest priority, logins would time out on a busy machine.
+const NICENESS: i32 = 10;
+/// bcrypt ignores the bytes after these.
+const PASSWORD_BYTES_MAX: usize = 72;
+/// About a second. A login with a costlier imported hash would block the pool.
+const IMPORTED_COST_MAX: u32 = 14;
+const REMEMBERED_MAX: usize = 4_096;
+/// Limits the rate of logins that skip bcrypt, because each also costs the service threads a linearizable read.
+const REMEMBERED_PAUSE: Duration = Duration::from_millis(5);
+
+type PasswordJob = Box<dyn FnOnce(&mut PasswordChecker) + Send>;
+
+pub(crate) struct PasswordPool {
+    jobs: SyncSender<PasswordJob>,
+    cost: u32,
+}
+
+/// The state of one thread.
+pub(crate) struct PasswordChecker {
+    cost: u32,
+    key: hmac::Key,
+    /// For each hash, a MAC of the password that last matched it. When all clients of an application reconnect, only the first
+    /// pays for bcrypt. A wrong password always does.
+    matched: HashMap<Bytes, hmac::Tag>,
+}
+
+impl PasswordPool {
+    pub(super) fn start(cost: u32) -> Result<PasswordPool> {
+        let (jobs, queue) = sync_channel(QUEUE_MAX);
+        let queue = Arc::new(Mutex::new(queue));
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
+            .map_err(|_| anyhow!("cannot generate a key for password checks"))?;
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        for _ in 0..(cores / 4).clamp(1, THREADS_MAX) {
+            let (checker, queue) = (PasswordChecker { cost, key: key.clone(), matched: HashMap::new() }, queue.clone());
+            threads::spawn("passwords", move || checker.serve(&queue))?;
+        }
+        Ok(PasswordPool { jobs, cost })
+    }
+
+    /// Queues `work`. It is skipped if the caller gives up first.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut PasswordChecker) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        let (sender, result) = oneshot::channel();
+        let job = move |checker: &mut PasswordChecker| {
+            if !sender.is_closed() {
+                let _ = sender.send(work(checker));
+            }
+        };
+        self.jobs.try_send(Box::new(job)).map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+        result.await.map_err(|_| Status::unavailable("etcdserver: server stopped"))?
+    }
+
+    /// The hash to store for the fields `password` and `hashedPassword` of a request.
+    pub(crate) async fn hash(&self, password: String, hashed: &str) -> Result<PasswordHash, Status> {
+        if password.is_empty() && !hashed.is_empty() {
+            return import(hashed, self.cost.max(IMPORTED_COST_MAX));
+        }
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(Status::invalid_argument("bcrypt: password length exceeds 72 bytes"));
+        }
+        let hashing = self.run(move |checker| {
+            bcrypt::hash(password, checker.cost).map_err(|error| Status::internal(format!("bcrypt: {error}")))
+        });
+        Ok(PasswordHash(hashing.await?.into()))
+    }
+}
+
+/// Drops what bcrypt ignores, so that queued logins hold little memory.
+pub(crate) fn significant_part(password: &str) -> Vec<u8> {
+    password.bytes().take(PASSWORD_BYTES_MAX).collect()
+}
+
+fn import(hashed: &str, cost_max: u32) -> Result<PasswordHash, Status> {
+    let is_usable =
+        |text: &String| text.parse::<bcrypt::HashParts>().is_ok_and(|parts| (4..=cost_max).contains(&parts.get_cost()));
+    let text = STANDARD.decode(hashed).ok().and_then(|bytes| String::from_utf8(bytes).ok()).filter(is_usable);
+    text.map(|text| PasswordHash(text.into())).ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "hashedPassword: use the base64 encoding of a bcrypt hash with a cost from 4 to {cost_max}"
+        ))
+    })
+}
+
+impl PasswordChecker {
+    fn serve(mut self, queue: &Mutex<Receiver<PasswordJob>>) {
+        // On Linux this affects only the calling thread.
+        if let Err(error) = rustix::process::nice(NICENESS) {
+            tracing::warn!("password checks run at normal priority: {error}");
+        }
+        loop {
+            let Ok(job) = queue.lock().unwrap_or_else(PoisonError::into_inner).recv() else { return };
+            job(&mut self);
+        }
+    }
+
+    /// `hash` is `None` for an unknown user, whose login takes as long as one with a wrong password.
+    pub(crate) fn matches(&mut self, password: &[u8], hash: Option<&PasswordHash>) -> bool {
+        let Some(PasswordHash(hash)) = hash else {
+            std::hint::black_box(bcrypt::hash(password, self.cost).ok());
+            return false;
+        };
+        if self.matched.get(hash).is_some_and(|tag| hmac::verify(&self.key, password, tag.as_ref()).is_ok()) {
+            std::thread::sleep(REMEMBERED_PAUSE);
+            return true;
+        }
+        let matches = str::from_utf8(hash).is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
+        if matches {
+            if self.matched.len() >= REMEMBERED_MAX {
+                self.matched.clear();
+            }
+            self.matched.insert(Bytes::copy_from_slice(hash), hmac::sign(&self.key, password));
+        }
+        matches
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_full_queue_refuses_work() {
+        let (jobs, _queue) = sync_channel(1);
+        let pool = PasswordPool { jobs, cost: 4 };
+        assert!(pool.hash("a".into(), "").now_or_never().is_none());
+        assert_eq!(pool.hash("b".into(), "").await.unwrap_err().code(), tonic::Code::ResourceExhausted);
+    }
+
+    #[tokio::test]
+    async fn only_the_pool_has_a_lower_priority() {
+        let priority = || rustix::process::getpriority_process(None).unwrap();
+        let before = priority();
+        let in_pool = PasswordPool::start(4).unwrap().run(move |_| Ok(priority())).await.unwrap();
+        assert_eq!((priority(), in_pool), (before, (before + NICENESS).min(19)));
+    }
+
+    #[tokio::test]
+    async fn imported_hashes_are_validated_and_match_one_password() {
+        let (pool, text) = (PasswordPool::start(4).unwrap(), bcrypt::hash("right", 4).unwrap());
+        for invalid in [text.clone(), STANDARD.encode("right"), STANDARD.encode(text.replace("$04$", "$31$"))] {
+            assert!(pool.hash(String::new(), &invalid).await.is_err());
+        }
+        let hash = pool.hash(String::new(), &STANDARD.encode(text)).await.unwrap();
+        let tries = ["wrong", "right", "right", "wrong", ""];
+        let found = pool.run(move |checker| Ok(tries.map(|one| checker.matches(one.as_bytes(), Some(&hash))))).await;
+        assert_eq!(found.unwrap(), [false, true, true, false, false]);
+    }
+}

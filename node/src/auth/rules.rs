@@ -1,0 +1,84 @@
+//! Who may call each RPC while authentication is enabled. An RPC without a rule is denied.
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AccessRule {
+    Open,
+    /// A valid token, or a verified certificate even if its name is not a user.
+    Identified,
+    /// An existing user. The handler checks the permissions that the request needs.
+    User,
+    Root,
+    /// A cluster that the settings name as a participant.
+    Participant,
+    /// The handler checks everything, because it answers some requests without valid credentials.
+    InHandler,
+    AdminPort,
+}
+
+use AccessRule::{AdminPort, Identified, InHandler, Open, Participant, Root, User};
+
+#[rustfmt::skip]
+const RULES: &[(&str, AccessRule, &[&str])] = &[
+    ("etcdserverpb.KV", User, &["Range", "RangeStream", "Put", "DeleteRange", "Txn"]),
+    ("etcdserverpb.KV", Root, &["Compact"]),
+    // Clients expect a refusal as the cancellation of one watcher.
+    ("etcdserverpb.Watch", InHandler, &["Watch"]),
+    ("etcdserverpb.Lease", User, &["LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"]),
+    ("etcdserverpb.Cluster", Identified, &["MemberList"]),
+    ("etcdserverpb.Cluster", Root, &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"]),
+    // The handler requires root to change an alarm.
+    ("etcdserverpb.Maintenance", Identified, &["Status", "Alarm"]),
+    ("etcdserverpb.Maintenance", Root, &["Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"]),
+    ("etcdserverpb.Auth", Open, &["Authenticate", "AuthStatus"]),
+    ("etcdserverpb.Auth", User, &["UserGet", "RoleGet"]),
+    ("etcdserverpb.Auth", Root, &["AuthEnable", "AuthDisable"]),
+    ("etcdserverpb.Auth", Root, &["UserAdd", "UserList", "UserDelete", "UserChangePassword", "UserGrantRole", "UserRevokeRole"]),
+    ("etcdserverpb.Auth", Root, &["RoleAdd", "RoleList", "RoleDelete", "RoleGrantPermission", "RoleRevokePermission"]),
+    ("v3lockpb.Lock", User, &["Lock", "Unlock"]),
+    ("v3electionpb.Election", User, &["Campaign", "Proclaim", "Leader", "Observe", "Resign"]),
+    ("quorate.v1.Register", User, &["Read", "Write"]),
+    ("quorate.v1.Transactions", User, &["Execute", "Get", "Watch"]),
+    ("quorate.v1.Transactions", Root, &["List", "Resolve"]),
+    // A participant in doubt must always be able to learn the outcome. These reveal no keys or values.
+    ("quorate.v1.Participant", Open, &["Identify", "Fate", "Inspect"]),
+    ("quorate.v1.Participant", Participant, &["Prepare", "Agree", "GiveWay"]),
+    // Anyone may repeat a decision that is already applied.
+    ("quorate.v1.Participant", InHandler, &["Decide"]),
+    ("quorate.v1.Restore", Root, &["Stage", "BumpRevision"]),
+    // An installation invalidates the credentials with which it is retried.
+    ("quorate.v1.Restore", InHandler, &["Install"]),
+    ("quorate.v1.Archive", Root, &["Snapshot", "ReadLog", "ReadRegisters"]),
+    ("quorate.admin.v1.Admin", AdminPort, &["Status", "Probe", "Activate", "Configure", "TransferLeader"]),
+    ("quorate.admin.v1.Admin", AdminPort, &["AddLearner", "Promote", "Demote", "Remove", "Swap"]),
+    ("grpc.health.v1.Health", Open, &["Check", "Watch"]),
+    ("grpc.reflection.v1.ServerReflection", Open, &["ServerReflectionInfo"]),
+    ("grpc.reflection.v1alpha.ServerReflection", Open, &["ServerReflectionInfo"]),
+];
+
+fn rules_of(service: &str, method: &str) -> impl Iterator<Item = AccessRule> {
+    RULES
+        .iter()
+        .filter(move |(name, _, methods)| *name == service && methods.contains(&method))
+        .map(|(_, rule, _)| *rule)
+}
+
+pub(crate) fn rule_of(service: &str, method: &str) -> AccessRule {
+    rules_of(service, method).next().unwrap_or(AdminPort)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_reflect::DescriptorPool;
+
+    use super::*;
+
+    #[test]
+    fn every_rpc_has_exactly_one_rule() {
+        for service in DescriptorPool::decode(quorate_proto::DESCRIPTORS).unwrap().services() {
+            for method in service.methods() {
+                assert_eq!(rules_of(service.full_name(), method.name()).count(), 1, "{}", method.full_name());
+            }
+        }
+        assert_eq!(rule_of("etcdserverpb.KV", "Unlisted"), AdminPort);
+    }
+}

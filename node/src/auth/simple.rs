@@ -1,0 +1,60 @@
+//! The default tokens, which need no configuration.
+//!
+//! Each member process signs with an Ed25519 key that exists only in its memory, and publishes the public key through the log.
+//! Every member can therefore verify every token, a login writes nothing, and no log or backup has a secret that signs tokens.
+
+use anyhow::{Result, anyhow};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::{Buf, Bytes};
+use quorate_state::Overview;
+use quorate_state::auth::AuthStore;
+use ring::rand::SystemRandom;
+use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
+use tonic::Status;
+
+use super::{TokenClaims, TokenRefusal};
+
+/// Distinguishes these tokens from the `authorization` headers of proxies.
+const PREFIX: &str = "q1.";
+const SIGNATURE_BYTES: usize = 64;
+
+pub(super) struct SimpleSigner(Ed25519KeyPair);
+
+impl SimpleSigner {
+    pub fn generate() -> Result<SimpleSigner> {
+        let document = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok();
+        let key = document.and_then(|document| Ed25519KeyPair::from_pkcs8(document.as_ref()).ok());
+        key.map(SimpleSigner).ok_or_else(|| anyhow!("cannot generate a key for tokens"))
+    }
+
+    pub fn public_key(&self) -> &[u8] {
+        self.0.public_key().as_ref()
+    }
+
+    pub fn sign(&self, store: &AuthStore, claims: &TokenClaims) -> Result<String, Status> {
+        let key_index = store
+            .token_key_index(self.public_key())
+            .ok_or_else(|| Status::unavailable("etcdserver: this member's token key is not published: try again"))?;
+        let mut token = [key_index, claims.revision, claims.expires_ms].map(u64::to_be_bytes).concat();
+        token.extend_from_slice(&claims.user);
+        let signature = self.0.sign(&token);
+        token.extend_from_slice(signature.as_ref());
+        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(token)))
+    }
+}
+
+pub(super) fn verify(token: &[u8], overview: &Overview) -> Result<TokenClaims, TokenRefusal> {
+    use TokenRefusal::{Ahead, Invalid};
+    let token = URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX.as_bytes()).ok_or(Invalid)?).map_err(|_| Invalid)?;
+    let (signed, signature) = token.split_last_chunk::<SIGNATURE_BYTES>().ok_or(Invalid)?;
+    let mut rest = signed;
+    let mut number = || rest.try_get_u64().map_err(|_| Invalid);
+    let (key_index, revision, expires_ms) = (number()?, number()?, number()?);
+    if key_index > overview.applied_index() {
+        return Err(Ahead);
+    }
+    let key = overview.catalog().auth().token_key(key_index).ok_or(Invalid)?;
+    UnparsedPublicKey::new(&ED25519, key).verify(signed, signature).map_err(|_| Invalid)?;
+    Ok(TokenClaims { user: Bytes::copy_from_slice(rest), revision, expires_ms })
+}

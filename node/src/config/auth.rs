@@ -1,0 +1,113 @@
+//! The flags of authentication. Names and syntax are etcd's.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use jsonwebtoken::Algorithm;
+
+use crate::config::args::units::duration;
+
+const TTL_DEFAULT: Duration = Duration::from_secs(300);
+const COST_DEFAULT: u32 = 10;
+const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
+const SIGN_METHODS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512";
+
+#[derive(clap::Args, Debug, Clone)]
+#[command(next_help_heading = "Authentication")]
+pub struct AuthArgs {
+    /// Token type, the same on all members: `simple`, or `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`
+    #[arg(long, default_value = "simple", value_parser = token_type)]
+    pub auth_token: TokenType,
+    /// Seconds without use after which a simple token expires
+    #[arg(long, default_value = "300", value_parser = ttl)]
+    pub auth_token_ttl: Duration,
+    /// bcrypt cost of new password hashes, from 4 to 31. Each step doubles the time of a login
+    #[arg(long, default_value_t = COST_DEFAULT, value_parser = cost)]
+    pub bcrypt_cost: u32,
+}
+
+#[derive(Debug, Clone)]
+pub enum TokenType {
+    Simple,
+    Jwt(JwtOptions),
+}
+
+#[derive(Debug, Clone)]
+pub struct JwtOptions {
+    pub algorithm: Algorithm,
+    pub public_key: Option<PathBuf>,
+    pub private_key: Option<PathBuf>,
+    pub ttl: Duration,
+}
+
+/// 0 selects the default, as in etcd.
+fn ttl(text: &str) -> Result<Duration, String> {
+    let seconds: u64 = text.parse().map_err(|_| "use a number of seconds, such as 300")?;
+    Ok(if seconds == 0 { TTL_DEFAULT } else { Duration::from_secs(seconds) })
+}
+
+/// 0 selects the default, as in etcd.
+fn cost(text: &str) -> Result<u32, String> {
+    match text.parse() {
+        Ok(0) => Ok(COST_DEFAULT),
+        Ok(cost @ 4..=31) => Ok(cost),
+        _ => Err("use a number from 4 to 31".to_owned()),
+    }
+}
+
+fn token_type(text: &str) -> Result<TokenType, String> {
+    let parts: Vec<&str> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    match &parts[..] {
+        [] | ["simple"] => Ok(TokenType::Simple),
+        ["jwt", options @ ..] => jwt_options(options).map(TokenType::Jwt),
+        _ => Err("use simple, or jwt followed by its options".to_owned()),
+    }
+}
+
+fn jwt_options(parts: &[&str]) -> Result<JwtOptions, String> {
+    let mut options = BTreeMap::new();
+    for part in parts {
+        let known = part.split_once('=').filter(|(name, _)| JWT_OPTIONS.contains(name));
+        let (name, value) =
+            known.ok_or_else(|| format!("{part:?} is not an option: use {}=", JWT_OPTIONS.join("=, ")))?;
+        if options.insert(name, value).is_some() {
+            return Err(format!("{name} is given twice: give it once"));
+        }
+    }
+    let [method, public_key, private_key, ttl] =
+        JWT_OPTIONS.map(|name| options.remove(name).filter(|value| !value.is_empty()));
+    let method = method.unwrap_or_default();
+    let ttl = ttl.map_or(Ok(TTL_DEFAULT), duration).map_err(|why| format!("ttl: {why}"))?;
+    if ttl.is_zero() {
+        return Err("ttl: use a positive duration, such as 5m".to_owned());
+    }
+    Ok(JwtOptions {
+        algorithm: method
+            .parse()
+            .map_err(|_| format!("sign-method: {method:?} is not supported: use {SIGN_METHODS}"))?,
+        public_key: public_key.map(PathBuf::from),
+        private_key: private_key.map(PathBuf::from),
+        ttl,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_token_options_are_named() {
+        for (text, expected) in [
+            ("oauth", "use simple, or jwt"),
+            ("jwt,pub-key=a", "sign-method: \"\" is not supported"),
+            ("jwt,sign-method=none", "sign-method: \"none\" is not supported"),
+            ("jwt,sign-method=RS256,pubkey=a", "\"pubkey=a\" is not an option"),
+            ("jwt,sign-method=RS256,ttl=1m,ttl=2m", "ttl is given twice"),
+            ("jwt,sign-method=RS256,ttl=0s", "ttl: "),
+        ] {
+            let error = token_type(text).expect_err(text);
+            assert!(error.starts_with(expected), "{text}: {error}");
+        }
+    }
+}

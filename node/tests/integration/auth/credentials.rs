@@ -1,0 +1,135 @@
+//! Passwords, tokens and certificates.
+
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Full};
+use quorate_testbed::{TestAuthority, Testbed};
+use serde_json::{Value, json};
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tower::ServiceExt;
+
+use super::rpc::{RpcCaller, b64, key, next};
+use super::{DENIED, INVALID, PASSWORD, Secured, enable, secured};
+
+#[tokio::test]
+async fn bad_credentials_change_nothing_and_no_secret_is_logged() {
+    let Secured { bed, admin, anonymous, app } = secured(1, &["--log-level=debug"]).await;
+    for (name, password) in [("app", "wrong-guess"), ("app", ""), (PASSWORD, "app"), ("", "")] {
+        let error = anonymous.error("Auth/Authenticate", json!({"name": name, "password": password})).await;
+        assert_eq!(error, "InvalidArgument: etcdserver: authentication failed, invalid user ID or password");
+    }
+    let token = app.token();
+    for at in 0..token.len() {
+        let changed = [&token[..at], if &token[at..=at] == "A" { "B" } else { "A" }, &token[at + 1..]].concat();
+        for bad in [&token[..at], &changed] {
+            assert_eq!(anonymous.with("token", bad).error("KV/Put", key("app/k")).await, INVALID, "{at}");
+        }
+    }
+    let read = anonymous.with("authorization", &format!("Bearer {token}")).ok("KV/Range", key("app/k")).await;
+    assert_eq!(read["header"]["revision"], "1");
+    admin.ok("Auth/UserChangePassword", json!({"name": "app", "password": "second-password"})).await;
+    assert_eq!(app.error("KV/Put", key("app/k")).await, INVALID);
+    anonymous.error("Auth/Authenticate", json!({"name": "app", "password": PASSWORD})).await;
+    app.ok("Auth/Authenticate", json!({"name": "app", "password": "second-password"})).await;
+    admin.set("participant-secret/b", "shared-with-cluster-b").await;
+    let refused =
+        admin.error("Admin/Configure", json!({"settings": {"participant-secret/c": "shared-with-cluster-b"}})).await;
+    admin.ok("Auth/AuthDisable", json!({})).await;
+    app.ok("KV/Put", key("no/k")).await;
+
+    let log = quorate_testbed::wait_for("the log", || {
+        Some(bed.members[0].log()).filter(|log| log.contains("change=Disable"))
+    });
+    let shown =
+        [log, refused, admin.ok("Admin/Status", json!({})).await.to_string(), bed.members[0].get("/metrics").unwrap()]
+            .concat();
+    for secret in [PASSWORD, "wrong-guess", "second-password", "$2b$", token, "shared-with-cluster-b"] {
+        assert!(!shown.contains(secret), "{secret}");
+    }
+}
+
+#[tokio::test]
+async fn a_token_works_on_lagging_and_restarted_members() {
+    let mut bed = Testbed::start(3, &["--bcrypt-cost=4"]);
+    let leader = bed.leader();
+    let (first, lagging) = (&bed.members[leader], &bed.members[(leader + 1) % 3]);
+    let mut early = RpcCaller::to(&lagging.client_url);
+    early.ok("Auth/RoleAdd", json!({"name": "opens-the-connection"})).await;
+    lagging.freeze();
+    enable(&RpcCaller::to(&first.admin_url)).await;
+    early.headers = RpcCaller::to(&first.client_url).log_in("app").await.headers;
+    let resume = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        lagging.resume();
+    };
+    let local_read = json!({"key": b64("no/k"), "serializable": true});
+    let (_, denied, ()) = tokio::join!(early.ok("KV/Put", key("app/k")), early.error("KV/Range", local_read), resume);
+    assert_eq!(denied, DENIED);
+
+    bed.members.iter_mut().for_each(|member| member.kill());
+    let bed = bed.launch();
+    for url in bed.endpoints() {
+        early.at(&url).ok("KV/Put", key("app/k")).await;
+        assert_eq!(early.at(&url).error("KV/Put", key("no/k")).await, DENIED);
+    }
+}
+
+#[tokio::test]
+async fn expiry_refuses_new_calls_and_spares_open_streams() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+    let check = async |flag: &str| {
+        let Secured { bed: _bed, anonymous, .. } = secured(1, &[flag]).await;
+        let app = anonymous.log_in("app").await;
+        let (requests, stream) = futures::channel::mpsc::unbounded();
+        let mut watch = app.open("Watch/Watch", stream).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(4_100)).await;
+        assert_eq!(app.error("KV/Put", key("app/k")).await, INVALID);
+        requests.unbounded_send(json!({"create_request": key("app/k")})).unwrap();
+        assert_eq!(next(&mut watch).await.unwrap()["canceled"], Value::Null);
+        app.log_in("app").await.ok("KV/Put", key("app/k")).await;
+        assert_eq!(next(&mut watch).await.unwrap()["events"][0]["kv"]["version"], "1");
+    };
+    let jwt = format!("--auth-token=jwt,sign-method=ES256,ttl=3s,priv-key={}", file.path().display());
+    tokio::join!(check("--auth-token-ttl=3"), check(&jwt));
+}
+
+async fn post(caller: &RpcCaller, path: &str, body: Value) -> String {
+    let request =
+        caller.headers.iter().fold(http::Request::post(path), |request, (name, value)| request.header(*name, value));
+    let request = request.body(tonic::body::Body::new(Full::<bytes::Bytes>::from(body.to_string()))).unwrap();
+    let mut response = caller.channel.clone().oneshot(request).await.unwrap();
+    String::from_utf8_lossy(response.frame().await.unwrap().unwrap().data_ref().unwrap()).into_owned()
+}
+
+#[tokio::test]
+async fn a_common_name_is_a_user_over_grpc_only() {
+    let authority = TestAuthority::generate();
+    let bed = Testbed::start_tls(1, &authority, &["--bcrypt-cost=4"]);
+    let admin = RpcCaller::to(&bed.members[0].admin_url);
+    enable(&admin).await;
+    let [root, app, unknown] = ["root", "app", "unknown"].map(|name| {
+        let files = authority.issue(name);
+        let [ca, cert, key] = [authority.ca(), files.cert, files.key].map(|path| std::fs::read(path).unwrap());
+        let tls =
+            ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca)).identity(Identity::from_pem(cert, key));
+        let endpoint = Endpoint::from_shared(bed.members[0].client_url.clone()).unwrap().tls_config(tls).unwrap();
+        RpcCaller { channel: endpoint.connect_lazy(), headers: Vec::new() }
+    });
+    root.ok("KV/Put", key("no/k")).await;
+    app.ok("KV/Put", key("app/k")).await;
+    unknown.ok("Maintenance/Status", json!({})).await;
+    let with_token = root.log_in("app").await;
+    for caller in [&app, &unknown, &with_token] {
+        assert_eq!(caller.error("KV/Put", key("no/k")).await, DENIED);
+    }
+    assert_eq!(root.with("token", "x").error("KV/Put", key("no/k")).await, INVALID);
+    for (path, body) in [("/v3/kv/range", key("app/k")), ("/v3/watch", json!({"create_request": key("app/k")}))] {
+        assert!(post(&root, path, body.clone()).await.contains("user name is empty"));
+        assert!(post(&admin, path, body.clone()).await.contains("does not serve the JSON API"));
+        let answer = post(&root.with("authorization", with_token.token()), path, body).await;
+        assert!(answer.contains("revision") && !answer.contains("etcdserver"), "{answer}");
+    }
+    admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
+    assert_eq!(app.error("KV/Put", key("app/k")).await, DENIED);
+}

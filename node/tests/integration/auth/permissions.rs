@@ -1,0 +1,163 @@
+//! Every path to keys and to administration checks permissions.
+
+use futures::stream;
+use serde_json::{Value, json};
+
+use super::rpc::{METHODS, b64, key, next};
+use super::{ANONYMOUS, DENIED, INVALID, Secured, secured};
+use crate::common::until;
+
+#[tokio::test]
+async fn every_rpc_refuses_callers_without_the_right() {
+    let Secured { bed: _bed, admin, anonymous, app } = secured(1, &[]).await;
+    let open = "Health/Check Health/Watch Auth/Authenticate Auth/AuthStatus Participant/Identify Participant/Fate Participant/Inspect";
+    let for_users = "KV/Range KV/RangeStream KV/Put KV/DeleteRange KV/Txn Lease Lock Election Register Cluster/MemberList \
+                     Maintenance/Status Maintenance/Alarm Transactions/Execute Transactions/Get";
+    let before = admin.ok("Auth/AuthStatus", json!({})).await;
+    for (name, method) in METHODS.iter() {
+        let is_in = |list: &str| list.split(' ').any(|one| one == name || one == method.parent_service().name());
+        if is_in(open) || is_in("Watch") {
+            continue;
+        }
+        let request = if is_in("Participant/Decide") { json!({"id": "1.1.1", "commit": true}) } else { json!({}) };
+        if is_in("Admin Participant") {
+            let expected = if is_in("Admin") { "Unimplemented" } else { DENIED };
+            assert!(app.error(name, request).await.starts_with(expected), "{name}");
+            continue;
+        }
+        assert_eq!(anonymous.error(name, json!({})).await, ANONYMOUS, "{name}");
+        assert_eq!(anonymous.with("token", "x").error(name, json!({})).await, INVALID, "{name}");
+        if !is_in(for_users) {
+            assert_eq!(app.error(name, json!({})).await, DENIED, "{name}");
+        }
+    }
+    assert_eq!(admin.ok("Auth/AuthStatus", json!({})).await, before);
+    assert_eq!(app.error("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"})).await, DENIED);
+    assert_eq!(app.ok("Auth/UserGet", json!({"name": "app"})).await["roles"], json!(["app"]));
+    assert_eq!(app.ok("Auth/RoleGet", json!({"role": "app"})).await["perm"][0]["key"], b64("app/"));
+}
+
+/// Requests for keys under `prefix`, with whether each reads and whether it writes.
+fn requests(prefix: &str, lease: i64) -> Vec<(&'static str, Value, bool, bool)> {
+    let name = b64(&format!("{prefix}/k"));
+    let (one, previous) = (json!({"key": name}), json!({"key": name, "prev_kv": true}));
+    let (queue, leased) = (json!({"name": name, "lease": lease}), json!({"key": b64("app/x"), "lease": lease}));
+    let nested = |op: Value| json!({"failure": [{"request_txn": {"failure": [op]}}]});
+    vec![
+        ("KV/Range", one.clone(), true, false),
+        ("KV/Range", json!({"key": name, "serializable": true, "count_only": true}), true, false),
+        ("KV/RangeStream", one.clone(), true, false),
+        ("KV/Put", one.clone(), false, true),
+        ("KV/Put", previous.clone(), true, true),
+        ("KV/DeleteRange", one.clone(), false, true),
+        ("KV/DeleteRange", previous.clone(), true, true),
+        ("KV/Txn", json!({"compare": [one]}), true, false),
+        ("KV/Txn", nested(json!({"request_txn": {"compare": [one]}})), true, false),
+        ("KV/Txn", nested(json!({"request_range": one})), true, false),
+        ("KV/Txn", nested(json!({"request_put": previous})), true, true),
+        ("KV/Txn", nested(json!({"request_delete_range": previous})), true, true),
+        ("KV/Txn", nested(json!({"request_put": leased})), false, true),
+        ("KV/Put", leased, false, true),
+        ("Register/Read", one.clone(), true, false),
+        ("Register/Write", one.clone(), false, true),
+        ("Lock/Lock", queue.clone(), true, true),
+        ("Lock/Unlock", one.clone(), false, true),
+        ("Election/Campaign", queue, true, true),
+        ("Election/Leader", json!({"name": name}), true, false),
+        ("Election/Observe", json!({"name": name}), true, false),
+        ("Election/Resign", json!({"leader": one}), true, true),
+        ("Lease/LeaseLeases", json!({}), true, false),
+        ("Lease/LeaseTimeToLive", json!({"ID": lease, "keys": true}), true, false),
+        ("Lease/LeaseKeepAlive", json!({"ID": lease}), false, true),
+        ("Lease/LeaseRevoke", json!({"ID": lease}), false, true),
+    ]
+}
+
+#[tokio::test]
+async fn each_request_needs_exactly_its_permissions() {
+    let Secured { bed: _bed, admin, app, .. } = secured(1, &[]).await;
+    for (lease, prefix, may_read, may_write) in
+        [(1, "app", true, true), (2, "ro", true, false), (3, "wo", false, true), (4, "no", false, false)]
+    {
+        app.ok("Lease/LeaseGrant", json!({"ID": lease, "TTL": 600})).await;
+        admin.ok("Election/Campaign", json!({"name": b64(&format!("{prefix}/k")), "lease": lease})).await;
+        admin.ok("KV/Put", json!({"key": b64(&format!("app/{lease}")), "lease": lease})).await;
+        let in_session = app.with("quorate-request-id", &format!("{lease}.1")).call("KV/Put", key("app/y")).await;
+        assert_eq!(in_session.err().as_deref(), (!may_write).then_some(DENIED));
+        for (name, request, reads, writes) in requests(prefix, lease) {
+            let expected = ((reads && !may_read) || (writes && !may_write)).then_some(DENIED);
+            assert_eq!(app.call(name, request.clone()).await.err().as_deref(), expected, "{prefix}: {name} {request}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_revocation_cancels_only_the_watchers_it_affects() {
+    let Secured { bed: _bed, admin, anonymous, app } = secured(1, &[]).await;
+    let reason = |error: &str| format!("rpc error: code = {}", error.replacen(": ", " desc = ", 1));
+    let create = |id, key, end| json!({"create_request": {"watch_id": id, "key": b64(key), "range_end": b64(end)}});
+    assert_eq!(anonymous.ok("Watch/Watch", create(1, "app/k", "")).await["cancelReason"], reason(ANONYMOUS));
+    let requests = [create(9, "app/k", "\0"), create(1, "ro/k", ""), create(8, "wo/k", ""), create(2, "app/", "app0")];
+    let mut watch = app.open("Watch/Watch", stream::iter(requests)).await.unwrap();
+    for id in ["-1", "1", "-1", "2"] {
+        assert_eq!(next(&mut watch).await.unwrap()["watchId"], id);
+    }
+    admin.ok("Auth/RoleRevokePermission", json!({"role": "app", "key": b64("ro/"), "range_end": b64("ro0")})).await;
+    admin.ok("KV/Put", key("ro/k")).await;
+    admin.ok("KV/Put", key("app/k")).await;
+    let cancelled = next(&mut watch).await.unwrap();
+    assert_eq!((&cancelled["watchId"], &cancelled["cancelReason"]), (&json!("1"), &json!(reason(DENIED))));
+    assert_eq!(next(&mut watch).await.unwrap()["events"][0]["kv"]["key"], b64("app/k"));
+    admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
+    assert_eq!(next(&mut watch).await.unwrap()["cancelReason"], reason(INVALID));
+}
+
+#[tokio::test]
+async fn a_revoked_waiter_leaves_the_queue_and_background_work_goes_on() {
+    let flags = ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1s"];
+    let Secured { bed: _bed, admin, anonymous, app } = secured(1, &flags).await;
+    let count_is = async |count: Value| {
+        let range = json!({"key": b64("app/"), "range_end": b64("app0")});
+        until("the keys change", || async {
+            (admin.ok("KV/Range", range.clone()).await["count"] == count).then_some(())
+        })
+        .await;
+    };
+    app.ok("Lease/LeaseGrant", json!({"ID": 1, "TTL": 600})).await;
+    let held = admin.ok("Lock/Lock", json!({"name": b64("app/lock")})).await;
+    let (waited, ()) = tokio::join!(app.error("Lock/Lock", json!({"name": b64("app/lock"), "lease": 1})), async {
+        count_is(json!("2")).await;
+        admin.ok("Auth/RoleDelete", json!({"role": "app"})).await;
+        admin.ok("Lock/Unlock", json!({"key": held["key"]})).await;
+    });
+    assert_eq!(waited, DENIED);
+    admin.ok("Lease/LeaseGrant", json!({"ID": 2, "TTL": 3})).await;
+    admin.ok("KV/Put", json!({"key": b64("app/expiring"), "lease": 2})).await;
+    count_is(Value::Null).await;
+    let old =
+        until("a compaction", || async { admin.call("KV/Range", json!({"key": b64("a"), "revision": 1})).await.err() });
+    assert!(old.await.contains("compacted"));
+    admin.ok("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"})).await;
+    anonymous.log_in("root").await.ok("Auth/RoleAdd", json!({"name": "while-full"})).await;
+}
+
+#[tokio::test]
+async fn clients_can_be_forbidden_to_weaken_replication() {
+    let Secured { bed: _bed, admin, app, .. } = secured(3, &[]).await;
+    admin.set("synchronous", "ANY 2 (*)").await;
+    admin.set("on-timeout", "rollback").await;
+    let weaker = [("quorate-ack", "MAJORITY"), ("quorate-ack", "ANY 1 (*)"), ("quorate-on-timeout", "report")];
+    for (name, value) in weaker {
+        app.with(name, value).ok("KV/Put", key("app/k")).await;
+    }
+    admin.set("replication-overrides", "stricter").await;
+    for (name, value) in weaker {
+        let error = app.with(name, value).error("KV/Put", key("app/k")).await;
+        assert!(error.starts_with(&format!("PermissionDenied: {name}: {value} is weaker")), "{error}");
+    }
+    for policy in ["ALL", "ANY 2 (*)", "FIRST 3 (*)"] {
+        app.with("quorate-ack", policy).ok("KV/Put", key("app/k")).await;
+    }
+    assert_eq!(app.error("KV/Put", key("ro/k")).await, DENIED);
+    assert_eq!(app.ok("KV/Range", key("app/k")).await["kvs"][0]["version"], "6");
+}
