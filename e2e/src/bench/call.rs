@@ -42,7 +42,7 @@ pub struct CallArgs {
     operation: BenchOperation,
     /// NAME=VALUE, sent with each call as gRPC metadata
     #[arg(long = "header", value_parser = header)]
-    headers: Vec<(MetadataKey<Ascii>, MetadataValue<Ascii>)>,
+    pub headers: Vec<(MetadataKey<Ascii>, MetadataValue<Ascii>)>,
     /// Ranges ask for etcd's `serializable`
     #[arg(long)]
     serializable: bool,

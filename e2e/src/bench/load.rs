@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::call::{CallArgs, KEYS, LoadClient};
+use super::logins::LoginLoadArgs;
 use super::workloads::ControlPlaneArgs;
 use crate::chaos::members::{channel, status};
 
@@ -23,6 +24,8 @@ pub struct LoadArgs {
     call: CallArgs,
     #[command(flatten)]
     workload: ControlPlaneArgs,
+    #[command(flatten)]
+    login: LoginLoadArgs,
     #[arg(long, default_value_t = 1)]
     clients: usize,
     #[arg(long, default_value_t = 3.0)]
@@ -41,7 +44,7 @@ struct Worked {
     error: Option<String>,
 }
 
-pub async fn run(args: LoadArgs) -> Result<()> {
+pub async fn run(mut args: LoadArgs) -> Result<()> {
     let endpoints = leader_first(args.endpoints).await;
     if let Some(time) = args.workload.run(&endpoints[0]).await? {
         println!("{}", time.as_secs_f64() * 1e3);
@@ -56,6 +59,9 @@ pub async fn run(args: LoadArgs) -> Result<()> {
     for n in 0..connections {
         channels.push(channel(&endpoints[n % endpoints.len()], CONNECT_LIMIT).await?);
     }
+    if let Some(token) = args.login.token(&channels[0]).await? {
+        args.call.headers.push(("token".parse()?, token));
+    }
     args.call.prepare(&channels[0]).await?;
     let stop = Arc::new(AtomicBool::new(false));
     let started = Instant::now();
@@ -64,7 +70,9 @@ pub async fn run(args: LoadArgs) -> Result<()> {
     if args.until_eof {
         tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await?;
     } else {
-        tokio::time::sleep(Duration::from_secs_f64(args.seconds)).await;
+        tokio::time::timeout(Duration::from_secs_f64(args.seconds), args.login.repeat(&channels))
+            .await
+            .unwrap_or(Ok(()))?;
     }
     stop.store(true, Ordering::Relaxed);
     let (mut latencies_us, mut failed, mut error) = (Vec::new(), 0, None);

@@ -2,6 +2,7 @@
 
 mod call;
 pub mod load;
+mod logins;
 pub mod prepare;
 pub mod relay;
 mod workloads;

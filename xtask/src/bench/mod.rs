@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: how fast the members are, beside others and by what is asked of them.
 
 mod archive;
+mod auth;
 mod backup;
 mod beside;
 mod cluster;
@@ -50,6 +51,8 @@ enum Subject {
     Archive(archive::ArchiveBenchOptions),
     /// Put latency and member memory during a backup, compared with the same load alone
     Backup(backup::BackupBenchOptions),
+    /// Put throughput with and without authentication, and put latency during concurrent logins
+    Auth(auth::AuthBenchOptions),
     /// How long nothing can be written when a leader is killed, moved or stopped, beside etcd; needs root
     Failover(chaos::FailoverArgs),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
@@ -73,6 +76,7 @@ pub fn bench(args: &BenchArgs) -> Result<()> {
     match &args.what {
         Some(Subject::Archive(options)) => return archive::run(options),
         Some(Subject::Backup(options)) => return backup::run(options),
+        Some(Subject::Auth(options)) => return auth::run(options),
         Some(Subject::Failover(args)) => return chaos::failover(args),
         Some(Subject::ControlPlane(options)) => return control_plane::run(options),
         None => {}
