@@ -1,13 +1,14 @@
 //! `backup create`.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use quorate_backup::{Contents, save_with_progress};
-use quorate_client::Connection;
+use quorate_backup::{Contents, SnapshotRefused, save_with_progress};
+use quorate_client::{Connection, Reason};
 use quorate_process::note;
-use quorate_repository::FailureReason::{ClusterUnavailable, InvalidConfiguration};
+use quorate_repository::FailureReason::{self, AccessDenied, ClusterUnavailable, InvalidConfiguration};
 use quorate_repository::{BackupManifest, BackupName, RetentionPolicy, Scratch, Verifier};
 
 use super::job::{BackupJobArgs, progress};
@@ -16,6 +17,7 @@ use crate::ConnectionArgs;
 
 /// Enough to outlast an election or the restart of one member.
 const SNAPSHOT_ATTEMPTS: usize = 3;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args, Debug)]
 pub struct CreateBackupArgs {
@@ -78,7 +80,15 @@ impl CreateBackupArgs {
 
 pub async fn connect(connection: &ConnectionArgs) -> Result<Connection> {
     let config = connection.config().map_err(|error| InvalidConfiguration.error(format!("{error:#}")))?;
-    Ok(Connection::open(config).await.map_err(|error| ClusterUnavailable.error(error.to_string()))?)
+    Ok(Connection::open(config).await.map_err(|error| failure_reason(&error).error(error.to_string()))?)
+}
+
+fn failure_reason(error: &quorate_client::Error) -> FailureReason {
+    match error.reason() {
+        Reason::Unauthenticated | Reason::PermissionDenied => AccessDenied,
+        Reason::Configuration => InvalidConfiguration,
+        _ => ClusterUnavailable,
+    }
 }
 
 async fn snapshot(connection: Connection, file: &Path) -> Result<Contents> {
@@ -91,11 +101,15 @@ async fn snapshot(connection: Connection, file: &Path) -> Result<Contents> {
         };
         // The first context is the name of the scratch file.
         let cause = error.chain().skip(1).map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        if error.downcast().is_ok_and(|SnapshotRefused(status)| failure_reason(&status.into()) == AccessDenied) {
+            return Err(AccessDenied.error(format!("{cause}: use --user with a user that has the role root")).into());
+        }
         if attempt == SNAPSHOT_ATTEMPTS {
             return Err(ClusterUnavailable.error(format!("cannot read a snapshot from the cluster: {cause}")).into());
         }
         note(&format!("retrying: {cause}"));
         connection.fail_over();
+        tokio::time::sleep(RETRY_DELAY).await;
         attempt += 1;
     }
 }

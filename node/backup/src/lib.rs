@@ -24,7 +24,7 @@ pub use file::{BackupError, BackupFile, Living, SavedVersion};
 pub use key_hash::KeyHash;
 pub use records::{Backup, STORAGE_VERSION};
 pub use restore::{RestoreOptions, Restored, lease_warning, restore};
-pub use save::{Contents, file_name, save, save_with_progress, write};
+pub use save::{Contents, SnapshotRefused, file_name, save, save_with_progress, write};
 pub use users::{permission_from_wire, permission_to_wire};
 
 /// The fuzzing entry point: whatever the reader accepts must install as a state that survives a checkpoint.

@@ -35,6 +35,7 @@ const FLUSH_BYTES: usize = 8 << 20;
 pub struct Contents {
     pub keys: usize,
     pub revision: i64,
+    pub registers: usize,
     pub key_hash: KeyHash,
     /// Whether there is nothing to restore.
     pub is_empty: bool,
@@ -66,10 +67,11 @@ impl Contents {
             checksum ^= u64::from_le_bytes(begin);
         }
         let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());
-        let (is_empty, origin) = (living.is_empty(), file.extension().origin.clone());
+        let (is_empty, origin) = (living.is_empty() && file.auth().is_empty(), file.extension().origin.clone());
         Ok(Contents {
             keys,
             revision,
+            registers: file.extension().registers.len(),
             key_hash,
             is_empty,
             origin,
@@ -212,10 +214,10 @@ async fn fetch(
     request.metadata_mut().insert("quorate-consistency", level);
     request.metadata_mut().insert(KeyHash::HEADER, MetadataValue::from_static("true"));
     let asked = timeout(PIECE_WITHIN, client.snapshot(request)).await;
-    let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(refused)?.into_parts();
+    let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(SnapshotRefused)?.into_parts();
     let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member says nothing any more");
     let mut received = 0;
-    while let Some(piece) = next().await?.map_err(refused)? {
+    while let Some(piece) = next().await?.map_err(SnapshotRefused)? {
         file.append(&piece.blob)?;
         received += piece.blob.len() as u64;
         progress(received, received.saturating_add(piece.remaining_bytes));
@@ -224,6 +226,7 @@ async fn fetch(
     Ok(headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned()))
 }
 
-fn refused(status: Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", status.message())
-}
+/// The error of a save that the member refused or ended.
+#[derive(thiserror::Error, Debug)]
+#[error("{}", .0.message())]
+pub struct SnapshotRefused(pub Status);

@@ -27,6 +27,7 @@ impl BackupManifest {
             created_at,
             revision: contents.revision,
             keys: contents.keys,
+            registers: contents.registers,
             empty: contents.is_empty,
             key_hash: contents.key_hash.to_string(),
             warnings: contents.warnings.clone(),

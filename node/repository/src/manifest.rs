@@ -111,6 +111,8 @@ pub struct BackupManifest {
     pub created_at: Timestamp,
     pub revision: i64,
     pub keys: usize,
+    #[serde(default)]
+    pub registers: usize,
     /// Whether there is nothing to restore.
     pub empty: bool,
     /// The source's [`quorate_backup::KeyHash`].
@@ -124,6 +126,10 @@ pub struct BackupManifest {
 }
 
 impl BackupManifest {
+    pub(crate) fn has_values(&self) -> bool {
+        self.keys + self.registers > 0
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Result<BackupManifest> {
         let invalid = |error| Corrupt.error(format!("the manifest is invalid: {error}"));
         let json: serde_json::Value = serde_json::from_slice(bytes).map_err(invalid)?;

@@ -79,8 +79,12 @@ impl RestoreSelector {
 impl RestorePoints {
     /// The chosen history, or else the newest. `None` if the repository has nothing to restore.
     pub fn history(&self, chosen: Option<HistoryId>) -> Result<Option<HistoryId>> {
-        let archived =
-            self.windows.iter().map(|w| HistoryEnd { history: w.history, revision: w.to_revision, time: w.to_time });
+        let archived = self.windows.iter().map(|w| HistoryEnd {
+            history: w.history,
+            revision: w.to_revision,
+            time: w.to_time,
+            has_registers: false,
+        });
         let ends: Vec<_> = self.inventory.ends().into_iter().chain(archived).collect();
         match chosen {
             None => newest_history(&ends),

@@ -41,8 +41,9 @@ impl RetentionPolicy {
         let kept: Vec<_> = newest(count, |backup| backup.health.is_verified())
             .chain(newest(count, |backup| !backup.health.is_failed()))
             .chain(newest(1, |backup| backup.health.is_verified() && backup.manifest.keys > 0))
-            .chain(newest(1, |backup| !backup.health.is_failed() && backup.manifest.keys > 0))
+            .chain(newest(1, |backup| !backup.health.is_failed() && backup.manifest.has_values()))
             .chain(newest(1, |backup| backup.health.is_verified() && !backup.manifest.cut.is_empty()))
+            .chain(newest(1, |backup| backup.health.is_verified() && backup.manifest.registers > 0))
             .chain(newest(1, |_| true))
             .collect();
         let is_recent = |backup: &StoredBackup| {

@@ -13,6 +13,8 @@ pub(crate) struct HistoryEnd {
     pub history: HistoryId,
     pub revision: i64,
     pub time: Timestamp,
+    /// Writes to registers do not raise the revision.
+    pub has_registers: bool,
 }
 
 impl HistoryEnd {
@@ -26,10 +28,10 @@ impl HistoryEnd {
     }
 }
 
-/// The history that was active last. It must descend from all others that ever held a key.
+/// The history that was active last. It must descend from all others that ever held data.
 pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     // An empty replacement of a lost cluster must not hide the backups of that cluster.
-    let is_written = |end: &HistoryEnd| end.revision > 1;
+    let is_written = |end: &HistoryEnd| end.revision > 1 || end.has_registers;
     let Some(newest) = ends.iter().max_by_key(|end| (is_written(end), end.time)) else { return Ok(None) };
     match ends.iter().find(|other| is_written(other) && !newest.continues(other)) {
         None => Ok(Some(newest.history)),
@@ -48,7 +50,14 @@ impl Inventory {
 
     pub(crate) fn ends(&self) -> Vec<HistoryEnd> {
         let manifests = self.backups.iter().map(|backup| &backup.manifest);
-        manifests.map(|m| HistoryEnd { history: m.history, revision: m.revision, time: m.created_at }).collect()
+        manifests
+            .map(|m| HistoryEnd {
+                history: m.history,
+                revision: m.revision,
+                time: m.created_at,
+                has_registers: m.registers > 0,
+            })
+            .collect()
     }
 
     pub fn last_verified(&self, history: HistoryId) -> Option<&StoredBackup> {
@@ -116,6 +125,7 @@ mod tests {
                 history: HistoryId { dataset_id, incarnation, cluster_id: incarnation },
                 revision,
                 time: Timestamp::from_second(second).unwrap(),
+                has_registers: false,
             };
             let ends: Vec<_> = (0..).zip(points).map(end).collect();
             let expected = expected.map(|index: usize| Some(ends[index].history)).ok_or(AmbiguousHistory);

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use quorate_backup::BackupFile;
 use quorate_state::RestoreRefusal;
+use quorate_state::auth::AuthImage;
 use quorate_state::transaction::describe_transactions;
 use tokio::process::Command;
 
@@ -128,6 +129,7 @@ struct RestoredState {
     settings: BTreeMap<Bytes, Bytes>,
     registers: BTreeMap<Bytes, Bytes>,
     transactions: Vec<String>,
+    auth: AuthImage,
 }
 
 impl RestoredState {
@@ -137,6 +139,7 @@ impl RestoredState {
         RestoredState {
             key_hash,
             leases: file.leases().iter().map(|(id, ttl)| (*id, (*ttl).max(1))).collect(),
+            auth: file.auth().clone(),
             settings: extension.settings,
             registers: extension.registers,
             transactions: describe_transactions(&extension.transactions).unwrap_or_default(),
@@ -149,6 +152,7 @@ impl RestoredState {
             ("leases", self.leases == source.leases),
             ("settings", self.settings == source.settings),
             ("registers", self.registers == source.registers),
+            ("users and roles", self.auth == source.auth),
             ("open transactions", self.transactions == source.transactions),
         ];
         match sections.iter().find(|(_, is_equal)| !is_equal) {

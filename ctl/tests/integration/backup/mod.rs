@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod directory;
+mod features;
 mod providers;
 mod s3;
 
