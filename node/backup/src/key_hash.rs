@@ -13,7 +13,8 @@ pub struct KeyHash(u128);
 
 impl KeyHash {
     /// If a `Snapshot` request has this header, the response has it too, with the hash of the member's state.
-    pub const HEADER: &str = "quorate-key-hash";
+    /// Older members refuse unknown headers that begin with `quorate-`.
+    pub const HEADER: &str = "snapshot-key-hash";
 
     /// Calls `hashed` with the size of each key and value.
     pub fn of(view: &View, mut hashed: impl FnMut(usize)) -> KeyHash {
