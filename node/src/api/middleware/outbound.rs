@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::api::request::details::ErrorDetails;
 use crate::api::response::ResponseChunks;
 use crate::api::response::chunked::CHUNK_BYTES;
 use crate::system::memory::budget::{BudgetExhausted, BudgetKind, ClientAccount, Reservation};
@@ -27,7 +28,8 @@ const ALWAYS_SENT_BYTES: usize = 48 << 10;
 
 impl From<BudgetExhausted> for Status {
     fn from(exhausted: BudgetExhausted) -> Status {
-        Status::resource_exhausted(exhausted.to_string())
+        // A budget can also run out while the response to a write is converted.
+        Status::resource_exhausted(exhausted.to_string()).outcome_unknown("OVERLOADED")
     }
 }
 
@@ -116,7 +118,8 @@ impl CallMemory {
             OverBudget::ReportExecuted => Status::new(
                 Code::Unknown,
                 format!("{exhausted}; the request was executed, but its response was dropped"),
-            ),
+            )
+            .applied("RESPONSE_LOST"),
             OverBudget::Refuse | OverBudget::Send => exhausted.into(),
         })
     }

@@ -11,12 +11,13 @@ use quorate_state::{KeyAccess, StateError};
 use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
+use crate::api::request::details::ErrorDetails;
 use crate::api::{Api, ForLearner};
 use crate::features::registers::{RegisterCallError, surplus_quorums};
 
 fn of_error(error: &RegisterCallError) -> Status {
     let text = error.to_string();
-    match error {
+    let status = match error {
         RegisterCallError::Full { .. } | RegisterCallError::Overloaded => Status::resource_exhausted(text),
         RegisterCallError::Unreached(Unreached::NotWritten(count) | Unreached::Unknown(count))
             if !count.full.is_empty() =>
@@ -26,6 +27,12 @@ fn of_error(error: &RegisterCallError) -> Status {
         RegisterCallError::Unreached(_) | RegisterCallError::NotBegun | RegisterCallError::NoChance(_) => {
             Status::unavailable(text)
         }
+    };
+    let reason = if status.code() == tonic::Code::Unavailable { "NO_QUORUM" } else { "NO_SPACE" };
+    match error {
+        RegisterCallError::Overloaded => status.not_applied("OVERLOADED"),
+        RegisterCallError::Unreached(Unreached::Unknown(_) | Unreached::Moved(_)) => status.outcome_unknown(reason),
+        _ => status.not_applied(reason),
     }
 }
 

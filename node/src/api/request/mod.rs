@@ -1,6 +1,7 @@
 //! Request handling that all services share: headers, conversions and errors.
 
 pub(crate) mod convert;
+pub(crate) mod details;
 pub(crate) mod guards;
 pub(crate) mod headers;
 mod permissions;

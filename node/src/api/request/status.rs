@@ -8,6 +8,7 @@ use quorate_raft::io::Refusal;
 use quorate_state::{AuthError, ClusterVersion, Feature, StateError};
 use tonic::{Code, Status};
 
+use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::headers;
 use crate::replica::handle::CallError;
 
@@ -22,7 +23,7 @@ const MEMBER_NOT_FOUND: &str = "etcdserver: member not found";
 const LEARNER_NOT_READY: &str = "etcdserver: can only promote a learner member which is in sync with leader";
 
 pub(crate) fn no_leader() -> Status {
-    Status::unavailable(NO_LEADER)
+    Status::unavailable(NO_LEADER).not_applied("NO_LEADER")
 }
 
 pub(crate) fn not_leader() -> Status {
@@ -61,23 +62,25 @@ fn auth_code(error: AuthError) -> Code {
 }
 
 pub(crate) fn not_for_learner() -> Status {
-    Status::failed_precondition("etcdserver: rpc not supported for learner")
+    Status::failed_precondition("etcdserver: rpc not supported for learner").not_applied("NOT_SERVING")
 }
 
 pub(crate) fn not_activated() -> Status {
     Status::unavailable("etcdserver: this member waits for its operator to activate it and serves no clients yet")
+        .not_applied("NOT_SERVING")
 }
 
 pub(crate) fn removed() -> Status {
     Status::unavailable("etcdserver: this member was removed from the cluster; ask another one")
+        .not_applied("NOT_SERVING")
 }
 
 pub(crate) fn no_space() -> Status {
-    Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
+    Status::resource_exhausted("etcdserver: mvcc: database space exceeded").not_applied("NO_SPACE")
 }
 
 pub(crate) fn too_large() -> Status {
-    Status::invalid_argument(TOO_LARGE)
+    Status::invalid_argument(TOO_LARGE).not_applied("INVALID_ARGUMENT")
 }
 
 pub(crate) fn invalid_sort_option() -> Status {
@@ -110,15 +113,16 @@ pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterV
          it rises by itself once every member runs a release that understands it, so upgrade all of them first",
         feature.since()
     ))
+    .not_applied("UNSUPPORTED")
 }
 
 /// The lease of a contender for a lock or an election ended before its turn came.
 pub(crate) fn session_expired() -> Status {
-    Status::unknown("mutex: session is expired")
+    Status::unknown("mutex: session is expired").not_applied("LEASE_NOT_FOUND")
 }
 
 pub(crate) fn not_elected() -> Status {
-    Status::unknown("election: not leader")
+    Status::unknown("election: not leader").not_applied("LOCK_LOST")
 }
 
 pub(crate) fn nobody_elected() -> Status {
@@ -140,36 +144,41 @@ pub(crate) fn done_before(revision: i64, succeeded: Option<bool>) -> Status {
     let mut status = Status::already_exists(format!(
         "request id: this request was executed at revision {revision}, and its answer was too large to keep: {result}"
     ));
+    headers::tell(status.metadata_mut(), details::REVISION, revision.to_string());
     if let Some(succeeded) = succeeded {
         headers::tell(status.metadata_mut(), headers::SUCCEEDED, succeeded.to_string());
     }
-    status
+    status.applied("RESPONSE_LOST")
 }
 
 /// What a client carried here in a header is not to be used.
 pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
-    let code = match error {
+    let (code, reason) = match error {
         CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
-            Code::InvalidArgument
+            (Code::InvalidArgument, "INVALID_ARGUMENT")
         }
-        CarriedError::OtherCluster { .. } | CarriedError::BeforeRestore { .. } => Code::FailedPrecondition,
-        CarriedError::NotRestoredYet { .. } => Code::Unavailable,
+        CarriedError::OtherCluster { .. } | CarriedError::BeforeRestore { .. } => {
+            (Code::FailedPrecondition, "RESTORED")
+        }
+        CarriedError::NotRestoredYet { .. } => (Code::Unavailable, "NOT_SERVING"),
     };
-    Status::new(code, format!("{header}: {error}"))
+    Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }
 
 /// The write is committed, and not all replicas that were asked for have it yet.
 ///
-/// `Unknown`, for want of a better code: this is neither success nor failure, and only the text says what is true. It must not be
+/// `Unknown`, for want of a better code: this is neither success nor failure, and only the text and details say what is true. It must not be
 /// `DeadlineExceeded` or `Unavailable`: some clients, etcd's own for Go among them, take these for a lost connection and write again and
 /// again until their own time is over, and nobody reads the text.
 pub(crate) fn not_replicated(report: &ReplicationReport, hint: &str) -> Status {
     with_acked(Status::unknown(format!("replication: {report}; the write is committed{hint}")), report)
+        .applied("NOT_REPLICATED")
 }
 
 /// `Aborted`: the write was certainly not executed, and may be tried again by whoever knows why it should succeed then.
 pub(crate) fn rolled_back(report: &ReplicationReport, hint: &str) -> Status {
     with_acked(Status::aborted(format!("replication: {report}; the write was rolled back{hint}")), report)
+        .not_applied("ROLLED_BACK")
 }
 
 /// Who has it is worth most where not all have.
@@ -182,6 +191,7 @@ pub(crate) fn replication_unknown() -> Status {
     Status::unknown(
         "replication: unknown, as no leader said in time who has the write; the write is committed by a majority",
     )
+    .applied("NOT_REPLICATED")
 }
 
 pub(crate) fn of_state(error: StateError) -> Status {
@@ -223,10 +233,14 @@ pub(crate) fn of_state(error: StateError) -> Status {
         | StateError::RestoredMeanwhile => Code::Unavailable,
         StateError::NotReadOnly | StateError::NotGuardable | StateError::NoPendingWrite => Code::Internal,
     };
-    Status::new(code, error.to_string())
+    details::of_state(error, Status::new(code, error.to_string()))
 }
 
 pub(crate) fn of_call(error: CallError) -> Status {
+    details::of_call(&error, call_status(error.clone()))
+}
+
+fn call_status(error: CallError) -> Status {
     match error {
         CallError::NoLeader => no_leader(),
         CallError::NotLeader => not_leader(),

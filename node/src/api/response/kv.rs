@@ -15,6 +15,7 @@ use super::{ResponseChunks, StreamedResponse, json};
 use crate::api::etcd::kv::mismatch;
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::request::convert;
+use crate::api::request::details::ErrorDetails;
 use crate::system::memory::budget::{BudgetKind, Reservation};
 
 /// The fixed charge for a call covers a result of this size, and tonic encodes it.
@@ -123,7 +124,8 @@ impl KvResponder {
                 "etcdserver: the write was applied at revision {}, but its response exceeds {MESSAGE_BYTES_MAX} bytes: \
                  do not repeat it; read the keys in pages",
                 header.revision
-            )));
+            ))
+            .applied("RESPONSE_LOST"));
         }
         self.respond(header, result)
     }
@@ -173,7 +175,8 @@ fn until_stalled(body: ChunkedBody, memory: Reservation, timeout: Duration) -> R
             }
             None => Some(Err(Status::unknown(format!(
                 "etcdserver: the request was executed, but the client did not read its response for {timeout:?}"
-            )))),
+            ))
+            .applied("RESPONSE_LOST"))),
         }
     });
     futures::stream::iter(chunks).boxed()

@@ -17,7 +17,7 @@ use super::messages::{client_id, protocol, share, summary};
 use super::why_refused;
 use crate::api::Api;
 use crate::api::etcd::kv;
-use crate::api::request::{headers, status};
+use crate::api::request::{details, headers, status};
 use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, unix_ms};
 use crate::replica::handle::{CallError, TransactionNews};
@@ -60,7 +60,7 @@ impl Api {
             return self.report_outcome(&overview, number).await;
         }
         if let Some(why) = why_refused(&overview) {
-            return Err(Status::unavailable(why));
+            return Err(details::rejected(Status::unavailable(why)));
         }
         if fence.is_some() && overview.require(Feature::CombinedGuarantees).is_err() {
             let what = format!("{} on Execute", headers::FENCE);
@@ -97,7 +97,7 @@ impl Api {
             })?;
             let operations = Bytes::from([one.encode_to_vec(), caller.encode_to_vec()].concat());
             let name = one.participant;
-            let history = self.transactions().links.history(&name).await?;
+            let history = self.transactions().links.history(&name).await.map_err(details::rejected)?;
             if !clusters.insert(history.cluster) {
                 return Err(Status::invalid_argument(format!(
                     "shares: {name:?} is a cluster that another share names too: put all that one cluster does into one share"

@@ -1,0 +1,127 @@
+//! Structured error details: the trailers `quorate-reason` and `quorate-outcome`.
+//!
+//! They are not `google.rpc.Status` details, because grpc-go includes those when it compares errors. etcd's client
+//! would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
+
+use quorate_raft::io::Refusal;
+use quorate_state::StateError;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+use super::headers;
+use crate::replica::handle::CallError;
+
+pub(crate) const REVISION: &str = "quorate-revision";
+
+/// Adds a reason from `docs/reference/errors.md`, and the outcome of this attempt.
+pub(crate) trait ErrorDetails: Sized {
+    fn with_details(self, reason: &'static str, outcome: &'static str) -> Status;
+
+    /// Clients may send the request again without a request ID, so this must be certain.
+    fn not_applied(self, reason: &'static str) -> Status {
+        self.with_details(reason, "NOT_APPLIED")
+    }
+
+    fn applied(self, reason: &'static str) -> Status {
+        self.with_details(reason, "APPLIED")
+    }
+
+    fn outcome_unknown(self, reason: &'static str) -> Status {
+        self.with_details(reason, "UNKNOWN")
+    }
+}
+
+impl ErrorDetails for Status {
+    fn with_details(mut self, reason: &'static str, outcome: &'static str) -> Status {
+        self.metadata_mut().insert("quorate-reason", MetadataValue::from_static(reason));
+        self.metadata_mut().insert("quorate-outcome", MetadataValue::from_static(outcome));
+        self
+    }
+}
+
+/// Marks a request as not applied, with the reason that its code implies.
+pub(crate) fn rejected(status: Status) -> Status {
+    let reason = match status.code() {
+        Code::Unavailable => "UNAVAILABLE",
+        Code::InvalidArgument => "INVALID_ARGUMENT",
+        Code::Unimplemented => "UNSUPPORTED",
+        Code::Unauthenticated => "UNAUTHENTICATED",
+        Code::PermissionDenied => "PERMISSION_DENIED",
+        _ => "OTHER",
+    };
+    status.not_applied(reason)
+}
+
+pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
+    let reason = match error {
+        StateError::AttemptPending => return status.outcome_unknown("UNAVAILABLE"),
+        StateError::KeyLocked(id) => {
+            headers::tell(status.metadata_mut(), "quorate-transaction", id.to_string());
+            "KEY_LOCKED"
+        }
+        StateError::Compacted => "COMPACTED",
+        StateError::LeaseNotFound => "LEASE_NOT_FOUND",
+        StateError::NoSpace => "NO_SPACE",
+        StateError::TooManyLeases | StateError::TooManySessions => "TOO_MANY_SESSIONS",
+        StateError::TooManyTransactions | StateError::TooManyPendingWrites => "OVERLOADED",
+        StateError::RolledBack => "ROLLED_BACK",
+        StateError::NotAllMembersCan => "UNSUPPORTED",
+        StateError::LockLost | StateError::LockNotHeld => "LOCK_LOST",
+        StateError::SessionNotFound | StateError::RequestForgotten | StateError::ClientIdForgotten => "SESSION_EXPIRED",
+        // etcd reports these with the code `InvalidArgument`.
+        _ if ["user name is empty", "authentication failed"].iter().any(|text| error.message().contains(text)) => {
+            "UNAUTHENTICATED"
+        }
+        _ => return rejected(status),
+    };
+    status.not_applied(reason)
+}
+
+pub(super) fn of_call(error: &CallError, status: Status) -> Status {
+    let reason = match error {
+        // `Stopped` is also returned if the driver ends without answering a write that it has proposed.
+        CallError::Unknown | CallError::Timeout | CallError::Stopped => return status.outcome_unknown("UNAVAILABLE"),
+        CallError::NoLeader => "NO_LEADER",
+        CallError::Behind { .. } => "NOT_SERVING",
+        CallError::NoSpace => "NO_SPACE",
+        CallError::TooManyRequests | CallError::Refused(Refusal::Overloaded { .. } | Refusal::TooManyReads { .. }) => {
+            "OVERLOADED"
+        }
+        _ => return rejected(status),
+    };
+    status.not_applied(reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::{Error, Outcome, Reason};
+
+    use super::*;
+    use crate::api::request::status;
+
+    #[test]
+    fn clients_reach_the_same_result_with_and_without_details() {
+        for (status, reason, outcome) in [
+            (status::of_call(CallError::NoLeader), Reason::NoLeader, Outcome::NotApplied),
+            (status::of_call(CallError::Timeout), Reason::Unavailable, Outcome::Unknown),
+            (status::of_call(CallError::Stopped), Reason::Unavailable, Outcome::Unknown),
+            (status::of_call(CallError::TooManyRequests), Reason::Overloaded, Outcome::NotApplied),
+            (status::of_state(StateError::AttemptPending), Reason::Unavailable, Outcome::Unknown),
+            (status::of_state(StateError::LockLost), Reason::LockLost, Outcome::NotApplied),
+            (status::of_state(StateError::RequestForgotten), Reason::SessionExpired, Outcome::NotApplied),
+            (status::of_state(StateError::TooManySessions), Reason::TooManySessions, Outcome::NotApplied),
+            (status::of_state(StateError::RolledBack), Reason::RolledBack, Outcome::NotApplied),
+            (status::of_state(StateError::Compacted), Reason::Compacted, Outcome::NotApplied),
+            (status::no_space(), Reason::NoSpace, Outcome::NotApplied),
+            (status::not_for_learner(), Reason::NotServing, Outcome::NotApplied),
+            (status::session_expired(), Reason::LeaseNotFound, Outcome::NotApplied),
+            (status::replication_unknown(), Reason::NotReplicated, Outcome::Applied),
+            (status::done_before(7, None), Reason::ResponseLost, Outcome::Applied),
+        ] {
+            assert!(status.details().is_empty() && status.metadata().contains_key("quorate-outcome"), "{status:?}");
+            for error in [Status::new(status.code(), status.message()), status].map(Error::from) {
+                assert_eq!((error.reason(), error.outcome()), (reason, outcome), "{error}");
+            }
+        }
+    }
+}
