@@ -108,7 +108,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, guard: &Guard, write: &Com
         return refused(error);
     }
     let Some(request) = guard.request else { return execute_fenced(state, guard, write) };
-    let mut session = match state.session(request.session) {
+    let session = match state.session(request.session) {
         Ok(session) => session,
         Err(error) => return refused(error),
     };
@@ -119,8 +119,8 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, guard: &Guard, write: &Com
         Err(error) => return refused(error),
     }
     let (outcome, events) = execute_fenced(state, guard, write);
-    if session.keep(request.number, content, &outcome, state.cluster_version) {
-        state.store_session(request.session, &session);
+    if let Some(encoded) = session.encode_with(request.number, content, &outcome, state.cluster_version) {
+        state.store_session(request.session, &session, encoded);
     }
     (outcome, events)
 }

@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::catalog::Table;
 use crate::cluster_version::ClusterVersion;
-use crate::codec::{DecodeError, get_bytes, get_len, get_u64, put_bytes, put_u64};
+use crate::codec::{DecodeError, get_len, get_u64, put_bytes, put_u64};
 use crate::command::Command;
 use crate::error::StateError;
 use crate::hash;
@@ -28,84 +28,107 @@ pub(crate) const REQUEST_BYTES: u64 = 768;
 
 const COUNT: &[u8] = b"";
 
+/// Every write with a request ID updates its session on every member, so the requests stay encoded and are spliced.
+///
 /// # Invariants
-/// - `requests` ascend by number, all above `forgotten`, and are at most [`REQUESTS_KEPT`].
+/// - `requests` holds `count` well-formed requests. They ascend by number, all above `forgotten`.
+/// - `count` is at most [`REQUESTS_KEPT`].
 #[derive(Default, Debug)]
 pub(crate) struct ClientSession {
     /// The highest number that was let go.
     forgotten: u64,
-    requests: Vec<KeptRequest>,
+    /// The highest number in `requests`.
+    newest: u64,
+    count: usize,
+    requests: Bytes,
 }
 
 #[derive(Debug)]
-struct KeptRequest {
+struct KeptRequest<'a> {
     number: u64,
     /// Tells it from another request under the same number.
     content: u64,
-    outcome: Bytes,
+    outcome: &'a [u8],
+}
+
+impl<'a> KeptRequest<'a> {
+    fn take(input: &mut &'a [u8]) -> Option<KeptRequest<'a>> {
+        let number = get_u64(input, "request number").ok()?;
+        let content = input.try_get_u64_le().ok()?;
+        let length = usize::try_from(get_u64(input, "outcome").ok()?).ok()?;
+        Some(KeptRequest { number, content, outcome: input.split_off(..length)? })
+    }
 }
 
 impl ClientSession {
+    /// The encoded requests below `number`, and the others.
+    fn split(&self, number: u64) -> (&[u8], &[u8]) {
+        if number > self.newest {
+            return (&self.requests, &[]);
+        }
+        let (mut rest, mut at) = (&self.requests[..], 0);
+        while KeptRequest::take(&mut rest).is_some_and(|request| request.number < number) {
+            at = self.requests.len() - rest.len();
+        }
+        self.requests.split_at(at)
+    }
+
     /// The outcome of this request. None: it is a new one.
     pub fn find(&self, number: u64, content: u64) -> Result<Option<Result<Response, StateError>>, StateError> {
-        match self.requests.binary_search_by_key(&number, |request| request.number) {
-            Ok(at) if self.requests[at].content != content => Err(StateError::RequestDiffers),
-            Ok(at) => {
-                get_outcome(self.requests[at].outcome.clone()).map(Some).map_err(|_| StateError::RequestForgotten)
+        let (older, mut rest) = self.split(number);
+        match KeptRequest::take(&mut rest).filter(|request| request.number == number) {
+            Some(kept) if kept.content != content => Err(StateError::RequestDiffers),
+            Some(kept) => {
+                get_outcome(self.requests.slice_ref(kept.outcome)).map(Some).map_err(|_| StateError::RequestForgotten)
             }
-            Err(_) if number <= self.forgotten => Err(StateError::RequestForgotten),
+            None if number <= self.forgotten => Err(StateError::RequestForgotten),
             // It would be let go at once.
-            Err(0) if self.requests.len() >= REQUESTS_KEPT => Err(StateError::RequestForgotten),
-            Err(_) => Ok(None),
+            None if older.is_empty() && self.count >= REQUESTS_KEPT => Err(StateError::RequestForgotten),
+            None => Ok(None),
         }
     }
 
-    /// Notes a new request. False: this refusal says nothing about the next attempt.
-    pub fn keep(
-        &mut self,
+    /// Encodes the session with a request that [`ClientSession::find`] reported as new.
+    /// None: this refusal says nothing about the next attempt.
+    pub fn encode_with(
+        &self,
         number: u64,
         content: u64,
         outcome: &Result<Response, StateError>,
         version: ClusterVersion,
-    ) -> bool {
-        let Some(outcome) = kept_outcome(outcome, version) else { return false };
-        let at = self.requests.partition_point(|request| request.number < number);
-        self.requests.insert(at, KeptRequest { number, content, outcome });
-        if self.requests.len() > REQUESTS_KEPT {
-            self.forgotten = self.requests.remove(0).number;
-        }
-        true
+    ) -> Option<Bytes> {
+        /// Four variable-length integers and the content hash.
+        const FIELDS_BYTES_MAX: usize = 48;
+        let outcome = kept_outcome(outcome, version)?;
+        let (mut older, newer) = self.split(number);
+        let dropped = if self.count < REQUESTS_KEPT { None } else { KeptRequest::take(&mut older) };
+        let mut out = BytesMut::with_capacity(older.len() + newer.len() + outcome.len() + FIELDS_BYTES_MAX);
+        put_u64(&mut out, dropped.as_ref().map_or(self.forgotten, |oldest| oldest.number));
+        put_u64(&mut out, self.count as u64 + u64::from(dropped.is_none()));
+        out.put_slice(older);
+        put_u64(&mut out, number);
+        out.put_u64_le(content);
+        put_bytes(&mut out, &outcome);
+        out.put_slice(newer);
+        Some(out.freeze())
     }
 
-    fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        put_u64(&mut out, self.forgotten);
-        put_u64(&mut out, self.requests.len() as u64);
-        for KeptRequest { number, content, outcome } in &self.requests {
-            put_u64(&mut out, *number);
-            out.put_u64_le(*content);
-            put_bytes(&mut out, outcome);
+    fn decode(mut requests: Bytes) -> Result<ClientSession, DecodeError> {
+        let forgotten = get_u64(&mut requests, "forgotten requests")?;
+        let count = get_len(&mut requests, "requests")?;
+        let (mut rest, mut newest) = (&requests[..], 0);
+        for _ in 0..count {
+            newest = KeptRequest::take(&mut rest).ok_or(DecodeError::Short { field: "request" })?.number;
         }
-        out.freeze()
-    }
-
-    fn decode(mut bytes: Bytes) -> Result<ClientSession, DecodeError> {
-        let input = &mut bytes;
-        let forgotten = get_u64(input, "forgotten requests")?;
-        let request = |input: &mut Bytes| {
-            let number = get_u64(input, "request number")?;
-            let content = input.try_get_u64_le().map_err(|_| DecodeError::Short { field: "content" })?;
-            Ok(KeptRequest { number, content, outcome: get_bytes(input, "outcome")? })
-        };
-        let requests = (0..get_len(input, "requests")?).map(|_| request(input)).collect::<Result<_, DecodeError>>()?;
-        Ok(ClientSession { forgotten, requests })
+        requests.truncate(requests.len() - rest.len());
+        Ok(ClientSession { forgotten, newest, count, requests })
     }
 }
 
 impl Command {
     /// The same for the same command, however often it is sent.
     pub(crate) fn content_hash(&self) -> u64 {
-        let mut bytes = BytesMut::new();
+        let mut bytes = BytesMut::with_capacity(512);
         self.encode(&mut bytes);
         hash::of_entry(b"", &bytes)
     }
@@ -125,11 +148,11 @@ impl<S: Store> State<S> {
         }
     }
 
-    pub(crate) fn store_session(&mut self, lease: i64, session: &ClientSession) {
-        if self.catalog.get(Table::Sessions, &lease.to_be_bytes()).is_none() {
+    pub(crate) fn store_session(&mut self, lease: i64, before: &ClientSession, encoded: Bytes) {
+        if before.count == 0 {
             self.set_session_count(self.session_count() + 1);
         }
-        self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(session.encode()));
+        self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(encoded));
     }
 
     /// Its lease has ended.
@@ -149,5 +172,39 @@ impl<S: Store> State<S> {
         let mut bytes = BytesMut::new();
         put_u64(&mut bytes, count);
         self.set_entry(Table::Sessions, COUNT, Some(bytes.freeze()).filter(|_| count > 0));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The bytes are part of the state hash, so they must equal those of release 0.1.
+    #[test]
+    fn splicing_gives_the_bytes_of_a_full_encoding() {
+        let (outcome, version) = (Err(StateError::LockLost), ClusterVersion::SPOKEN);
+        let (mut session, mut kept, mut forgotten) = (ClientSession::default(), BTreeSet::new(), 0);
+        for number in (8..400).map(|n: u64| n ^ 5) {
+            assert_eq!(session.find(number, !number), Ok(None));
+            kept.insert(number);
+            if kept.len() > REQUESTS_KEPT {
+                forgotten = kept.pop_first().unwrap();
+            }
+            let mut expected = BytesMut::new();
+            put_u64(&mut expected, forgotten);
+            put_u64(&mut expected, kept.len() as u64);
+            for number in &kept {
+                put_u64(&mut expected, *number);
+                expected.put_u64_le(!number);
+                put_bytes(&mut expected, &kept_outcome(&outcome, version).unwrap());
+            }
+            let encoded = session.encode_with(number, !number, &outcome, version).unwrap();
+            assert_eq!(encoded, expected);
+            session = ClientSession::decode(encoded).unwrap();
+            assert_eq!(session.find(number, !number), Ok(Some(outcome.clone())));
+            assert_eq!(session.find(forgotten, !forgotten), Err(StateError::RequestForgotten));
+        }
     }
 }
