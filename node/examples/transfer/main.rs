@@ -117,7 +117,7 @@ async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
         cluster.introduce(&participants).await?;
     }
     participants.iter().for_each(|(name, urls)| say(format!("cluster {name} answers at {urls}")));
-    let bank = Bank::new(urls)?;
+    let bank = Bank::connect(urls).await?;
     let before = bank.open().await?;
     say(format!("total {before} in the accounts of both; money moves for {} s", args.seconds));
 

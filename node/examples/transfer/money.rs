@@ -2,18 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use quorate_proto::etcdserverpb as etcd;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::request_op::Request;
+use anyhow::{Context, Result};
+use quorate_client::{Client, ClientConfig, KeyValue, Reason, Transaction, Txn};
 use quorate_proto::quorate::v1 as pb;
-use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
-use quorate_proto::quorate::v1::{Share, Transaction, TransactionState};
-use tokio::time::{sleep, timeout};
-use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
-use uuid::Uuid;
+use tokio::time::sleep;
 
 use crate::clusters::NAMES;
 
@@ -22,10 +14,7 @@ const ACCOUNTS: usize = 10;
 const FIRST_BALANCE: i64 = 100;
 const AMOUNT_MAX: i64 = 20;
 /// Transactions wait for each other's locks instead of being aborted at once.
-const LOCK_WAIT_MS: u64 = 2_000;
-/// A member that takes longer may hang, and another one is asked.
-const ANSWER_LIMIT: Duration = Duration::from_secs(15);
-const READ_LIMIT: Duration = Duration::from_secs(1);
+const LOCK_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// What became of a transfer.
@@ -38,58 +27,33 @@ pub enum Moved {
 /// Both clusters, as a client sees them.
 #[derive(Clone)]
 pub struct Bank {
-    clusters: [Vec<Channel>; 2],
+    clusters: [Client; 2],
 }
 
 fn account(number: usize) -> String {
     format!("account/{number}")
 }
 
-fn put(key: &str, balance: i64) -> etcd::PutRequest {
-    etcd::PutRequest { key: key.to_owned().into(), value: balance.to_string().into(), ..Default::default() }
-}
-
-fn range(key: &str) -> etcd::RangeRequest {
-    etcd::RangeRequest { key: key.to_owned().into(), ..Default::default() }
-}
-
-fn operation(request: Request) -> etcd::RequestOp {
-    etcd::RequestOp { request: Some(request) }
-}
-
 /// Changes a balance, if it is still what it was when it was read.
-fn change(cluster: usize, key: &str, before: i64, by: i64) -> Share {
-    let unchanged = etcd::Compare {
-        key: key.to_owned().into(),
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Value.into(),
-        target_union: Some(TargetUnion::Value(before.to_string().into())),
-        ..Default::default()
-    };
-    let operations = vec![operation(Request::RequestPut(put(key, before + by)))];
-    Share { participant: NAMES[cluster].to_owned(), compare: vec![unchanged], operations }
+fn change(key: &str, before: i64, by: i64) -> Txn {
+    Txn::new().if_value(key, before.to_string()).put(key, (before + by).to_string())
 }
 
-fn balance(kv: &quorate_proto::mvccpb::KeyValue) -> Result<i64> {
+fn balance(kv: &KeyValue) -> Result<i64> {
     Ok(std::str::from_utf8(&kv.value)?.parse()?)
 }
 
 impl Bank {
-    pub fn new(urls: [Vec<String>; 2]) -> Result<Bank> {
-        let [a, b] = urls.map(|urls| {
-            urls.into_iter().map(|url| Ok(Endpoint::from_shared(url)?.connect_lazy())).collect::<Result<Vec<_>>>()
-        });
-        Ok(Bank { clusters: [a?, b?] })
+    pub async fn connect(urls: [Vec<String>; 2]) -> Result<Bank> {
+        let [a, b] = urls.map(ClientConfig::new).map(Client::connect);
+        Ok(Bank { clusters: [a.await?, b.await?] })
     }
 
     /// Opens all accounts; gives how much money there is.
     pub async fn open(&self) -> Result<i64> {
-        for members in &self.clusters {
+        for cluster in &self.clusters {
             for number in 0..ACCOUNTS {
-                let put = put(&account(number), FIRST_BALANCE);
-                while KvClient::new(members[0].clone()).put(put.clone()).await.is_err() {
-                    sleep(RETRY_PAUSE).await;
-                }
+                cluster.put(account(number), FIRST_BALANCE.to_string()).await?;
             }
         }
         Ok(FIRST_BALANCE * i64::try_from(2 * ACCOUNTS)?)
@@ -97,13 +61,7 @@ impl Bank {
 
     /// An ordinary read: the transaction will notice if the balance changes meanwhile.
     async fn read(&self, cluster: usize, key: &str) -> Result<i64> {
-        loop {
-            let member = fastrand::choice(&self.clusters[cluster]).context("a cluster has members")?;
-            if let Ok(Ok(found)) = timeout(READ_LIMIT, KvClient::new(member.clone()).range(range(key))).await {
-                return balance(found.get_ref().kvs.first().with_context(|| format!("there is no {key}"))?);
-            }
-            sleep(RETRY_PAUSE).await;
-        }
+        balance(&self.clusters[cluster].get(key).await?.with_context(|| format!("there is no {key}"))?)
     }
 
     /// Moves a random amount between random accounts, from one cluster to the other.
@@ -116,49 +74,27 @@ impl Bank {
         if amount == 0 {
             return Ok(Moved::No(format!("{payer} of {} is empty", NAMES[from])));
         }
-        let shares = vec![change(from, &payer, has, -amount), change(to, &payee, had, amount)];
-        let transaction = self.execute(shares).await?;
-        let is_aborted = matches!(transaction.state(), TransactionState::Aborting | TransactionState::Aborted);
-        Ok(if is_aborted { Moved::No(transaction.message) } else { Moved::Yes })
+        let (debit, credit) = (change(&payer, has, -amount), change(&payee, had, amount));
+        match self.execute(Transaction::new().on(NAMES[from], debit).on(NAMES[to], credit)).await {
+            Ok(_) => Ok(Moved::Yes),
+            Err(error) if error.reason() == Reason::Aborted => Ok(Moved::No(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// All balances as of one moment: a transaction that only reads.
     pub async fn total(&self) -> Result<i64> {
-        let all = |name: &str| {
-            let operations = (0..ACCOUNTS).map(|number| operation(Request::RequestRange(range(&account(number)))));
-            Share { participant: name.to_owned(), compare: Vec::new(), operations: operations.collect() }
-        };
+        let all = || (0..ACCOUNTS).map(account).fold(Txn::new(), Txn::get);
         loop {
-            let transaction = self.execute(NAMES.map(all).to_vec()).await?;
-            let found: Vec<_> = transaction.participants.iter().flat_map(|one| &one.kvs).collect();
-            if found.len() == 2 * ACCOUNTS {
-                return found.into_iter().map(balance).sum();
+            match self.execute(Transaction::new().on(NAMES[0], all()).on(NAMES[1], all())).await {
+                Err(error) if error.reason() == Reason::Aborted => sleep(RETRY_PAUSE).await,
+                result => return result?.participants.iter().flat_map(|one| &one.kvs).map(balance).sum(),
             }
-            // It was aborted, as others held the locks for too long.
-            sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Executes a transaction once. A call that is not answered is repeated at another member with the same id, so nothing is done
-    /// twice. Only the cluster that was called first knows the id, so it stays the coordinator.
-    async fn execute(&self, shares: Vec<Share>) -> Result<Transaction> {
-        let request = pb::ExecuteRequest {
-            client_id: Uuid::now_v7().to_string(),
-            shares,
-            lock_wait_ms: LOCK_WAIT_MS,
-            ..Default::default()
-        };
-        let coordinator = fastrand::choice(&self.clusters).context("there are clusters")?;
-        loop {
-            let member = fastrand::choice(coordinator).context("a cluster has members")?;
-            let mut client = TransactionsClient::new(member.clone());
-            match timeout(ANSWER_LIMIT, client.execute(request.clone())).await {
-                Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) if matches!(status.code(), Code::InvalidArgument | Code::FailedPrecondition) => {
-                    bail!("a transaction is refused: {}", status.message())
-                }
-                Ok(Err(_)) | Err(_) => sleep(RETRY_PAUSE).await,
-            }
-        }
+    /// Either cluster can coordinate.
+    async fn execute(&self, transaction: Transaction) -> quorate_client::Result<pb::Transaction> {
+        self.clusters[fastrand::usize(..2)].execute(transaction.lock_wait(LOCK_WAIT)).await
     }
 }

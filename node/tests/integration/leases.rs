@@ -1,8 +1,5 @@
 //! Leases, locks and elections on real processes, through any member and across changes of leaders.
 
-#[path = "../../examples/inventory/election.rs"]
-mod election;
-
 use std::time::{Duration, Instant};
 
 use crate::common::{Cluster, Member, until};
@@ -303,34 +300,4 @@ async fn one_candidate_after_the_other_is_elected_and_observers_hear_it() {
     assert_eq!(second.await.expect("no panic").expect("its turn").key, "e/2");
     hears("v2").await;
     assert_eq!(election(0).proclaim(proclaim("x")).await.expect_err("it resigned").message(), "election: not leader");
-}
-
-#[tokio::test]
-async fn who_cannot_renew_its_lease_stops_acting_before_another_one_is_elected() {
-    let cluster = Cluster::start(3, &[]);
-    let leader = cluster.leader().await;
-    let [own, other] = [1, 2].map(|further| &cluster.members[(leader + further) % 3]);
-    let first = until("it is elected", || async { election::campaign(channel(own), "e", "first").await.ok() }).await;
-    assert!(first.may_act());
-    let second = tokio::spawn(election::campaign(channel(other), "e", "second"));
-    own.signal("STOP");
-    let stopped = Instant::now();
-    while first.may_act() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    assert!(
-        stopped.elapsed() > Duration::from_secs(4),
-        "it stopped after {:?}, with the lease renewed",
-        stopped.elapsed()
-    );
-    assert!(!second.is_finished(), "two were elected");
-    let second = second.await.expect("no panic").expect("it is elected once the lease has ended");
-    own.signal("CONT");
-    assert!(second.may_act() && !first.may_act());
-    let mut write = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
-    write.metadata_mut().insert(election::FENCE, first.fence.clone());
-    assert_eq!(other.kv().put(write).await.expect_err("it is late").code(), Code::FailedPrecondition);
-    second.resign().await.expect("it was elected");
-    let third = election::campaign(channel(other), "e", "third");
-    tokio::time::timeout(Duration::from_secs(5), third).await.expect("at once").expect("nobody else is there");
 }

@@ -19,8 +19,19 @@ const CONFIG_FILE: &str = "config-file";
 const QUESTIONS: [&str; 4] = ["h", "help", "V", "version"];
 
 /// Variables that have a meaning elsewhere.
-const OF_OTHERS: [&str; 6] =
-    ["QUORATE_CACHE", "QUORATE_LOG", "QUORATE_MEMBER", "QUORATE_MEMBERS", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERSION"];
+const OF_OTHERS: [&str; 11] = [
+    "QUORATE_ADMIN_ENDPOINTS",
+    "QUORATE_ENDPOINTS",
+    "QUORATE_FENCE",
+    "QUORATE_SECRET_DIR",
+    "QUORATE_TLS_SERVER_NAME",
+    "QUORATE_CACHE",
+    "QUORATE_LOG",
+    "QUORATE_MEMBER",
+    "QUORATE_MEMBERS",
+    "ETCD_UNSUPPORTED_ARCH",
+    "ETCD_VERSION",
+];
 /// How the variables of `quorate-tx` begin.
 const OF_TRANSACTIONS: &str = "QUORATE_TX_";
 
