@@ -1,0 +1,92 @@
+//! Output and exit statuses.
+
+use quorate_testbed::{Testbed, free_port};
+
+use super::check;
+
+#[test]
+fn keys_are_read_and_written_with_every_guarantee() {
+    let steps = [
+        ("quoratectl put a/1 -5", 0, "OK\n"),
+        (r"printf '\xff\0\n' | quoratectl put a/2 --ack ALL -w json", 0, r#""acked":"m0"#),
+        ("quoratectl get a/2 -w json", 0, r#""value":"/wAK""#),
+        ("quoratectl get '' --prefix --keys-only --consistency bounded=5s", 0, "a/1\na/2\n"),
+        ("quoratectl get a b --count-only --rev 2", 0, "1\n"),
+        ("quoratectl get a/1 --consistency causal --session 1.1.1", 1, "token is of cluster 1"),
+        ("quoratectl txn unchanged a/1=2 put a/1=x", 0, "SUCCESS\n"),
+        ("quoratectl txn unless a/1 del a/1 else get a/1", 1, "FAILURE\na/1\nx\n"),
+        ("quoratectl watch a/1 --rev 1 --count 2", 0, "PUT\na/1\n-5\nPUT\na/1\nx\n"),
+        ("quoratectl compact 4 && quoratectl watch a/1 --rev 1", 1, "compacted"),
+        ("quoratectl put a/3 x --ack 'ANY 1 (z)' --ack-timeout 10ms -w json", 4, r#""reason":"NOT_REPLICATED""#),
+        ("quoratectl put a/4 x --ack 'ANY 1 (z)' --ack-timeout 10ms --on-timeout rollback", 1, "rolled back"),
+        ("quoratectl put a/5 x --request-id 1.1", 3, "outcome: unknown"),
+        ("quoratectl put a/6 x > /dev/full", 4, "standard output"),
+        ("quoratectl del a/ --prefix", 0, "4\n"),
+        ("quoratectl lease list", 0, ""),
+        ("quoratectl register get r", 0, ""),
+        ("quoratectl register put r v && quoratectl register get r", 0, "OK\nv\n"),
+        ("quoratectl lease grant 10m > id && quoratectl put l v --lease $(<id)", 0, "OK\n"),
+        ("quoratectl lease keep-alive --once $(<id)", 0, "renewed for 600s\n"),
+        ("quoratectl lease timetolive --keys $(<id) | tail -1", 0, "l\n"),
+        ("quoratectl lease revoke $(<id) && quoratectl get l", 0, "OK\n"),
+        ("quoratectl lease keep-alive $(<id)", 1, "has expired"),
+        ("quoratectl lease timetolive $(<id)", 1, "has expired"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[test]
+fn invalid_input_is_named_and_changes_nothing() {
+    let steps = [
+        ("quoratectl put k", 1, "VALUE is missing"),
+        ("quoratectl put k v --fence ''", 2, "--fence"),
+        ("quoratectl put k v --ack SOME", 1, "SOME"),
+        ("quoratectl put k v --lease xyz", 2, "hexadecimal"),
+        ("quoratectl put k v --command-timeout 5", 1, "--command-timeout"),
+        ("quoratectl put k v --endpoints localhost", 1, "no port"),
+        ("ETCDCTL_CACERT=absent.pem quoratectl put k v", 1, "absent.pem"),
+        ("quoratectl put k v --user alice", 1, "without a password"),
+        ("head -c 9000000 /dev/zero | quoratectl put k", 1, "larger than max"),
+        ("quoratectl get k --consistency fast", 2, "use linearizable"),
+        ("quoratectl settings set synchronus=ALL", 1, "synchronus"),
+        ("QUORATE_ADMIN_ENDPOINTS= quoratectl settings list", 1, "--admin-endpoints"),
+        ("ETCDCTL_CERT= ETCDCTL_USER= ETCDCTL_DIAL_TIMEOUT= quoratectl get k", 0, ""),
+        ("ETCDCTL_USER=a:hunter2 ETCDCTL_PASSWORD=hunter2 quoratectl --help | grep hunter2", 1, ""),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[test]
+fn settings_transactions_and_members_are_managed() {
+    let add = format!("quoratectl member add new --learner --peer-urls http://127.0.0.1:{}", free_port());
+    let steps = [
+        ("quoratectl settings set participant/a=$ETCDCTL_ENDPOINTS synchronous=ALL", 0, "OK\n"),
+        ("quoratectl settings unset synchronous && quoratectl settings list | cut -d= -f1", 0, "OK\nparticipant/a\n"),
+        ("quoratectl tx execute a: unless k put k=v | tee tx", 0, "COMMITTED"),
+        ("quoratectl tx execute a: unless k put k=w", 1, "aborted"),
+        ("quoratectl tx execute b: put k=w", 1, "\"b\""),
+        ("read id _ < tx; quoratectl tx show $id -w json", 0, r#""outcome":"APPLIED""#),
+        ("read id _ < tx; quoratectl tx watch $id", 0, "COMMITTED"),
+        ("quoratectl tx list --all", 0, "COMMITTED"),
+        ("quoratectl status", 0, " leader "),
+        ("quoratectl alarm list", 0, ""),
+        (&add, 0, ",new=http"),
+        ("quoratectl member remove $(quoratectl member list | awk '/learner/ {print $1}') | wc -l", 0, "1\n"),
+        ("source <(quoratectl completion bash) && complete -p quoratectl", 0, "_quoratectl"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[test]
+fn the_history_in_the_manual_is_checked() {
+    let cluster = Testbed::configure(1, "http", &[]);
+    let page = include_str!("../../../../docs/develop/checking-histories.md");
+    let history: String = page.lines().filter(|line| line.starts_with('{')).flat_map(|line| [line, "\r\n"]).collect();
+    std::fs::write(cluster.dir().join("h"), format!("\u{feff}{history}\r\n")).expect("a file");
+    let steps = [
+        ("quoratectl check-history --fenced stock h", 0, "valid:"),
+        ("quoratectl check-history --fenced stock <(sed 's/17 40/7 40/' h)", 1, "violation:"),
+        ("quoratectl check-history <(grep -v final h) -w json", 2, "\"undecided\""),
+    ];
+    check(&cluster, &steps);
+}

@@ -1,0 +1,36 @@
+//! Commands that run under a lock.
+
+use quorate_testbed::Testbed;
+
+use super::check;
+
+#[test]
+fn a_lock_is_released_however_its_command_ends() {
+    let steps = [
+        ("quoratectl lock l --ttl 600 sh -c 'exit 7'", 7, ""),
+        ("quoratectl lock l --ttl 600 -- ./absent", 1, "cannot run ./absent"),
+        ("quoratectl lock l --ttl 600 -- sh -c 'kill $PPID; exec sleep 600'", 143, ""),
+        (
+            "env -u ETCDCTL_ENDPOINTS quoratectl --endpoints $ETCDCTL_ENDPOINTS lock l -- printenv ETCDCTL_ENDPOINTS",
+            0,
+            "http",
+        ),
+        ("quoratectl lock l -- quoratectl put k v", 0, "OK\n"),
+        ("QUORATE_FENCE=$(quoratectl lock l printenv QUORATE_FENCE) quoratectl del k", 1, "the lock is lost"),
+        ("quoratectl lock l -- quoratectl lock l --wait 200ms -- true", 1, "timed out while waiting for l"),
+        (
+            "coproc quoratectl elect e me; p=$!; read <&$COPROC; read v < <(exec quoratectl elect -l e); kill $! $p; wait $p && echo $v",
+            0,
+            "me\n",
+        ),
+        ("quoratectl get e/ --prefix", 0, ""),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[test]
+fn a_command_and_its_children_stop_when_the_lock_is_lost() {
+    // `cat` ends only when no process holds the pipe.
+    let script = "quoratectl lock l -- sh -c 'trap \"\" TERM; quoratectl del $ETCD_LOCK_KEY; sleep 150; true' | cat";
+    check(&Testbed::start(1, &[]), &[(script, 3, "the lock was lost")]);
+}
