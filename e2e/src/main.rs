@@ -58,6 +58,8 @@ enum Command {
     Load(bench::load::LoadArgs),
     /// Lets a member lead and changes settings, before something is measured (used by `cargo xtask bench`)
     Prepare(bench::prepare::PrepareArgs),
+    /// Measures the put rate of the Rust client or a plain stub (used by `cargo xtask bench clients`)
+    PutLoad(bench::put_load::PutLoadArgs),
     /// Puts distance between members on one machine (used by `cargo xtask bench`)
     Relay(bench::relay::RelayArgs),
     /// Causes faults on real processes and judges what clients saw (used by `cargo xtask chaos`)
@@ -84,6 +86,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Install(args) => upgrade::kubernetes::run(args).await,
         Command::Load(args) => bench::load::run(args).await,
         Command::Prepare(args) => bench::prepare::run(args).await,
+        Command::PutLoad(args) => bench::put_load::run(args).await,
         Command::Relay(args) => bench::relay::run(args).await,
         Command::Chaos(args) => chaos::run(args).await,
         Command::Probe(args) => probe::run(args).await,

@@ -4,5 +4,6 @@ mod call;
 pub mod load;
 mod logins;
 pub mod prepare;
+pub mod put_load;
 pub mod relay;
 mod workloads;

@@ -4,6 +4,7 @@ mod archive;
 mod auth;
 mod backup;
 mod beside;
+mod clients;
 mod cluster;
 mod control_plane;
 mod costs;
@@ -55,6 +56,8 @@ enum Subject {
     Auth(auth::AuthBenchOptions),
     /// How long nothing can be written when a leader is killed, moved or stopped, beside etcd; needs root
     Failover(chaos::FailoverArgs),
+    /// The put rate of the Rust and Go clients, compared with a plain stub and with etcd's client
+    Clients(clients::ClientBenchOptions),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
 }
@@ -78,6 +81,7 @@ pub fn bench(args: &BenchArgs) -> Result<()> {
         Some(Subject::Backup(options)) => return backup::run(options),
         Some(Subject::Auth(options)) => return auth::run(options),
         Some(Subject::Failover(args)) => return chaos::failover(args),
+        Some(Subject::Clients(options)) => return clients::run(options),
         Some(Subject::ControlPlane(options)) => return control_plane::run(options),
         None => {}
     }

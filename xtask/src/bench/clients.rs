@@ -1,0 +1,107 @@
+//! `cargo xtask bench clients`: the put rate of the libraries, with request IDs, relative to clients without them.
+
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use clap::Args;
+
+use super::cluster::{BenchCluster, BenchSetup};
+use super::load::{median, wait_for};
+use crate::{cmd, tools};
+
+const BASE_PORT: u16 = 19_300;
+const TARGET: f64 = 0.9;
+
+#[derive(Args, Debug)]
+pub struct ClientBenchOptions {
+    /// Paired rounds for each row
+    #[arg(long, default_value = "7")]
+    rounds: NonZeroUsize,
+    /// Length of one measurement
+    #[arg(long, default_value_t = 2.0)]
+    seconds: f64,
+    /// Concurrent writers that share one client, one row each
+    #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
+    writers: Vec<NonZeroUsize>,
+    #[arg(long, value_delimiter = ',', default_value = "rust,go", value_parser = ["rust", "go"])]
+    languages: Vec<String>,
+    /// Take quorate-node and quorate-e2e from this directory instead of building them
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+}
+
+struct PutGenerator {
+    program: PathBuf,
+    subcommand: Option<&'static str>,
+    baseline: &'static str,
+}
+
+impl PutGenerator {
+    fn build_go(dir: &Path) -> Result<PutGenerator> {
+        tools::require_go()?;
+        let (program, mut go) = (dir.join("putload"), Command::new("go"));
+        go.current_dir(cmd::root().join("clients/go")).env("CGO_ENABLED", "0");
+        cmd::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(&program).arg("./internal/putload"))?;
+        Ok(PutGenerator { program, subcommand: None, baseline: "etcd" })
+    }
+
+    /// Returns the rate and the members' CPU time per put. Both clients use the same member.
+    fn measure(&self, cluster: &BenchCluster, client: &str, writers: NonZeroUsize, seconds: f64) -> Result<(f64, f64)> {
+        let mut command = Command::new(&self.program);
+        command.args(self.subcommand).args(["--endpoints", &cluster.endpoints[0], "--client", client]);
+        command.args([format!("--writers={writers}"), format!("--duration={seconds}s")]);
+        let before = cluster.cpu_us()?;
+        let result: serde_json::Value = serde_json::from_str(&cmd::output(&mut command)?)?;
+        let number = |name: &str| result[name].as_f64().with_context(|| format!("no {name} in {result}"));
+        Ok((number("rate")?, (cluster.cpu_us()? - before) / number("puts")?))
+    }
+
+    fn compare(&self, cluster: &BenchCluster, writers: NonZeroUsize, options: &ClientBenchOptions) -> Result<String> {
+        let mut rounds = Vec::new();
+        for round in 0..options.rounds.get() {
+            let mut clients = ["quorate", self.baseline];
+            clients.rotate_left(round % 2);
+            let mut results = clients.map(|client| self.measure(cluster, client, writers, options.seconds));
+            results.rotate_left(round % 2);
+            let [ours, theirs] = results;
+            let ((rate, cpu), (base_rate, base_cpu)) = (ours?, theirs?);
+            rounds.push([rate, rate / base_rate, cpu / base_cpu]);
+        }
+        let [rate, ratio, cpu] = [0, 1, 2].map(|column| median(rounds.iter().map(|round| round[column]).collect()));
+        let verdict = if ratio >= TARGET { "met" } else { "MISSED" };
+        Ok(format!("{:<8} {writers:>7} {rate:>8.0} {ratio:>10.2} {cpu:>16.2}  {verdict}", self.baseline))
+    }
+}
+
+pub fn run(options: &ClientBenchOptions) -> Result<()> {
+    let programs = super::programs_in(options.programs.as_deref())?;
+    let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
+    println!("client baseline writers   puts/s rate ratio member CPU ratio  target {TARGET}");
+    for language in &options.languages {
+        let generator = match language.as_str() {
+            "go" => PutGenerator::build_go(&dir)?,
+            _ => PutGenerator { program: programs.e2e(), subcommand: Some("put-load"), baseline: "stub" },
+        };
+        for &writers in &options.writers {
+            // A new cluster for each row keeps the history below the quota.
+            let (program, names) = (&programs.node(), (0..3).map(|n| format!("m{n}")).collect());
+            let setup = BenchSetup {
+                program,
+                dir: dir.join("members"),
+                names,
+                base_port: BASE_PORT,
+                flags: &[],
+                distance: None,
+            };
+            let cluster = BenchCluster::start(&setup)?;
+            let put = ["--endpoints", &cluster.endpoints.join(","), "--operation", "put"].map(str::to_owned);
+            wait_for(&programs.e2e(), &cluster, &put, "quorate")?;
+            println!("{language:<6} {}", generator.compare(&cluster, writers, options)?);
+            drop(cluster);
+            std::fs::remove_dir_all(setup.dir)?;
+        }
+    }
+    Ok(std::fs::remove_dir_all(dir)?)
+}
