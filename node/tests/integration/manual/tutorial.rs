@@ -1,6 +1,7 @@
 //! Runs the tutorial's `sh` blocks in one shell. A `text` block is the exact output of the block before it.
 //!
-//! The built programs replace the installation step, and free ports replace the fixed ones.
+//! The built programs replace the installation step, and free ports replace the fixed ones. `quoratectl` is in another
+//! package, so run this test with `--workspace` or build it first.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +12,7 @@ use crate::common::free_port;
 
 const HOST: &str = "127.0.0.1:";
 /// Stops at the first failure and leaves no member running.
-const PRELUDE: &str = "set -eu\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\nhash curl\n";
+const PRELUDE: &str = "set -eu\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\nhash quoratectl\n";
 /// Only a hang reaches this limit.
 const LIMIT: &str = "300s";
 
