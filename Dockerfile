@@ -1,6 +1,6 @@
 # The image of the operator, of the node that it runs as members, and of three commands for whoever has nothing else at hand: the
 # kubectl plugin (`kubectl exec -n quorate-system deploy/quorate-operator -- kubectl-quorate status -A`), quorate-tx for
-# transactions across clusters, and quorate-backup. Nothing else is in it.
+# transactions across clusters, quorate-backup and quoratectl. Nothing else is in it.
 #
 #   docker build -t quorate .
 #
@@ -15,19 +15,19 @@ COPY . .
 ENV RUSTFLAGS="-C target-feature=+crt-static"
 # Naming the target keeps the static flag away from procedural macros, which must stay dynamic.
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --release --locked --target "$target" -p quorate-operator -p quorate-node -p quorate-kubectl \
+    && cargo build --release --locked --target "$target" -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl \
     && mkdir /out \
-    && cd "target/$target/release" && cp quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate /out/ \
+    && cd "target/$target/release" && cp quorate-operator quorate-node quoratectl quorate-tx quorate-backup kubectl-quorate /out/ \
     && cp /etc/ssl/certs/ca-certificates.crt /out/
 
 FROM scratch AS prebuilt
-COPY quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate ca-certificates.crt /out/
+COPY quorate-operator quorate-node quoratectl quorate-tx quorate-backup kubectl-quorate ca-certificates.crt /out/
 
 FROM ${PROGRAMS} AS programs
 
 FROM scratch
 COPY --from=programs /out/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-COPY --from=programs /out/quorate-operator /out/quorate-node /out/quorate-tx /out/quorate-backup /out/kubectl-quorate /usr/local/bin/
+COPY --from=programs /out/quorate-operator /out/quorate-node /out/quoratectl /out/quorate-tx /out/quorate-backup /out/kubectl-quorate /usr/local/bin/
 ENV PATH=/usr/local/bin
 USER 65532:65532
 ENTRYPOINT ["quorate-operator"]

@@ -373,6 +373,7 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
             (&programs.operator(), "quorate-operator"),
             (&programs.node(), "quorate-node"),
             (&programs.transactions(), "quorate-tx"),
+            (&programs.dir.join("quoratectl"), "quoratectl"),
             (&programs.backup(), "quorate-backup"),
             (&programs.plugin(), "kubectl-quorate"),
         ])?;

@@ -23,8 +23,15 @@ const SEEDS_PER_CHANGE: u32 = 1_000;
 const SEEDS_FAST: u32 = 100;
 
 /// What suites, faults and measurements run. Built together, so that what they share is compiled once.
-pub const PROGRAMS: [&str; 6] =
-    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-e2e", "quorate-sim", "quorate-audit"];
+pub const PROGRAMS: [&str; 7] = [
+    "quorate-node",
+    "quorate-ctl",
+    "quorate-operator",
+    "quorate-kubectl",
+    "quorate-e2e",
+    "quorate-sim",
+    "quorate-audit",
+];
 
 #[derive(Args, Debug)]
 pub struct E2eArgs {

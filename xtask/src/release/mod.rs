@@ -22,9 +22,10 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PLUGIN: &str = "kubectl-quorate";
 const CHECKSUMS: &str = "SHA256SUMS";
 const INSTALL_YAML: &str = "install.yaml";
-pub const PROGRAMS: [&str; 6] =
-    ["quorate-operator", "quorate-node", "quorate-tx", "quorate-backup", PLUGIN, "quorate-audit"];
-const IMAGE_PROGRAMS: [&str; 5] = ["quorate-operator", "quorate-node", "quorate-tx", "quorate-backup", PLUGIN];
+pub const PROGRAMS: [&str; 7] =
+    ["quorate-operator", "quorate-node", "quoratectl", "quorate-tx", "quorate-backup", PLUGIN, "quorate-audit"];
+const IMAGE_PROGRAMS: [&str; 6] =
+    ["quorate-operator", "quorate-node", "quoratectl", "quorate-tx", "quorate-backup", PLUGIN];
 
 #[derive(Args, Debug)]
 pub struct ReleaseArgs {

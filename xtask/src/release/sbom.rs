@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::VERSION;
 use crate::cmd;
 
-const PACKAGES: [&str; 4] = ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-audit"];
+const PACKAGES: [&str; 5] = ["quorate-node", "quorate-ctl", "quorate-operator", "quorate-kubectl", "quorate-audit"];
 const ROOT: &str = "quorate";
 
 pub fn generate() -> Result<String> {
