@@ -24,7 +24,8 @@ pub(crate) struct HistoryArgs {
 
 impl HistoryArgs {
     pub fn run(self, format: OutputFormat) -> Result<ExitCode> {
-        let read = |path: &str| std::fs::read(path).map(|bytes| quorate_client::decode_text(&bytes));
+        let read =
+            |path: &str| std::fs::read(path).map(|bytes| quorate_client::decode_text(&bytes).trim_end().to_owned());
         let result = match &self.acks {
             Some(acks) => report::check_acks(read, acks, &self.file),
             None => report::check_history(read, &self.file, self.fenced.as_deref()),

@@ -2,13 +2,12 @@
 //!
 //! `driver` is the only loop over the core; see its header for who talks to whom.
 //!
-//! A module imports only from those before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`, `dial`,
+//! A module imports only from those before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`,
 //! `config`, `auth`, `storage`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
 
 pub mod api;
 pub mod auth;
 pub mod config;
-pub mod dial;
 pub mod features;
 #[doc(hidden)]
 pub mod fuzzing;

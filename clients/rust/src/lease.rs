@@ -38,7 +38,14 @@ impl Client {
 
     /// Renews any lease once and returns its TTL.
     pub async fn renew_lease(&self, id: i64) -> Result<Duration> {
-        Ok(renew(&self.connection, id, self.deadline()).await?.1)
+        let deadline = self.deadline();
+        match renew(&self.connection, id, deadline).await {
+            // The connection does not resend a stream that failed in its trailers, but it now logs in again.
+            Err(error) if error.reason() == Reason::Unauthenticated => {
+                Ok(renew(&self.connection, id, deadline).await?.1)
+            }
+            result => Ok(result?.1),
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The client against member processes.
 #![allow(clippy::unwrap_used, reason = "a failure in a helper fails its test")]
 
+mod authentication;
 mod connecting;
 mod locks;
 mod proxy;

@@ -10,8 +10,8 @@ use quorate_register::{Done, FixedQuorum, Tag, Task, Unreached, VALUE_BYTES_MAX,
 use quorate_state::{KeyAccess, StateError};
 use tonic::{Request, Response, Status};
 
-use crate::api::request::status;
 use crate::api::request::details::ErrorDetails;
+use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::features::registers::{RegisterCallError, surplus_quorums};
 

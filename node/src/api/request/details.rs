@@ -4,7 +4,7 @@
 //! would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
 
 use quorate_raft::io::Refusal;
-use quorate_state::StateError;
+use quorate_state::{AuthError, StateError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -69,9 +69,7 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
         StateError::LockLost | StateError::LockNotHeld => "LOCK_LOST",
         StateError::SessionNotFound | StateError::RequestForgotten | StateError::ClientIdForgotten => "SESSION_EXPIRED",
         // etcd reports these with the code `InvalidArgument`.
-        _ if ["user name is empty", "authentication failed"].iter().any(|text| error.message().contains(text)) => {
-            "UNAUTHENTICATED"
-        }
+        StateError::Auth(AuthError::UserEmpty | AuthError::LoginFailed) => "UNAUTHENTICATED",
         _ => return rejected(status),
     };
     status.not_applied(reason)
