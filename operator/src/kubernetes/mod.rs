@@ -25,6 +25,7 @@ mod publish;
 mod refused;
 mod request;
 mod task;
+mod throttle;
 mod trial;
 
 use std::collections::HashMap;
@@ -175,6 +176,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
         .with_context(|| format!("--listen-metrics {}: cannot listen", args.listen_metrics))?;
     tokio::spawn(serve::serve(listener, metrics.clone(), health.clone()));
     let lease = Lease::new(&client, &args)?;
+    // Lease renewals are exempt: losing the Lease restarts the operator, which lists everything again.
+    let client = throttle::honoring_retry_after(client);
     let mut term = signal(SignalKind::terminate())?;
     let mut int = signal(SignalKind::interrupt())?;
     let stopped = async {
