@@ -39,8 +39,18 @@ pub(crate) fn required_size(generator: &mut SchemaGenerator) -> Schema {
     schema
 }
 
+/// A CRD has no type for "string or fraction", so the field is untyped. The planner refuses the few other values that pass, such as `true`.
 pub(crate) fn cores(_: &mut SchemaGenerator) -> Schema {
-    schema(r"^[0-9]{1,6}(\.[0-9]{1,3})?m?$")
+    json_schema!({
+        "x-kubernetes-preserve-unknown-fields": true, "maxLength": 20, "pattern": r"^[0-9]{1,6}(\.[0-9]{1,3})?m?$",
+        "minimum": 0, "maxItems": 0, "maxProperties": 0,
+    })
+}
+
+/// Accepts any value, so that a wrong one is reported in the status instead of making the resource unreadable.
+pub(crate) fn read_cores<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    let value = Option::<serde_json::Value>::deserialize(from)?;
+    Ok(value.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
 }
 
 fn schema(pattern: &str) -> Schema {

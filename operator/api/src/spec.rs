@@ -61,7 +61,9 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     validation = Rule::new("size(self.metadata.name) <= 40")
         .message("metadata.name can have at most 40 characters, because member names are derived from it; choose a shorter name"),
     validation = Rule::new("self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')")
-        .message("metadata.name can have lower-case letters, digits and '-', must start with a letter and must not end with '-', because it names Services; choose another name")
+        .message("metadata.name can have lower-case letters, digits and '-', must start with a letter and must not end with '-', because it names Services; choose another name"),
+    validation = Rule::new("self.spec.storage.changePolicy == 'Replace' || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.expandingFrom) && quantity(string(self.spec.storage.size)).compareTo(quantity(oldSelf.status.expandingFrom)) >= 0)")
+        .message("spec.storage.size cannot shrink below the capacity of the volumes while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace")
 )]
 #[x_kube(
     validation = Rule::new("!has(self.resources) || !has(self.resources.limits) || !has(self.resources.limits.memory) || !has(self.options) || !has(self.options.quotaBackendBytes) || quantity(string(self.resources.limits.memory)).add(quantity(string(self.resources.limits.memory))).compareTo(quantity(string(self.options.quotaBackendBytes)).add(quantity(string(self.options.quotaBackendBytes))).add(quantity(string(self.options.quotaBackendBytes)))) >= 0")
@@ -274,12 +276,11 @@ pub enum PodAntiAffinity {
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("(has(self.changePolicy) && self.changePolicy == 'Replace') || (has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName))")
-        .message("spec.storage.storageClassName cannot change while changePolicy is Expand; set it back, or set changePolicy to Replace"),
-    validation = Rule::new("(has(self.changePolicy) && self.changePolicy == 'Replace') || quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0")
-        .message("spec.storage.size cannot shrink while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace")
+        .message("spec.storage.storageClassName cannot change while changePolicy is Expand; set it back, or set changePolicy to Replace")
 )]
 pub struct Storage {
-    /// Size of each member's volume, such as 20Gi. It can be raised if the storage class allows expansion.
+    /// Size of each member's volume, such as 20Gi. It can be raised if the storage class allows expansion, and lowered again
+    /// to status.expandingFrom while no volume has reached it.
     #[serde(default = "default_size", deserialize_with = "quantity::read")]
     #[schemars(schema_with = "quantity::required_size")]
     pub size: String,
@@ -392,8 +393,8 @@ pub struct Resources {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceAmounts {
-    /// CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
-    #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
+    /// CPU cores, such as 500m, 2 or 0.5.
+    #[serde(default, deserialize_with = "quantity::read_cores", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::cores")]
     pub cpu: Option<String>,
     /// Memory in bytes, such as 512Mi.

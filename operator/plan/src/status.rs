@@ -19,6 +19,7 @@ use crate::placement::domain_of;
 use crate::report::{Blocked, Decision, Operation, Plan, Waiting};
 use crate::topology::{VoterPlace, majority_domain, survives};
 use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};
+use crate::volumes::expanding_from;
 
 /// For so long a transaction is just on its way, in milliseconds.
 const DOUBT_MS_MIN: u64 = 10_000;
@@ -81,6 +82,7 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         plan_hash: input.plan.report.plan_hash.clone(),
         plan: shown(&input.plan.upcoming),
         members: members(&facts),
+        expanding_from: expanding_from(input.intent, input.observed).map(|bytes| bytes.to_string()),
         participants: facts.participants.iter().map(participant).collect(),
         conditions: conditions(&facts),
     }

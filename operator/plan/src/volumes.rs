@@ -1,9 +1,10 @@
 //! Volumes that grow: none waits for a member that comes, or for a leader, since a full disk may be why neither is there.
 
-use quorate_api::Approval;
+use quorate_api::{Approval, ChangePolicy};
 
+use crate::intent::Intent;
 use crate::manual_requests::other_down;
-use crate::observation::{MemberRecord, NOT_EXPANDABLE, Volume};
+use crate::observation::{MemberRecord, NOT_EXPANDABLE, Observation, Volume};
 use crate::planner::{Next, Pass, volume_ref};
 use crate::repair::doomed;
 use crate::report::{Decision, Operation, Waiting};
@@ -27,8 +28,10 @@ fn ask_for_more(pass: &mut Pass<'_>) -> Next {
         // Kubernetes grows nothing that no node has taken yet.
         let is_bound = |v: &&Volume| v.capacity_bytes.is_some() || !pass.view.is_idle(record);
         let volume = pass.view.volume(record).filter(|v| v.size_bytes <= wanted).filter(is_small).filter(is_bound);
-        let Some(volume) = volume else { continue };
-        let size = pass.cluster.storage.size.clone();
+        let grown = volume.map(|volume| (volume, pass.cluster.storage.size.clone()));
+        let kept = pass.view.volume(record).filter(|_| pass.cluster.storage.change == ChangePolicy::Expand);
+        let lowered = || kept.and_then(|v| Some((v, quantity(lowered_request(v, wanted)?))));
+        let Some((volume, size)) = grown.or_else(lowered) else { continue };
         let step = ObjectStep::GrowVolume { volume: volume_ref(volume), size }.into();
         if !pass.is_put_off(&step) {
             pass.leave_operation();
@@ -36,6 +39,27 @@ fn ask_for_more(pass: &mut Pass<'_>) -> Next {
         }
     }
     None
+}
+
+/// The request that withdraws an unfinished expansion beyond `wanted`. Kubernetes requires it to stay above the current capacity.
+fn lowered_request(volume: &Volume, wanted: u64) -> Option<u64> {
+    let capacity = volume.capacity_bytes.filter(|capacity| *capacity <= wanted)?;
+    let lowered = if wanted > capacity { wanted } else { capacity.saturating_add(1 << 20) };
+    let is_own_request = volume.asked_bytes == Some(volume.size_bytes);
+    (is_own_request && lowered < volume.size_bytes).then_some(lowered)
+}
+
+fn quantity(bytes: u64) -> String {
+    if bytes.is_multiple_of(1 << 20) { format!("{}Mi", bytes >> 20) } else { bytes.to_string() }
+}
+
+/// How far `spec.storage.size` can be lowered without shrinking a volume.
+pub(crate) fn expanding_from(intent: &Intent, observed: &Observation) -> Option<u64> {
+    let Intent::Run(cluster) = intent else { return None };
+    let largest = observed.volumes.iter().filter_map(|volume| volume.capacity_bytes).max().unwrap_or_default();
+    // Local mode has no inventory and no capacities.
+    (observed.inventory.is_some() && observed.unread.is_empty() && largest < cluster.storage.size_bytes)
+        .then_some(largest)
 }
 
 /// What is left to do for volumes: those that nobody grew before, and file systems that grow only when a pod mounts them anew.

@@ -114,7 +114,7 @@ pub async fn standard_forms(cluster: &Cluster) -> Result<String> {
     let spec = &mut manifest["spec"];
     spec["network"] = json!({"allowFrom": [peer]});
     spec["podTemplate"] = json!({"tolerations": [{"key": "", "operator": "Exists", "effect": ""}]});
-    spec["resources"] = json!({"limits": {"ephemeral-storage": "100Mi"}});
+    spec["resources"] = json!({"limits": {"cpu": 0.5, "ephemeral-storage": "100Mi"}});
     spec["timing"] = json!({"profile": "Custom", "heartbeat": "0.1s", "election": "1.5s"});
     spec["options"] = json!({"autoCompactionRetention": "1.5d", "maxBatchDelay": "500us"});
     spec["maxClusterVersion"] = json!("0.1");

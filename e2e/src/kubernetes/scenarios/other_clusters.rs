@@ -35,6 +35,9 @@ pub async fn expand(cluster: &Cluster) -> Result<String> {
         Ok(cluster.api.items(&path).await?.iter().map(|p| text(p, "/metadata/uid")).collect())
     };
     let before = uids().await?;
+    edit(cluster, name, json!({"storage": {"size": "96Gi"}})).await?;
+    all_claims(cluster, name, 1, SIZE, "96Gi").await?;
+    cluster.mine(&["wait", "qcc/grown", "--for=jsonpath={.status.expandingFrom}", "--timeout=120s"]).await?;
     edit(cluster, name, json!({"storage": {"size": "96Mi"}})).await?;
     all_claims(cluster, name, 1, SIZE, "96Mi").await?;
     expanded(cluster, name, "96Mi").await?;

@@ -83,6 +83,10 @@ fn volumes_grow_and_never_shrink_or_move() {
     validate_cel_update(&sized("2Gi"), &sized("1Gi")).expect("growing is accepted");
     validate_cel_update(&sized("1024Mi"), &sized("1Gi")).expect("the same size in other words is accepted");
     update_refused(&sized("2Gi"), &sized("1Gi"), &["spec.storage.size", "shrink", "set it to the old size"]);
+    let mut mistyped = sized("200Gi");
+    mistyped.status.get_or_insert_default().expanding_from = Some((2u64 << 30).to_string());
+    validate_cel_update(&sized("2Gi"), &mistyped).expect("an unfinished expansion can be withdrawn");
+    update_refused(&mistyped, &sized("1Gi"), &["below the capacity"]);
     let classed =
         |class: Option<&str>| cluster("orders", |spec| spec.storage.storage_class_name = class.map(str::to_owned));
     validate_cel_update(&classed(Some("fast")), &classed(Some("fast"))).expect("unchanged is accepted");

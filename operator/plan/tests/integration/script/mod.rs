@@ -232,6 +232,11 @@ impl Stage {
                 let volume = self.observed.volumes.iter_mut().find(|v| v.record == full(name))?;
                 volume.capacity_bytes = Some(mebibytes.parse::<u64>().ok()? << 20);
             }
+            ["volume-requested", name, mebibytes] => {
+                let volume = self.observed.volumes.iter_mut().find(|v| v.record == full(name))?;
+                volume.size_bytes = mebibytes.parse::<u64>().ok()? << 20;
+                volume.asked_bytes = Some(volume.size_bytes);
+            }
             // Somebody made it larger than the spec has it.
             ["volume-by-hand", name, mebibytes] => {
                 let volume = self.observed.volumes.iter_mut().find(|v| v.record == full(name))?;
