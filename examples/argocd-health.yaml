@@ -1,8 +1,8 @@
-# Health check of a ConsistentCluster for Argo CD:
+# Health check of a ConsistentCluster and a ConsistentUser for Argo CD:
 #
 #   kubectl patch configmap argocd-cm -n argocd --patch-file examples/argocd-health.yaml
 data:
-  resource.customizations.health.quorate.dev_ConsistentCluster: |
+  resource.customizations.health.quorate.dev_ConsistentCluster: &check |
     local status = obj.status or {}
     local conditions = {}
     for _, condition in ipairs(status.conditions or {}) do
@@ -21,5 +21,7 @@ data:
     local byReason = {
       Paused = "Suspended", MemberFenced = "Suspended", WaitingForApproval = "Suspended",
       Unavailable = "Degraded", ReconcileFailed = "Degraded",
+      InvalidSpec = "Degraded", SecretConflict = "Degraded", ClusterTooOld = "Degraded",
     }
     return {status = byReason[ready.reason] or "Progressing", message = ready.message}
+  resource.customizations.health.quorate.dev_ConsistentUser: *check

@@ -129,6 +129,12 @@ fn member_step_note(step: &MemberStep, member: &str) -> Option<EventDraft> {
             normal("LeaderTransferred", format!("leader {leader} was asked to hand leadership over to {to}"))
         }
         MemberStep::Configure { settings, .. } => normal("SettingsChanged", changed_settings(settings)),
+        MemberStep::SetAuthentication { enabled: true, .. } => {
+            normal("AuthenticationEnabled", "clients must authenticate".to_owned())
+        }
+        MemberStep::SetAuthentication { enabled: false, .. } => {
+            normal("AuthenticationDisabled", "every client has full access".to_owned())
+        }
         MemberStep::Activate { .. } => return None,
     })
 }

@@ -5,6 +5,7 @@
 //! about members; that is `quorate_plan`.
 
 pub mod args;
+mod auth;
 pub mod clock;
 pub mod events;
 mod flags;

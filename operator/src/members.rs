@@ -9,14 +9,15 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quorate_plan::{
-    ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Probe,
-    ReplicationHealth, Role, TransactionsReport,
+    AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord, MemberReport,
+    MemberStep, Probe, ReplicationHealth, Role, TransactionsReport, supports_authentication,
 };
 use quorate_proto::admin::v1 as wire;
 use quorate_proto::admin::v1::admin_client::AdminClient;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 
+use crate::auth::AuthAdministrator;
 use crate::platform::{ActError, AdminTls, MemberUrls, ObservedCluster};
 
 /// A member that needs longer for a report about itself counts as silent.
@@ -130,6 +131,7 @@ pub enum MemberRequest {
     Transfer(wire::TransferLeaderRequest),
     Activate(wire::ActivateRequest),
     Configure(wire::ConfigureRequest),
+    SetAuthentication(bool),
 }
 
 /// The request that a step consists of. `urls` gives the addresses of a record that is to be added.
@@ -183,6 +185,9 @@ pub fn request_of(
             let settings = settings.iter().map(|(name, value)| (name.clone(), value.clone())).collect();
             call(*member_id, MemberRequest::Configure(wire::ConfigureRequest { settings }))
         }
+        MemberStep::SetAuthentication { member_id, enabled } => {
+            call(*member_id, MemberRequest::SetAuthentication(*enabled))
+        }
         MemberStep::Activate { record: _, member_id, cluster_id } => {
             call(*member_id, MemberRequest::Activate(wire::ActivateRequest { cluster_id: cluster_id.0 }))
         }
@@ -222,7 +227,8 @@ impl MemberClients {
             }
         }
         seen.tls = listeners.into_iter().collect();
-        let probe = self.probe(&told, seen).await;
+        let (probe, authentication) = tokio::join!(self.probe(&told, seen), self.authentication(&told, seen));
+        seen.observation.authentication = authentication;
         let age = |since: &Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         seen.observation.reports =
             told.into_iter().map(|(report, since)| MemberReport { age_ms: age(&since), ..report }).collect();
@@ -279,6 +285,20 @@ impl MemberClients {
         Some(Probe { age_ms: u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX), outcome })
     }
 
+    async fn authentication(
+        &self,
+        told: &[(MemberReport, Instant)],
+        seen: &ObservedCluster,
+    ) -> Option<AuthenticationReport> {
+        let leaders = told.iter().map(|(report, _)| report).filter(|report| report.role == Role::Leader);
+        let leader = leaders
+            .max_by_key(|report| report.term)
+            .filter(|report| supports_authentication(&report.cluster_version))?;
+        let url = seen.admin_urls.get(&leader.record)?;
+        let administrator = AuthAdministrator::new(self.channel(url, seen.admin_tls.get(url)).ok()?);
+        tokio::time::timeout(PROBE_LIMIT, administrator.status()).await.ok()?.ok()
+    }
+
     /// Carries out one member call.
     ///
     /// # Errors
@@ -288,8 +308,8 @@ impl MemberClients {
         let Some(url) = seen.admin_url_of(call.to) else {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
         };
-        let client = self.client(url, seen.admin_tls.get(url))?;
-        match tokio::time::timeout(CHANGE_LIMIT, send(client, call.request)).await {
+        let channel = self.channel(url, seen.admin_tls.get(url))?;
+        match tokio::time::timeout(CHANGE_LIMIT, send(channel, call.request)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(status)) => Err(refusal(&status)),
             Err(_) => {
@@ -299,12 +319,16 @@ impl MemberClients {
     }
 
     fn client(&self, url: &str, tls: Option<&AdminTls>) -> Result<AdminClient<Channel>, ActError> {
+        self.channel(url, tls).map(AdminClient::new)
+    }
+
+    pub(crate) fn channel(&self, url: &str, tls: Option<&AdminTls>) -> Result<Channel, ActError> {
         let mut channels = self.channels.lock().expect("no panic happens while connections are looked up");
         // A connection made with another certificate is another connection.
         let known_as = tls.map_or_else(|| url.to_owned(), |tls| format!("{url} {} {}", tls.host, tls.access.sha256));
         let now = Instant::now();
         if let Some(channel) = channels.get(&known_as, now) {
-            return Ok(AdminClient::new(channel));
+            return Ok(channel);
         }
         let mut endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| ActError::Failed(format!("admin URL {url:?}: {error}")))?;
@@ -316,7 +340,7 @@ impl MemberClients {
         }
         let channel = endpoint.connect_timeout(STATUS_LIMIT).tcp_nodelay(true).connect_lazy();
         channels.keep(known_as, channel.clone(), now);
-        Ok(AdminClient::new(channel))
+        Ok(channel)
     }
 
     /// A connection that does not answer may lead to a machine that is no more.
@@ -326,8 +350,10 @@ impl MemberClients {
     }
 }
 
-async fn send(mut client: AdminClient<Channel>, request: MemberRequest) -> Result<(), Status> {
+async fn send(channel: Channel, request: MemberRequest) -> Result<(), Status> {
+    let mut client = AdminClient::new(channel.clone());
     match request {
+        MemberRequest::SetAuthentication(enabled) => AuthAdministrator::new(channel).set_enabled(enabled).await,
         MemberRequest::AddLearner(r) => client.add_learner(r).await.map(drop),
         MemberRequest::Promote(r) => client.promote(r).await.map(drop),
         MemberRequest::Remove(r) => client.remove(r).await.map(drop),

@@ -68,10 +68,10 @@ annotations: {{- toYaml . | nindent 2 }}
   resources: [consistentclusters]
   verbs: [get, list, watch, patch]
 - apiGroups: [quorate.dev]
-  resources: [consistentrecoveries]
+  resources: [consistentrecoveries, consistentusers]
   verbs: [list, watch]
 - apiGroups: [quorate.dev]
-  resources: [consistentclusters/status, consistentrecoveries/status]
+  resources: [consistentclusters/status, consistentrecoveries/status, consistentusers/status]
   verbs: [patch]
 {{ include "quorate.backupRules" . }}
 - apiGroups: [apps]

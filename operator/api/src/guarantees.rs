@@ -29,6 +29,16 @@ pub struct Replication {
     /// condition ReplicationSatisfied says so. Defaults to Block.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_unavailable: Option<OnUnavailable>,
+    /// Which policies a client may choose for a request. Any: all. Stricter: a request that weakens this policy is denied; requires cluster
+    /// version 0.3. Defaults to Any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_overrides: Option<ClientOverrides>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientOverrides {
+    Any,
+    Stricter,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]

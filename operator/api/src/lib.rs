@@ -19,8 +19,9 @@ pub mod spec;
 pub mod status;
 pub mod transactions;
 pub mod units;
+pub mod user;
 
-pub use guarantees::{OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit};
+pub use guarantees::{ClientOverrides, OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit};
 pub use identity::{DataOrigin, StoredIdentity};
 pub use network::{ClientService, ExternalTrafficPolicy, Labels, Network, NetworkPeer, NetworkPolicyMode, ServiceType};
 pub use pods::{EnvVar, Metadata, PodSecurityContext, PodTemplate, TaintEffect, Toleration, TolerationOperator};
@@ -57,6 +58,7 @@ pub fn definitions() -> Vec<GeneratedCrd> {
     vec![
         definition::<ConsistentCluster>(),
         definition::<ConsistentRecovery>(),
+        definition::<user::ConsistentUser>(),
         definition::<backup::ConsistentBackup>(),
         definition::<backup::ConsistentScheduledBackup>(),
     ]

@@ -54,6 +54,11 @@ pub fn parse(text: &str) -> Result<(Value, ConsistentCluster), Vec<String>> {
     Ok((written, serde_path_to_error::deserialize(value).map_err(|error| vec![error.to_string()])?))
 }
 
+/// Whether one of the documents of `text` has this kind.
+pub fn has_kind(text: &str, kind: &str) -> bool {
+    documents(text).is_ok_and(|all| all.iter().any(|document| document["kind"] == kind))
+}
+
 fn documents(text: &str) -> Result<Vec<Value>, serde_yaml_ng::Error> {
     let mut all = Vec::new();
     for document in serde_yaml_ng::Deserializer::from_str(text) {

@@ -15,6 +15,7 @@ use crate::recovery::ClusterBootstrap;
 use crate::status::ConsistentClusterStatus;
 use crate::transactions::ClusterTransactions;
 use crate::units;
+use crate::user::ClusterAuthentication;
 
 /// Fewest and most voters. With 0 all members are stopped; beyond nine, more members only make writes slower.
 pub const REPLICAS_MIN: i32 = 0;
@@ -127,6 +128,9 @@ pub struct ConsistentClusterSpec {
     pub disruption: Disruption,
     #[serde(default)]
     pub tls: Tls,
+    /// Whether clients must authenticate. While this is absent, the operator neither enables nor disables authentication.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authentication: Option<ClusterAuthentication>,
     #[serde(default)]
     pub network: Network,
     #[serde(default)]
@@ -158,6 +162,7 @@ impl Default for ConsistentClusterSpec {
             pod_template: PodTemplate::default(),
             disruption: Disruption::default(),
             tls: Tls::default(),
+            authentication: None,
             network: Network::default(),
             replication: Replication::default(),
             consistency: ReadGuarantees::default(),

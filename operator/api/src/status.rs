@@ -62,6 +62,9 @@ pub struct ConsistentClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 15), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub members: Vec<MemberStatus>,
+    /// Whether clients must authenticate, as the members last reported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub authentication_enabled: bool,
     /// Capacity of the largest volume in bytes, while it is less than spec.storage.size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20))]

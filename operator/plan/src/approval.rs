@@ -41,6 +41,7 @@ fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
             | MemberStep::SwapVoter { .. }
             | MemberStep::RemoveMember { .. }
             | MemberStep::Configure { .. }
+            | MemberStep::SetAuthentication { .. }
             | MemberStep::Activate { .. },
         ) => false,
         Step::Object(step) => object_disrupts(pass, step),
@@ -88,6 +89,7 @@ fn begins(pass: &Pass<'_>, step: &Step) -> bool {
             | MemberStep::RemoveMember { .. }
             | MemberStep::TransferLeader { .. }
             | MemberStep::Configure { .. }
+            | MemberStep::SetAuthentication { .. }
             | MemberStep::Activate { .. },
         ) => false,
         Step::Object(step) => object_begins(pass, step),

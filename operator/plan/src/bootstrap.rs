@@ -4,6 +4,7 @@
 
 use quorate_api::{DataOrigin, names};
 
+use crate::authentication::set_authentication;
 use crate::membership::{clean_up, remember};
 use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberRecord, Running, StartAs};
@@ -107,6 +108,9 @@ pub(crate) fn seal_and_activate(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>
             let template_hash = pass.template_hash.clone();
             return act(ObjectStep::SealSeed { record: record_ref(record), member_id, template_hash });
         }
+    }
+    if let Some(decision) = set_authentication(pass, leader) {
+        return Some(decision);
     }
     let alone = leader.voters().count() == 1;
     let cluster_id = pass.view.observed.objects.bootstrapped?;

@@ -22,6 +22,11 @@ impl CertificateInfo {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 3 * 2
     }
 
+    /// A certificate cannot outlive its issuer, so one that already ends with it is not renewed.
+    pub fn needs_renewal(&self, issuer: &CertificateInfo, now: i64) -> bool {
+        self.is_due(now) && self.not_after < issuer.not_after
+    }
+
     /// It was to be renewed at two thirds of its life, and has a tenth left: whoever is to do it does not.
     pub fn is_overdue(&self, now: i64) -> bool {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 10 * 9
@@ -139,8 +144,7 @@ fn due(
     match inventory.held.get(holder) {
         None => Some(CertificateChange::Issue(holder.clone())),
         Some(held) if held.issuer_sha256 != authorities.issuer.sha256 => Some(CertificateChange::Issue(holder.clone())),
-        // None ends later than who issued it.
-        Some(held) if held.leaf.is_due(now) && held.leaf.not_after < authorities.issuer.not_after => {
+        Some(held) if held.leaf.needs_renewal(&authorities.issuer, now) => {
             Some(CertificateChange::Issue(holder.clone()))
         }
         Some(held) if held.trust_sha256 != authorities.trust_sha256 => Some(CertificateChange::Trust(holder.clone())),

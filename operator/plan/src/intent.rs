@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_api::names;
 use quorate_api::spec::{DEFAULT_IMAGE, NAME_BYTES_MAX, REPLICAS_MAX, REPLICAS_MIN};
+use quorate_api::user::ClusterAuthentication;
 use quorate_api::{
     Approval, AutoCompactionMode, BackupLocation, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, DataOrigin,
     FailureDomainKey, ImagePullPolicy, Metadata, Options, PodAntiAffinity, PodDisruptionBudget, PodTemplate,
@@ -22,6 +23,7 @@ use crate::recovery::ObjectGroup;
 use crate::recovery::restore::check_location;
 use crate::settings;
 use crate::tls::{ListenerIntent, TlsIntent};
+use crate::users::check_authentication;
 
 /// What is to be done about one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,6 +158,7 @@ pub struct ValidatedCluster {
     /// The version of the defaults that this cluster was created under.
     pub defaults: Defaults,
     pub tls: TlsIntent,
+    pub authentication: Option<ClusterAuthentication>,
     pub network: NetworkIntent,
     /// Settings that members have without a restart, by name; those at their default are left out. They change no template.
     pub settings: BTreeMap<&'static str, String>,
@@ -354,6 +357,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         pod_template,
         disruption,
         tls,
+        authentication,
         network,
         replication,
         consistency,
@@ -403,6 +407,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         client: ListenerIntent::of("client", &tls.client, &mut problems),
         peer: ListenerIntent::of("peer", &tls.peer, &mut problems),
     };
+    check_authentication(authentication.as_ref(), &mut problems);
     let network = NetworkIntent::of(network, &mut problems);
     let settings = settings::of_spec(replication, consistency, &mut problems);
     let transactions = TransactionsIntent::of(&identity, transactions, &mut problems);
@@ -445,6 +450,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         budget: disruption.pod_disruption_budget,
         defaults: Defaults::default(),
         tls,
+        authentication: authentication.clone(),
         network,
         settings,
         transactions,

@@ -55,6 +55,7 @@
 //! `mutants` can take each of these guards away, and a test shows that the model in `tests/world` notices.
 
 mod approval;
+mod authentication;
 pub mod backup;
 mod bootstrap;
 pub mod certificates;
@@ -84,9 +85,11 @@ pub mod step;
 mod testing;
 mod tls;
 pub mod topology;
+pub mod users;
 pub mod view;
 mod volumes;
 
+pub use authentication::{AuthenticationReport, supports_authentication};
 pub use defaults::Defaults;
 pub use delete::STOP_WAIT_MS;
 pub use intent::{ClusterIdentity, DeletionPolicy, Intent, RefusedSpec, StorageIntent, TimingIntent, ValidatedCluster};

@@ -63,6 +63,8 @@ pub struct Observation {
     pub reports: Vec<MemberReport>,
     /// A linearizable round made in this pass; absent when nobody could be asked.
     pub probe: Option<Probe>,
+    /// Absent if no member could be asked, or below cluster version 0.3.
+    pub authentication: Option<crate::AuthenticationReport>,
     /// How certificates stand; absent where nobody speaks TLS.
     pub tls: Option<TlsReport>,
     /// What did not last when it was tried a moment ago.

@@ -121,6 +121,8 @@ pub enum Waiting {
     OneAtATime { member: String, other: String },
     /// Nobody can take over from the leader.
     NoSuccessor { leader: MemberId },
+    /// `spec.authentication` is not known to be in effect.
+    AuthenticationPending { why: String },
     /// The pod has not ended yet.
     PodStopping { member: String },
     /// The volume is not gone yet.
@@ -153,6 +155,7 @@ impl Waiting {
             Waiting::OneAtATime { .. } => "OneAtATime",
             Waiting::PlacementUnknown { .. } => "PlacementUnknown",
             Waiting::NoSuccessor { .. } => "NoSuccessor",
+            Waiting::AuthenticationPending { .. } => "AuthenticationPending",
             Waiting::PodStopping { .. } => "PodStopping",
             Waiting::VolumeDeleting { .. } => "VolumeDeleting",
             Waiting::VolumeGrowing { .. } => "VolumeGrowing",
@@ -183,6 +186,7 @@ impl Waiting {
             | Waiting::PlacementUnknown { .. }
             | Waiting::OneAtATime { .. }
             | Waiting::NoSuccessor { .. }
+            | Waiting::AuthenticationPending { .. }
             | Waiting::PodStopping { .. }
             | Waiting::VolumeDeleting { .. }
             | Waiting::RecordDeleting { .. }
@@ -236,6 +240,7 @@ impl fmt::Display for Waiting {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }
             Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
+            Waiting::AuthenticationPending { why } => write!(f, "spec.authentication is pending: {why}"),
             Waiting::PodStopping { member } => write!(f, "the pod of {member} is still terminating"),
             Waiting::VolumeDeleting { member } => write!(f, "the volume of {member} is still being deleted"),
             Waiting::VolumeGrowing { member, have, need } => write!(

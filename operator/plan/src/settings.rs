@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::{OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit, units};
+use quorate_api::{ClientOverrides, OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit, units};
 use quorate_member::ReplicationPolicy;
 
 use crate::observation::{ConfigMember, MemberReport};
@@ -19,11 +19,12 @@ use crate::view::ConfirmedLeader;
 pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
 /// Whether members take new transactions with other clusters. They do unless told otherwise.
 const TRANSACTIONS: &str = "transactions";
+const OVERRIDES: &str = "replication-overrides";
 const REFUSED: &str = "refused";
 /// Members take no longer time, and refuse every setting that comes with one.
 const TIMEOUT_MS_MAX: u64 = 600_000;
 /// What the spec decides. Other settings are none of the operator's business.
-const OF_SPEC: [&str; 7] = [
+const OF_SPEC: [&str; 8] = [
     "synchronous",
     "synchronous-commit",
     "synchronous-timeout",
@@ -31,6 +32,7 @@ const OF_SPEC: [&str; 7] = [
     "on-unavailable",
     "follower-reads",
     "consistency",
+    OVERRIDES,
 ];
 
 /// By name, without those that the spec leaves at their default.
@@ -39,7 +41,8 @@ pub(crate) fn of_spec(
     consistency: &ReadGuarantees,
     problems: &mut Vec<String>,
 ) -> BTreeMap<&'static str, String> {
-    let Replication { synchronous, synchronous_commit, timeout, on_timeout, on_unavailable } = replication;
+    let Replication { synchronous, synchronous_commit, timeout, on_timeout, on_unavailable, client_overrides } =
+        replication;
     let ReadGuarantees { follower_reads, serializable_reads } = consistency;
     if let Some(policy) = synchronous
         && let Err(error) = policy.parse::<ReplicationPolicy>()
@@ -80,6 +83,7 @@ pub(crate) fn of_spec(
             Some(age) => format!("bounded={}", units::portable_duration(age)),
             None => level.clone(),
         }),
+        (*client_overrides == Some(ClientOverrides::Stricter)).then(|| "stricter".to_owned()),
     ];
     OF_SPEC.into_iter().zip(texts).filter_map(|(name, text)| Some((name, text?))).collect()
 }
@@ -112,7 +116,9 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
     let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();
     for (name, value) in changed {
-        steps.entry(participant_of(&name).map(str::to_owned)).or_default().insert(name, value);
+        // Older members refuse this setting, which must not hold up the others.
+        let group = participant_of(&name).or((name == OVERRIDES).then_some(OVERRIDES));
+        steps.entry(group.map(str::to_owned)).or_default().insert(name, value);
     }
     let step = |settings| MemberStep::Configure { member_id: leader.id(), settings }.into();
     let next = steps.into_values().map(step).find(|step| !pass.is_put_off(step));

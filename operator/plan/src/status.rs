@@ -82,6 +82,10 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         plan_hash: input.plan.report.plan_hash.clone(),
         plan: shown(&input.plan.upcoming),
         members: members(&facts),
+        authentication_enabled: input
+            .observed
+            .authentication
+            .map_or_else(|| previous.is_some_and(|p| p.authentication_enabled), |report| report.enabled),
         expanding_from: expanding_from(input.intent, input.observed).map(|bytes| bytes.to_string()),
         participants: facts.participants.iter().map(participant).collect(),
         conditions: conditions(&facts),

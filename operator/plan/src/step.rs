@@ -64,6 +64,8 @@ pub enum MemberStep {
     TransferLeader { leader: MemberId, to: MemberId, expect_term: u64 },
     /// Changes settings of the cluster; an empty value is the default. Any member takes it.
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
+    /// Enables or disables client authentication.
+    SetAuthentication { member_id: MemberId, enabled: bool },
     /// Tells the seed that *bootstrapped* is durable.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
 }
@@ -135,6 +137,7 @@ pub enum StepName {
     RemoveMember,
     TransferLeader,
     Configure,
+    SetAuthentication,
     Activate,
     AddFinalizer,
     ApplyObjects,
@@ -213,7 +216,7 @@ impl Step {
     /// Other steps may be taken while this one is refused: no other step relies on it.
     pub fn may_be_put_off(&self) -> bool {
         match self {
-            Step::Member(step) => matches!(step, MemberStep::Configure { .. }),
+            Step::Member(step) => matches!(step, MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. }),
             Step::Object(step) => step.may_be_put_off(),
         }
     }
@@ -227,7 +230,9 @@ impl MemberStep {
             | MemberStep::Promote { record: name, .. }
             | MemberStep::SwapVoter { record: name, .. }
             | MemberStep::RemoveMember { name, .. } => Some(name),
-            MemberStep::TransferLeader { .. } | MemberStep::Configure { .. } => None,
+            MemberStep::TransferLeader { .. } | MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
+                None
+            }
         }
     }
 
@@ -239,6 +244,7 @@ impl MemberStep {
             MemberStep::RemoveMember { .. } => StepName::RemoveMember,
             MemberStep::TransferLeader { .. } => StepName::TransferLeader,
             MemberStep::Configure { .. } => StepName::Configure,
+            MemberStep::SetAuthentication { .. } => StepName::SetAuthentication,
             MemberStep::Activate { .. } => StepName::Activate,
         }
     }

@@ -46,6 +46,12 @@ impl TlsIntent {
         self.client.mode.max(self.peer.mode)
     }
 
+    /// Whether clients should connect with TLS: every member accepts it and will continue to.
+    pub fn serves_clients(&self, observed: &Observation) -> bool {
+        let mut pods = observed.records.iter().filter_map(|record| record.pod.as_ref());
+        self.client.goal != TlsMode::Disabled && pods.all(|pod| pod.tls_modes.client != TlsMode::Disabled)
+    }
+
     /// Some member does not speak yet what it is to speak in the end.
     pub fn is_moving(&self) -> bool {
         [&self.client, &self.peer].into_iter().any(|listener| listener.mode != listener.goal)

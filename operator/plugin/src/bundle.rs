@@ -116,6 +116,7 @@ fn strip(value: &mut Value) {
 async fn objects(bundle: &mut Bundle, connection: &Connection, found: &OwnedObjects) -> Result<()> {
     let own = ListParams::default().labels(&names::selector(&quorate_api::StoredIdentity::of(&found.cluster).lineage));
     listed::<PersistentVolumeClaim>(bundle, connection, "persistentvolumeclaims", &own).await?;
+    listed::<quorate_api::user::ConsistentUser>(bundle, connection, "consistentusers", &ListParams::default()).await?;
     listed::<Service>(bundle, connection, "services", &own).await?;
     listed::<EndpointSlice>(bundle, connection, "endpointslices", &own).await?;
     listed::<PodDisruptionBudget>(bundle, connection, "poddisruptionbudgets", &own).await

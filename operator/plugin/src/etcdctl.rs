@@ -1,8 +1,7 @@
-//! A way to every member's client port, with the clients' certificate, and etcdctl at this end of it.
+//! A way to every member, with a certificate, and etcdctl at this end of it.
 //!
 //! The certificate lies in a directory that only this user may read, and goes with the command.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -10,18 +9,17 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
-use quorate_api::{TlsMode, names};
-use quorate_operator::kubernetes::objects::{CLIENT_PORT, read_spoken};
+use quorate_api::names;
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::connect::{Connection, OwnedObjects, explain};
+use crate::connect::{Connection, OwnedObjects};
 use crate::forward::{ForwardFailure, forward};
 use crate::logs::chosen;
+use crate::port::MemberPort;
 
 /// Entries of the Secret, and the variables by which etcdctl is told of their files.
 const FILES: [(&str, &str); 3] =
@@ -36,15 +34,14 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// No member has a pod, the certificate cannot be read, or there is no such program.
 pub async fn run(connection: &Connection, cluster: &str, program: &Path, args: &[String]) -> Result<i32> {
     let (found, members) = running_members(connection, cluster).await?;
-    let speaks_tls = found.pods.iter().any(speaks_tls);
-    let directory = if speaks_tls { certificate(connection, cluster).await? } else { None };
-    let scheme = if speaks_tls { "https" } else { "http" };
+    let port = if has_own_credentials(args) { MemberPort::client(&found) } else { MemberPort::privileged(&found) };
+    let directory = if port.uses_tls { certificate(connection, &port).await? } else { None };
+    let scheme = if port.uses_tls { "https" } else { "http" };
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    let port = u16::try_from(CLIENT_PORT).expect("a port fits 16 bits");
     let failed = ForwardFailure::default();
     let mut endpoints = Vec::new();
     for member in &members {
-        let local = forward(pods.clone(), names::pod(member), port, failed.clone()).await?;
+        let local = forward(pods.clone(), names::pod(member), port.number, failed.clone()).await?;
         endpoints.push(format!("{scheme}://{local}"));
     }
     if wants_one_member(args) {
@@ -72,35 +69,18 @@ pub async fn running_members(connection: &Connection, cluster: &str) -> Result<(
     Ok((found, members))
 }
 
-pub fn speaks_tls(pod: &Pod) -> bool {
-    let annotations = pod.metadata.annotations.as_ref();
-    let spoken = read_spoken(annotations.and_then(|a| a.get(names::ANNOTATION_TLS)).map(String::as_str));
-    spoken.client != TlsMode::Disabled
-}
-
-/// What clients of a cluster show and trust, by the names of files.
-///
-/// # Errors
-/// The Secret cannot be read, or there is none.
-pub async fn client_certificate(connection: &Connection, cluster: &str) -> Result<BTreeMap<String, ByteString>> {
-    let name = names::client_secret(cluster);
-    let api: Api<Secret> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    let secret = api.get_opt(&name).await.map_err(|e| explain(&e, &format!("read Secret {name}")))?;
-    match secret.and_then(|secret| secret.data) {
-        Some(data) => Ok(data),
-        None => bail!(
-            "there is no Secret {name}: clients of {cluster} bring certificates of their own. Set ETCDCTL_CACERT, ETCDCTL_CERT and \
-             ETCDCTL_KEY to the files of one"
-        ),
-    }
+/// A caller who names a user expects that user's permissions, which the admin port would ignore.
+fn has_own_credentials(args: &[String]) -> bool {
+    let variables = ["ETCDCTL_USER", "ETCDCTL_CERT", "ETCDCTL_AUTH_JWT_TOKEN"];
+    variables.iter().any(|name| std::env::var_os(name).is_some() || is_given(name, args))
 }
 
 /// Nothing where the caller brings a certificate of its own.
-async fn certificate(connection: &Connection, cluster: &str) -> Result<Option<TempDir>> {
+async fn certificate(connection: &Connection, port: &MemberPort) -> Result<Option<TempDir>> {
     if std::env::var_os("ETCDCTL_CERT").is_some() {
         return Ok(None);
     }
-    let data = client_certificate(connection, cluster).await?;
+    let data = port.certificate(connection).await?;
     let directory = tempfile::tempdir().context("no directory for the certificate can be made")?;
     for (entry, _) in FILES {
         let bytes = data.get(entry).with_context(|| format!("the clients' Secret has no {entry}"))?;
@@ -160,7 +140,7 @@ fn wants_one_member(args: &[String]) -> bool {
 
 /// Whether a flag says what the variable would: etcdctl refuses to be told twice.
 fn is_given(variable: &str, args: &[String]) -> bool {
-    let flag = format!("--{}", variable.trim_start_matches("ETCDCTL_").to_ascii_lowercase());
+    let flag = format!("--{}", variable.trim_start_matches("ETCDCTL_").to_ascii_lowercase().replace('_', "-"));
     args.iter().any(|arg| arg.split('=').next() == Some(&flag))
 }
 

@@ -16,6 +16,7 @@ pub mod logs;
 pub mod merge;
 pub mod observe;
 pub mod planned;
+mod port;
 pub mod recover;
 pub mod screen;
 pub mod transactions;

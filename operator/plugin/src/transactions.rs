@@ -9,7 +9,6 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use quorate_api::{ConsistentCluster, names};
-use quorate_operator::kubernetes::objects::CLIENT_PORT;
 use quorate_process::{note, print};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::resolve_request::Decision;
@@ -19,8 +18,9 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use crate::args::{ResolveDecision, TransactionsCommand};
 use crate::connect::Connection;
-use crate::etcdctl::{client_certificate, running_members, speaks_tls};
+use crate::etcdctl::running_members;
 use crate::forward::{ForwardFailure, forward};
+use crate::port::MemberPort;
 use crate::screen::{ago, table};
 
 /// A member may wait for a leader first.
@@ -166,21 +166,20 @@ pub async fn reach(
     call_timeout: Duration,
 ) -> Result<Channel> {
     let (found, members) = running_members(connection, cluster).await?;
-    let is_secure = found.pods.iter().any(speaks_tls);
+    let port = MemberPort::privileged(&found);
     let member = members.iter().find(|member| named.is_none_or(|named| *member == named));
     let member = member.with_context(|| match named {
         Some(named) => format!("{named} is no member of {cluster} that runs; there are {}", members.join(", ")),
         None => format!("no pod of {cluster} runs"),
     })?;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    let port = u16::try_from(CLIENT_PORT).expect("a port fits 16 bits");
     let failed = ForwardFailure::default();
-    let local = forward(pods, names::pod(member), port, failed.clone()).await?;
-    let scheme = if is_secure { "https" } else { "http" };
+    let local = forward(pods, names::pod(member), port.number, failed.clone()).await?;
+    let scheme = if port.uses_tls { "https" } else { "http" };
     let mut endpoint =
         Endpoint::from_shared(format!("{scheme}://{local}"))?.timeout(call_timeout).connect_timeout(CONNECT_TIMEOUT);
-    if is_secure {
-        endpoint = endpoint.tls_config(credentials(&client_certificate(connection, cluster).await?)?)?;
+    if port.uses_tls {
+        endpoint = endpoint.tls_config(credentials(&port.certificate(connection).await?)?)?;
     }
     match endpoint.connect().await {
         Ok(channel) => Ok(channel),

@@ -1,6 +1,7 @@
 //! Certificates of the members, of clients and of the operator itself: the controller that keeps them for every cluster, and what it
 //! remembers. `quorate_plan::certificates` decides what is issued or exchanged; `issuer` makes it, `secrets` reads and writes it.
 
+mod clients;
 mod contents;
 mod issuer;
 mod secrets;
@@ -23,6 +24,7 @@ use super::{cert_manager, observe};
 use crate::clock;
 use crate::members::AdminCredentials;
 use crate::platform::ObservedCluster;
+pub(super) use clients::ConnectionEntries;
 use contents::{bundle, trust_sha256};
 use issuer::CertificateIssuer;
 use secrets::Secrets;

@@ -166,6 +166,7 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     let pass = reconcile::pass(&context.platform, &context.members, &intent, cluster.status.as_ref()).await;
     let uid = &intent.identity().uid;
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
+    context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
         // What watches told said something else. They may catch up soon, or not: somebody took a label away.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
@@ -222,6 +223,7 @@ impl Context {
             return CacheCheck::Outdated;
         };
         self.platform.certificates.note_in_use(identity, &pass.seen);
+        self.platform.users.note(&intent, &pass.seen);
         self.metrics.observe(&intent, &pass, started.elapsed());
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
     }
@@ -238,6 +240,7 @@ impl Context {
         let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
         self.metrics.forget(&namespace, &name);
         self.note(cluster.metadata.uid.as_deref().unwrap_or_default(), |known| known.steady = None);
+        self.platform.users.forget(cluster.metadata.uid.as_deref().unwrap_or_default());
         let home = &self.platform.home;
         let text = format!(
             "the operator of namespace {other} looks after this cluster, and the one of {home} leaves it alone; let only one of them \
@@ -259,6 +262,7 @@ impl Context {
     fn forget_uid(&self, uid: &str) {
         self.known.lock().expect("no panic happens while this is noted").remove(uid);
         self.publisher.forget(uid);
+        self.platform.users.forget(uid);
         self.platform.certificates.forget(uid);
         self.platform.neighbours.forget(uid);
         self.platform.tries.lock().expect("no panic happens while tries are counted").forget(uid);

@@ -27,6 +27,7 @@ mod request;
 mod task;
 mod throttle;
 mod trial;
+mod users;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -68,6 +69,7 @@ pub(crate) struct KubernetesPlatform {
     certificates: CertificateController,
     neighbours: NeighbourDirectory,
     tries: Mutex<Tries>,
+    users: Arc<users::UserTargets>,
 }
 
 impl Observer for KubernetesPlatform {
@@ -189,6 +191,9 @@ pub async fn run(args: RunArgs) -> Result<()> {
         health.set_ready();
         lease.acquire().await;
         let (cache, watches) = cache::watch(&client, &args);
+        let lifetimes =
+            Lifetimes { leaf: i64::from(args.certificate_lifetime), authority: i64::from(args.authority_lifetime) };
+        let targets = Arc::<users::UserTargets>::default();
         let platform = KubernetesPlatform {
             client: client.clone(),
             home: args.lease_namespace.clone(),
@@ -198,12 +203,11 @@ pub async fn run(args: RunArgs) -> Result<()> {
             refused: Mutex::default(),
             tries: Mutex::default(),
             neighbours: NeighbourDirectory::default(),
-            certificates: CertificateController::new(Lifetimes {
-                leaf: i64::from(args.certificate_lifetime),
-                authority: i64::from(args.authority_lifetime),
-            }),
+            certificates: CertificateController::new(lifetimes),
+            users: targets.clone(),
         };
         tokio::select! {
+            () = users::run(client.clone(), &args, lifetimes, &targets) => anyhow::bail!("the user controller ended"),
             error = lease.keep() => Err(error),
             () = backups::run(&client, &args, metrics.clone()) => anyhow::bail!("the backup controllers ended by themselves"),
             () = controller::run(&args, platform, watches, metrics, &lease) => anyhow::bail!("the controller ended by itself"),

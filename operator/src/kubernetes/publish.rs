@@ -246,7 +246,7 @@ impl Publisher {
         let renew_time = units::rfc3339(clock::now_ms());
         let operator = Some(OperatorStatus { namespace: self.home.clone(), renew_time });
         let status = ConsistentClusterStatus { operator, ..pass.status.clone() };
-        let body = json!({
+        let mut body = json!({
             "apiVersion": ConsistentCluster::api_version(&()), "kind": ConsistentCluster::kind(&()),
             // A namesake made since then gets a conflict, not somebody else's status.
             "metadata": {"name": identity.name, "uid": identity.uid},
@@ -254,7 +254,13 @@ impl Publisher {
         });
         let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &identity.namespace);
         let params = PatchParams::apply(MANAGER).force();
-        match timed(api.patch_status(&identity.name, &params, &Patch::Apply(&body))).await {
+        let result = loop {
+            let result = timed(api.patch_status(&identity.name, &params, &Patch::Apply(&body))).await;
+            if !result.as_ref().is_err_and(|error| drop_undeclared(&mut body["status"], error)) {
+                break result;
+            }
+        };
+        match result {
             Ok(_) => {}
             // Gone, which is what a finished deletion looks like.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
@@ -275,6 +281,14 @@ impl Publisher {
     fn told<T>(&self, uid: &str, look: impl FnOnce(&mut PublishState) -> T) -> T {
         look(self.told.lock().expect("no panic happens while this is noted").entry(uid.to_owned()).or_default())
     }
+}
+
+/// Server-side apply refuses status fields that an older CRD lacks. Removes those that the error names, and returns whether there were any.
+fn drop_undeclared(status: &mut serde_json::Value, error: &kube::Error) -> bool {
+    let (Some(fields), kube::Error::Api(refusal)) = (status.as_object_mut(), error) else { return false };
+    let before = fields.len();
+    fields.retain(|name, _| !refusal.message.contains(&format!(".status.{name}: field not declared")));
+    fields.len() < before
 }
 
 /// Nothing of it is changed: it is paused, or goes as a whole.

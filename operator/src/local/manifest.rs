@@ -108,6 +108,13 @@ fn parse(text: &str) -> Result<ConsistentCluster, Vec<String>> {
     if cluster.metadata.deletion_timestamp.is_some() {
         return Err(vec!["metadata.deletionTimestamp is not yours to set; remove it".to_owned()]);
     }
+    if cluster.spec.authentication.as_ref().is_some_and(|spec| spec.enabled)
+        || manifest::has_kind(text, "ConsistentUser")
+    {
+        let problem = "local mode has no Secrets, so it supports neither spec.authentication nor ConsistentUser; remove them, and \
+                       use `etcdctl user add` and `etcdctl auth enable`";
+        return Err(vec![problem.to_owned()]);
+    }
     Ok(cluster)
 }
 
@@ -151,6 +158,9 @@ mod tests {
         assert!(problem(&manifest("  replica: 5\n")).contains("spec.replica is not a field"));
         assert!(problem(&manifest("  replicas: three\n")).contains("three"));
         assert!(problem("kind: Pod\n").contains("ConsistentCluster"));
+        for users in ["  authentication: {enabled: true}\n", "---\nkind: ConsistentUser\n"] {
+            assert!(problem(&manifest(users)).contains("etcdctl auth enable"));
+        }
         assert!(problem("a: [").contains("YAML"));
         let nameless = manifest("  replicas: 5\n").replace("name: orders", "labels: {}");
         assert!(problem(&nameless).contains("metadata.name is missing"));

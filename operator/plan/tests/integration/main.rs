@@ -8,4 +8,5 @@ mod mutants;
 mod script;
 mod scripts;
 mod status;
+mod users;
 mod world;

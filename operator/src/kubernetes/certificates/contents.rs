@@ -115,7 +115,7 @@ pub(super) fn authorities(data: &SecretData) -> Option<Authorities> {
 }
 
 /// Whether this certificate was signed by the key of this authority.
-fn is_by(leaf: &ByteString, authority: &ByteString) -> bool {
+pub(super) fn is_by(leaf: &ByteString, authority: &ByteString) -> bool {
     let (leaves, authorities) = (ders(&leaf.0), ders(&authority.0));
     let (Some(leaf), Some(authority)) = (leaves.first(), authorities.first()) else { return false };
     let parsed = (x509_parser::parse_x509_certificate(leaf), x509_parser::parse_x509_certificate(authority));

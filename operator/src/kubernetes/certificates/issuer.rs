@@ -43,6 +43,20 @@ impl CertificateIssuer<'_> {
         holder: &CertificateHolder,
         authority: &SecretData,
     ) -> Result<(SecretData, String), CertificateFault> {
+        self.issue(holder, None, authority)
+    }
+
+    /// A client certificate whose common name is a user of the cluster.
+    pub fn for_login(&self, login: &str, authority: &SecretData) -> Result<SecretData, CertificateFault> {
+        Ok(self.issue(&CertificateHolder::Client, Some(login), authority)?.0)
+    }
+
+    fn issue(
+        &self,
+        holder: &CertificateHolder,
+        common_name: Option<&str>,
+        authority: &SecretData,
+    ) -> Result<(SecretData, String), CertificateFault> {
         let by = certificate(authority.get(&crt(ISSUER)).ok_or("there is no authority")?)
             .ok_or("the authority cannot be read")?;
         let text = |entry: String| {
@@ -58,7 +72,8 @@ impl CertificateIssuer<'_> {
             CertificateHolder::Client => vec![(LEAF, "client")],
         };
         for (entry, role) in leaves {
-            let params = self.leaf(holder, role, by.not_after)?;
+            let mut params = self.leaf(holder, role, by.not_after)?;
+            params.distinguished_name.push(DnType::CommonName, common_name.unwrap_or(role));
             let pair = KeyPair::generate().map_err(|error| format!("no key could be made: {error}"))?;
             let made =
                 params.signed_by(&pair, &issuer).map_err(|error| format!("no certificate could be made: {error}"))?;
@@ -103,7 +118,6 @@ impl CertificateIssuer<'_> {
         };
         let invalid = |error| format!("a name that no certificate can have: {error}");
         let mut params = CertificateParams::new(names).map_err(invalid)?;
-        params.distinguished_name.push(DnType::CommonName, role);
         let uri = objects::role_uri(identity, role);
         params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(invalid)?));
         // RFC 5280 requires it, and strict verifiers such as Python 3.13 enforce it.

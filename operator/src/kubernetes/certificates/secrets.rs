@@ -14,6 +14,7 @@ use quorate_plan::recovery::ObjectOwner;
 use quorate_plan::{CertificateSource, ClusterIdentity, Observation, ValidatedCluster};
 
 use super::CertificateFault;
+use super::clients::{ENDPOINTS, endpoints};
 use super::contents::{
     ANNOTATION_ISSUER, CA, ISSUER, LEAF, NEXT, PREVIOUS, SecretData, authorities, beside_others, bundle, crt,
     goes_with, held_in, identifies_authority, key,
@@ -94,9 +95,12 @@ impl Secrets<'_> {
         holder: Option<&CertificateHolder>,
         name: &str,
         before: Option<&Secret>,
-        data: SecretData,
+        mut data: SecretData,
         issuer: Option<&str>,
     ) -> Result<(), CertificateFault> {
+        if holder == Some(&CertificateHolder::Client) {
+            data.insert(ENDPOINTS.to_owned(), self.endpoints());
+        }
         let mut metadata = objects::owned_meta(&self.cluster.identity, name.to_owned());
         if let Some(owner) = holder.and_then(|holder| self.owner_of(holder)) {
             metadata.owner_references = Some(vec![owner]);
@@ -184,11 +188,28 @@ impl Secrets<'_> {
                     && self.issuer.is_named(holder, secret)
                     && identifies_authority(secret)
             };
-            if let Some(what) = secret.filter(fits).and_then(|s| held_in(&s, data)) {
-                held.insert(holder.clone(), what);
+            let Some(secret) = secret.filter(fits) else { continue };
+            held.extend(held_in(&secret, data).map(|what| (holder.clone(), what)));
+            if *holder == CertificateHolder::Client
+                && let Err(fault) = self.update_endpoints(&secret).await
+            {
+                faults.insert(holder.clone(), fault);
             }
         }
         Ok((secret, CertificateInventory { authorities, held, running, ..CertificateInventory::default() }))
+    }
+
+    fn endpoints(&self) -> ByteString {
+        endpoints(&self.cluster.identity, self.cluster.tls.serves_clients(self.observed))
+    }
+
+    /// Keeps the certificate of the client Secret.
+    async fn update_endpoints(&self, secret: &Secret) -> Result<(), CertificateFault> {
+        let data = secret.data.clone().unwrap_or_default();
+        if self.renew_only || !self.observed.unread.is_empty() || data.get(ENDPOINTS) == Some(&self.endpoints()) {
+            return Ok(());
+        }
+        self.write(Some(&CertificateHolder::Client), &secret.name_any(), Some(secret), data, None).await
     }
 
     pub async fn access(&self) -> Result<AdminCredentials, CertificateFault> {

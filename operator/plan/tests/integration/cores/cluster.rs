@@ -260,6 +260,7 @@ impl Cluster {
         let reports =
             reports.into_iter().map(|w| MemberReport { led_ms: if w.role == Role::Leader { led_ms } else { 0 }, ..w });
         Observation {
+            authentication: None,
             unread: Vec::new(),
             objects: self.objects.clone(),
             records,
@@ -393,7 +394,9 @@ impl Cluster {
                 }
                 return Ok(led.then_some(()).ok_or_else(|| Refused("another term".to_owned())));
             }
-            MemberStep::Configure { .. } => return Ok(Err(Refused("these members know no settings".to_owned()))),
+            MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
+                return Ok(Err(Refused("these members know no settings".to_owned())));
+            }
             MemberStep::Activate { .. } => {
                 self.activated = true;
                 return Ok(Ok(()));

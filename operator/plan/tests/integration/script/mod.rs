@@ -12,10 +12,11 @@ use std::path::Path;
 
 use quorate_api::{ConsistentCluster, ConsistentClusterSpec, ParticipantRef, TlsMode, names};
 use quorate_plan::{
-    Blocked, ClusterAccess, ClusterId, ConfigId, ConfigMember, Decision, Defaults, Deletion, Intent, MemberId,
-    MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours, ObjectStep, Observation, OtherCluster, Pod,
-    PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason, Retirement, Role, Running,
-    StartAs, StatusInput, Step, Termination, TlsModes, TransactionsReport, Volume, Waiting, budget_floor, plan, status,
+    AuthenticationReport, Blocked, ClusterAccess, ClusterId, ConfigId, ConfigMember, Decision, Defaults, Deletion,
+    Intent, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours, ObjectStep, Observation,
+    OtherCluster, Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason, Retirement,
+    Role, Running, StartAs, StatusInput, Step, Termination, TlsModes, TransactionsReport, Volume, Waiting,
+    budget_floor, plan, status,
 };
 
 const NOW_MS: u64 = 1_760_000_000_000;
@@ -246,6 +247,10 @@ impl Stage {
             ["needs-mount-for", name, seconds] => {
                 let volume = self.observed.volumes.iter_mut().find(|v| v.record == full(name))?;
                 volume.remount_since_ms = Some(NOW_MS - seconds.parse::<u64>().ok()? * 1_000);
+            }
+            ["authentication", enabled] => {
+                self.observed.authentication =
+                    Some(AuthenticationReport { enabled: enabled.parse().ok()?, revision: 1 });
             }
             ["namespace-ends"] => self.observed.objects.namespace_ends = true,
             ["services-incomplete"] => self.observed.objects.applied_hash = None,
@@ -495,6 +500,12 @@ impl Stage {
                 Some(("changePolicy", "Replace")) => {
                     self.spec.storage.change_policy = quorate_api::ChangePolicy::Replace;
                 }
+                Some(("authentication", enabled)) => {
+                    self.spec.authentication.get_or_insert_default().enabled = enabled == "true"
+                }
+                Some(("clientOverrides", "Stricter")) => {
+                    self.spec.replication.client_overrides = Some(quorate_api::ClientOverrides::Stricter)
+                }
                 Some(("replaceAfter", after)) => self.spec.repair.replace_unhealthy_after = after.to_owned(),
                 Some(("domains", "zone")) => {
                     self.spec.topology.failure_domain_keys = vec![quorate_api::FailureDomainKey::Zone];
@@ -742,6 +753,7 @@ fn member_step_facts(step: &MemberStep) -> String {
             let settings: Vec<_> = settings.iter().map(|(name, value)| format!("{name}={value:?}")).collect();
             format!(" at={} {}", letter(*member_id), settings.join(" "))
         }
+        MemberStep::SetAuthentication { enabled, .. } => format!(" enabled={enabled}"),
         MemberStep::Activate { .. } => String::new(),
     }
 }

@@ -489,6 +489,7 @@ impl World {
         let reports = records.iter().filter_map(|r| self.report(r)).collect();
         let serves = self.serves() && self.raft.activated;
         Observation {
+            authentication: None,
             unread: Vec::new(),
             objects: self.objects.clone(),
             records,
@@ -634,7 +635,9 @@ impl World {
                 self.raft.term += 1;
                 self.raft.commit += 1;
             }
-            MemberStep::Configure { .. } => self.violate("configured members that told no settings"),
+            MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
+                self.violate("configured members that told no settings")
+            }
             MemberStep::RemoveMember { member_id, leader, expect, .. } => self.remove(*member_id, *leader, *expect)?,
         }
         Ok(())

@@ -1,0 +1,170 @@
+//! The changes that make a cluster's users and roles match the resources. The operator owns the names that start with `k8s_`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::user::{ClusterAuthentication, DeclaredAccess, DeclaredPermission};
+
+use super::rotation::CredentialRecord;
+use super::spec::ValidatedUser;
+
+/// Kubernetes names have no underscore, so derived names are unambiguous.
+const PREFIX: &str = "k8s_";
+/// With a namespace UID, an empty role that records which namespace declared a login.
+const MARKER: &str = "k8s_namespace_";
+const ANY_CALLER: &str = "*";
+
+/// Access by etcd's `key` and `range_end`.
+pub type RoleGrants = BTreeMap<(Vec<u8>, Vec<u8>), DeclaredAccess>;
+
+/// The operator's logins and roles in a cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct UserCatalog {
+    /// UID of the cluster's namespace.
+    pub namespace_uid: String,
+    /// The roles of each login.
+    pub logins: BTreeMap<String, BTreeSet<String>>,
+    pub roles: BTreeMap<String, RoleGrants>,
+}
+
+/// One call of the Auth service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CatalogChange {
+    AddRole(String),
+    DeleteRole(String),
+    Permit { role: String, range: (Vec<u8>, Vec<u8>), access: DeclaredAccess },
+    Forbid { role: String, range: (Vec<u8>, Vec<u8>) },
+    AddLogin(String),
+    DeleteLogin(String),
+    GrantRole { login: String, role: String },
+    RevokeRole { login: String, role: String },
+}
+
+/// `nonce` is random, so that a certificate of a deleted user is not valid for a later user of the same name.
+pub fn login_name(user: &str, nonce: u32) -> String {
+    format!("{PREFIX}{user}_{nonce:08x}")
+}
+
+/// The ConsistentUser that a login belongs to.
+pub fn user_of(login: &str) -> Option<&str> {
+    let (user, nonce) = login.strip_prefix(PREFIX)?.split_once('_')?;
+    (nonce.len() == 8 && nonce.bytes().all(|byte| byte.is_ascii_hexdigit())).then_some(user)
+}
+
+fn role_name(user: &str) -> String {
+    format!("{PREFIX}{user}")
+}
+
+fn combined(access: DeclaredAccess, other: Option<&DeclaredAccess>) -> DeclaredAccess {
+    if other.is_none_or(|other| *other == access) { access } else { DeclaredAccess::ReadWrite }
+}
+
+pub(super) fn grants<'a>(permissions: impl IntoIterator<Item = &'a DeclaredPermission>) -> RoleGrants {
+    let mut grants = RoleGrants::new();
+    for DeclaredPermission { prefix, key, access } in permissions {
+        let range = match prefix.as_ref().map(String::as_bytes) {
+            None => (key.clone().unwrap_or_default().into_bytes(), Vec::new()),
+            Some([]) => (vec![0], vec![0]),
+            // UTF-8 has no byte 0xff.
+            Some(prefix @ [head @ .., last]) => (prefix.to_vec(), [head, &[last + 1]].concat()),
+        };
+        let access = combined(*access, grants.get(&range));
+        grants.insert(range, access);
+    }
+    grants
+}
+
+impl UserCatalog {
+    pub fn is_managed_role(role: &str) -> bool {
+        role.starts_with(PREFIX) || role.split_once('@').is_some_and(|(caller, _)| caller == ANY_CALLER)
+    }
+
+    fn marker(&self) -> String {
+        format!("{MARKER}{}", self.namespace_uid)
+    }
+
+    pub fn logins_of<'a>(&'a self, user: &'a str) -> impl Iterator<Item = &'a String> {
+        self.logins.keys().filter(move |login| user_of(login) == Some(user))
+    }
+
+    /// Whether the login came with restored data from another namespace, or from one that was rebuilt since.
+    pub fn is_inherited(&self, login: &str) -> bool {
+        self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
+    }
+
+    /// Widens before it narrows, so that access that both the old and the new permissions allow is never interrupted.
+    fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
+        let current = self.roles.get(role);
+        let mut widen = Vec::from_iter(current.is_none().then(|| CatalogChange::AddRole(role.to_owned())));
+        let mut narrow = Vec::new();
+        for (range, access) in wanted {
+            let permit = |access| CatalogChange::Permit { role: role.to_owned(), range: range.clone(), access };
+            let before = current.and_then(|grants| grants.get(range));
+            let both = combined(*access, before);
+            widen.extend((before != Some(&both)).then(|| permit(both)));
+            narrow.extend((both != *access).then(|| permit(*access)));
+        }
+        let removed = current.into_iter().flat_map(BTreeMap::keys).filter(|range| !wanted.contains_key(*range));
+        narrow.extend(removed.map(|range| CatalogChange::Forbid { role: role.to_owned(), range: range.clone() }));
+        [widen, narrow].concat()
+    }
+
+    fn set_login_roles(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
+        // The marker is first, so that an interrupted creation does not look inherited.
+        let mut wanted = vec![self.marker(), role_name(&user.name)];
+        wanted.extend(user.superuser.then(|| "root".to_owned()));
+        let current = self.logins.get(login).cloned().unwrap_or_default();
+        let grant = |role: &String| CatalogChange::GrantRole { login: login.to_owned(), role: role.clone() };
+        let revoke = |role: &String| CatalogChange::RevokeRole { login: login.to_owned(), role: role.clone() };
+        let granted = wanted.iter().filter(|role| !current.contains(*role)).map(grant);
+        granted.chain(current.iter().filter(|role| !wanted.contains(role)).map(revoke)).collect()
+    }
+
+    /// Applies the permissions to the user's existing logins. This does not depend on the Secret.
+    pub fn authorize(&self, user: &ValidatedUser) -> Vec<CatalogChange> {
+        let mut changes = self.set_role(&self.marker(), &RoleGrants::new());
+        changes.extend(self.set_role(&role_name(&user.name), &user.grants));
+        changes.extend(self.logins_of(&user.name).flat_map(|login| self.set_login_roles(user, login)));
+        changes
+    }
+
+    /// Creates the login if the cluster lacks it. This precedes the write of the Secret.
+    pub fn admit(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
+        if self.logins.contains_key(login) {
+            return Vec::new();
+        }
+        [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
+    }
+
+    /// Deletes the user's logins that the record does not list. This follows the write of the Secret.
+    pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
+        let is_valid = |login: &str| record.login == login || record.retired.iter().any(|old| old.login == login);
+        self.logins_of(&user.name).filter(|login| !is_valid(login)).cloned().map(CatalogChange::DeleteLogin).collect()
+    }
+
+    /// Revokes users whose resource was deleted. Also returns the inherited logins without a resource. Those stay, because their
+    /// resources may not have been restored yet.
+    pub fn prune(&self, declared: &BTreeSet<String>) -> (Vec<CatalogChange>, Vec<String>) {
+        let orphans = self.logins.keys().filter(|login| user_of(login).is_some_and(|user| !declared.contains(user)));
+        let (inherited, deleted): (Vec<String>, Vec<String>) =
+            orphans.cloned().partition(|login| self.is_inherited(login));
+        let kept = self.logins.iter().filter(|(login, _)| !deleted.contains(login));
+        let mut used: BTreeSet<String> = kept.flat_map(|(_, roles)| roles.clone()).collect();
+        used.extend(declared.iter().flat_map(|user| [role_name(user), self.marker()]));
+        let unused = self.roles.keys().filter(|role| !role.contains('@') && !used.contains(*role));
+        let logins = deleted.into_iter().map(CatalogChange::DeleteLogin);
+        (logins.chain(unused.cloned().map(CatalogChange::DeleteRole)).collect(), inherited)
+    }
+
+    /// Maintains the roles `CALLER@PARTICIPANT`, by which members authorize transactions of other clusters.
+    pub fn authorize_participants(&self, spec: &ClusterAuthentication) -> Vec<CatalogChange> {
+        let mut wanted = BTreeMap::<String, Vec<&DeclaredPermission>>::new();
+        for grant in &spec.participants {
+            let caller = grant.user.as_deref().map_or_else(|| ANY_CALLER.to_owned(), role_name);
+            wanted.entry(format!("{caller}@{}", grant.name)).or_default().extend(&grant.permissions);
+        }
+        let set =
+            wanted.iter().flat_map(|(role, permissions)| self.set_role(role, &grants(permissions.iter().copied())));
+        let removed = self.roles.keys().filter(|role| role.contains('@') && !wanted.contains_key(*role));
+        set.chain(removed.cloned().map(CatalogChange::DeleteRole)).collect()
+    }
+}

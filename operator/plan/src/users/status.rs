@@ -1,0 +1,85 @@
+//! The status of a ConsistentUser.
+
+use quorate_api::user::{ConsistentUser, ConsistentUserStatus};
+use quorate_api::{Condition, ConditionStatus, units};
+
+use super::{CredentialRecord, ValidatedUser};
+
+/// Why a user is not ready. Messages contain no credentials.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UserProblem {
+    InvalidSpec(String),
+    ClusterNotFound,
+    ClusterTooOld,
+    ClusterUnavailable,
+    /// The name of a Secret that belongs to something else.
+    SecretConflict(String),
+    Failed(String),
+}
+
+impl UserProblem {
+    fn describe(&self, cluster: &str) -> (&'static str, String) {
+        match self {
+            UserProblem::InvalidSpec(message) => ("InvalidSpec", message.clone()),
+            UserProblem::ClusterNotFound => (
+                "ClusterNotFound",
+                format!("spec.clusterName is {cluster:?}; create that ConsistentCluster in this namespace"),
+            ),
+            UserProblem::ClusterTooOld => (
+                "ClusterTooOld",
+                format!(
+                    "users need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
+                ),
+            ),
+            UserProblem::ClusterUnavailable => {
+                ("ClusterUnavailable", format!("{cluster} is unavailable; changes are applied when it recovers"))
+            }
+            UserProblem::SecretConflict(secret) => (
+                "SecretConflict",
+                format!(
+                    "Secret {secret} does not belong to this user; delete it, or recreate the user with another spec.secretName"
+                ),
+            ),
+            UserProblem::Failed(message) => ("ReconcileFailed", message.clone()),
+        }
+    }
+}
+
+/// `is_enforced` is whether the cluster has authentication enabled.
+pub fn user_status(
+    resource: &ConsistentUser,
+    outcome: &Result<(ValidatedUser, CredentialRecord), UserProblem>,
+    is_enforced: bool,
+    now_ms: u64,
+) -> ConsistentUserStatus {
+    let cluster = &resource.spec.cluster_name;
+    let mut status = resource.status.clone().unwrap_or_default();
+    if let Ok((user, record)) = outcome {
+        let retired_ms = record.retired.iter().map(|old| old.since_ms).max();
+        status.secret_name = Some(user.secret_name.clone());
+        status.username = Some(record.login.clone());
+        status.last_rotation_time = Some(units::rfc3339(record.created_ms));
+        status.previous_valid_until = retired_ms.map(|ms| units::rfc3339(ms.saturating_add(user.grace_ms)));
+    }
+    let (reason, message) = match outcome {
+        Ok(_) if is_enforced => ("Reconciled", "the credentials and permissions are applied".to_owned()),
+        Ok(_) => (
+            "AuthenticationDisabled",
+            format!("every client has full access until spec.authentication.enabled of {cluster} is true"),
+        ),
+        Err(problem) => problem.describe(cluster),
+    };
+    let ready = if outcome.is_ok() { ConditionStatus::True } else { ConditionStatus::False };
+    let unchanged = status.conditions.iter().find(|before| before.kind == "Ready" && before.status == ready);
+    let since = unchanged.map_or_else(|| units::rfc3339(now_ms), |before| before.last_transition_time.clone());
+    status.observed_generation = resource.metadata.generation;
+    status.conditions = vec![Condition {
+        kind: "Ready".to_owned(),
+        status: ready,
+        observed_generation: resource.metadata.generation,
+        last_transition_time: since,
+        reason: reason.to_owned(),
+        message,
+    }];
+    status
+}

@@ -1,0 +1,172 @@
+//! Decisions about ConsistentUsers.
+
+#![allow(clippy::unwrap_used, reason = "a broken fixture is a failed test")]
+
+use std::collections::BTreeSet;
+
+use quorate_api::user::LoginMethod::{Certificate, Password};
+use quorate_api::user::{ConsistentUser, DeclaredAccess};
+use quorate_plan::users::CatalogChange::{
+    self, AddLogin, AddRole, DeleteLogin, DeleteRole, Forbid, GrantRole, Permit, RevokeRole,
+};
+use quorate_plan::users::{
+    CredentialRecord, RotationCause, UserCatalog, UserProblem, ValidatedUser, login_name, user_of,
+};
+use serde_json::{Value, json};
+
+fn validate(mut spec: Value) -> Result<ValidatedUser, UserProblem> {
+    spec["clusterName"] = json!("orders");
+    ValidatedUser::of(&ConsistentUser::new("shop", serde_json::from_value(spec).unwrap()))
+}
+
+fn user(spec: Value) -> ValidatedUser {
+    validate(spec).unwrap()
+}
+
+fn login(nonce: u32) -> String {
+    login_name("shop", nonce)
+}
+
+fn applied(catalog: &UserCatalog, changes: &[CatalogChange]) -> UserCatalog {
+    let mut after = catalog.clone();
+    let UserCatalog { logins, roles, .. } = &mut after;
+    for change in changes.iter().cloned() {
+        match change {
+            AddRole(role) => assert!(roles.insert(role, [].into()).is_none()),
+            DeleteRole(role) => assert!(roles.remove(&role).is_some()),
+            Permit { role, range, access } => drop(roles.get_mut(&role).unwrap().insert(range, access)),
+            Forbid { role, range } => assert!(roles.get_mut(&role).unwrap().remove(&range).is_some()),
+            AddLogin(login) => assert!(logins.insert(login, [].into()).is_none()),
+            DeleteLogin(login) => assert!(logins.remove(&login).is_some()),
+            GrantRole { login, role } => assert!(logins.get_mut(&login).unwrap().insert(role)),
+            RevokeRole { login, role } => assert!(logins.get_mut(&login).unwrap().remove(&role)),
+        }
+    }
+    after
+}
+
+fn creation(catalog: &UserCatalog, user: &ValidatedUser) -> Vec<CatalogChange> {
+    [catalog.authorize(user), catalog.admit(user, &login(1))].concat()
+}
+
+fn created(user: &ValidatedUser) -> UserCatalog {
+    let empty = UserCatalog::default();
+    applied(&empty, &creation(&empty, user))
+}
+
+#[test]
+fn an_interrupted_creation_is_completed_or_removed() {
+    let shop = user(json!({"superuser": true, "permissions": [{"prefix": "a/", "access": "Read"}]}));
+    let empty = UserCatalog::default();
+    let changes = creation(&empty, &shop);
+    for done in 0..=changes.len() {
+        let partial = applied(&empty, &changes[..done]);
+        assert_eq!(creation(&partial, &shop), changes[done..]);
+        assert_eq!(applied(&partial, &partial.prune(&BTreeSet::new()).0), empty);
+    }
+}
+
+#[test]
+fn permissions_become_ranges_and_add_up() {
+    let shop = user(json!({"permissions": [
+        {"prefix": "", "access": "Read"}, {"key": "é", "access": "Write"},
+        {"prefix": "é", "access": "Read"}, {"prefix": "é", "access": "Write"},
+    ]}));
+    let expected =
+        [("\0", "\0", DeclaredAccess::Read), ("é", "", DeclaredAccess::Write), ("é", "ê", DeclaredAccess::ReadWrite)];
+    assert_eq!(shop.grants, expected.map(|(key, end, access)| ((key.into(), end.into()), access)).into());
+}
+
+#[test]
+fn an_edit_never_interrupts_access_that_stays() {
+    let before = created(&user(
+        json!({"superuser": true, "permissions": [{"prefix": "a", "access": "Write"}, {"key": "z", "access": "Read"}]}),
+    ));
+    let edited = user(json!({"permissions": [{"prefix": "a", "access": "Read"}, {"prefix": "ab", "access": "Write"}]}));
+    let changes = before.authorize(&edited);
+    for done in 0..=changes.len() {
+        let grants = &applied(&before, &changes[..done]).roles["k8s_shop"];
+        assert!(grants.values().any(|access| *access != DeclaredAccess::Read), "ab is not writable: {grants:?}");
+    }
+    assert_eq!(applied(&before, &changes), created(&edited));
+}
+
+#[test]
+fn a_rebuilt_namespace_keeps_users_until_their_resources_return() {
+    let shop = user(json!({}));
+    let restored = UserCatalog { namespace_uid: "rebuilt".to_owned(), ..created(&shop) };
+    assert_eq!(restored.prune(&BTreeSet::new()), (vec![], vec![login(1)]));
+    let record = CredentialRecord::first(&shop, (login(2), Password), &restored, None, 0);
+    assert_eq!(restored.retire(&shop, &record), [], "the old login has a grace period");
+    let adopted = applied(&restored, &restored.authorize(&shop));
+    assert!(adopted.prune(&BTreeSet::new()).0.contains(&DeleteLogin(login(1))));
+}
+
+#[test]
+fn a_lost_secret_has_a_grace_period_and_a_recreated_resource_has_none() {
+    let shop = user(json!({}));
+    let catalog = created(&shop);
+    let revoked = |published: Option<&str>| {
+        catalog.retire(&shop, &CredentialRecord::first(&shop, (login(2), Password), &catalog, published, 0))
+    };
+    assert_eq!(revoked(Some(&login(1))), []);
+    assert_eq!(revoked(None), [DeleteLogin(login(1))]);
+}
+
+#[test]
+fn overlapping_rotations_each_keep_their_grace_period() {
+    let mut shop = user(json!({"rotation": {"interval": "1h", "gracePeriod": "1s"}}));
+    let record = CredentialRecord::first(&shop, (login(1), Password), &UserCatalog::default(), None, 0);
+    assert_eq!(record.rotation_due(&shop, Password, true, 3_599_999), None);
+    assert_eq!(record.rotation_due(&shop, Password, true, 3_600_000), Some(RotationCause::Scheduled));
+    assert_eq!(record.rotation_due(&shop, Password, false, 0), Some(RotationCause::PasswordEdited));
+    assert_eq!(record.rotation_due(&shop, Certificate, true, 0), Some(RotationCause::MethodChanged));
+    shop.rotate = Some("1".to_owned());
+    assert_eq!(record.rotation_due(&shop, Password, true, 0), Some(RotationCause::Requested));
+    let mut record = record.rotated(&shop, (login(2), Password), 100).rotated(&shop, (login(3), Password), 200);
+    assert_eq!(record.rotation_due(&shop, Password, true, 200), None);
+    shop.rotate = None;
+    assert_eq!(record.rotation_due(&shop, Password, true, 200), None);
+    for (now_ms, valid) in [(0, 2), (1_099, 2), (1_100, 1), (1_200, 0)] {
+        record.expire(&shop, now_ms);
+        assert_eq!(record.retired.len(), valid, "at {now_ms}");
+    }
+}
+
+#[test]
+fn other_users_and_roles_are_not_managed() {
+    for name in ["root", "client", "shop", "k8s", "shop@payer"] {
+        assert!(user_of(name).is_none() && !UserCatalog::is_managed_role(name), "{name}");
+    }
+    assert_eq!(user_of("k8s_api_server"), None);
+    assert!(login_name(&"a".repeat(50), u32::MAX).len() <= 64, "the limit of a common name");
+}
+
+#[test]
+fn participant_grants_follow_the_spec() {
+    let with = |catalog: &UserCatalog, participants: Value| {
+        let spec = serde_json::from_value(json!({"enabled": true, "participants": participants})).unwrap();
+        applied(catalog, &catalog.authorize_participants(&spec))
+    };
+    let grant = |user: Option<&str>, key| json!({"name": "payer", "user": user, "permissions": [{"key": key, "access": "Read"}]});
+    let before = created(&user(json!({})));
+    let granted = with(&before, json!([grant(None, "a"), grant(None, "b"), grant(Some("teller"), "c")]));
+    assert_eq!((granted.roles["*@payer"].len(), granted.roles["k8s_teller@payer"].len()), (2, 1));
+    assert_eq!(granted.prune(&["shop".to_owned()].into()).0, []);
+    assert_eq!(with(&granted, json!([])), before);
+}
+
+#[test]
+fn bad_specs_name_the_field() {
+    for (spec, field) in [
+        (json!({"secretName": "My Secret"}), "spec.secretName"),
+        (json!({"permissions": [{"access": "Read"}]}), "spec.permissions[0]"),
+        (json!({"rotation": {"interval": "5m"}}), "spec.rotation.interval"),
+        (json!({"rotation": {"gracePeriod": "soon"}}), "spec.rotation.gracePeriod"),
+        (json!({"secretMetadata": {"annotations": {"quorate.dev/credentials": ""}}}), "spec.secretMetadata"),
+    ] {
+        assert!(matches!(validate(spec), Err(UserProblem::InvalidSpec(text)) if text.contains(field)), "{field}");
+    }
+    assert!(user(json!({"method": "Certificate"})).choose_method(None, false).is_err());
+    assert_eq!(user(json!({})).choose_method(Some(Password), true), Ok(Password));
+}

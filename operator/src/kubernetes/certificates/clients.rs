@@ -1,0 +1,120 @@
+//! The connection entries of Secrets for clients: `endpoints`, `ca.crt`, `tls.crt` and `tls.key`.
+
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::Secret;
+use kube::{Api, Client};
+use quorate_api::names;
+use quorate_plan::{CertificateSource, ClusterIdentity, ValidatedCluster};
+use rcgen::{KeyPair, PublicKeyData};
+
+use super::contents::{CA, ISSUER, LEAF, SecretData, bundle, certificate, crt, ders, is_by, key};
+use super::issuer::CertificateIssuer;
+use super::{CertificateFault, Lifetimes, now_seconds};
+use crate::kubernetes::objects::{self, CLIENT_PORT};
+use crate::kubernetes::request::timed;
+
+pub(super) const ENDPOINTS: &str = "endpoints";
+
+/// The client Service, whose address outlives the members.
+pub(super) fn endpoints(identity: &ClusterIdentity, uses_tls: bool) -> ByteString {
+    let host = objects::host(identity, &names::client_service(&identity.name));
+    ByteString(format!("{}://{host}:{CLIENT_PORT}", if uses_tls { "https" } else { "http" }).into_bytes())
+}
+
+pub(in crate::kubernetes) struct ConnectionEntries<'a> {
+    issuer: CertificateIssuer<'a>,
+    /// The entries that are the same for all users.
+    shared: SecretData,
+    /// The CA, if the operator issues client certificates.
+    authority: Option<SecretData>,
+}
+
+impl<'a> ConnectionEntries<'a> {
+    pub async fn read(
+        client: &Client,
+        cluster: &'a ValidatedCluster,
+        uses_tls: bool,
+        lifetimes: Lifetimes,
+    ) -> Result<Self, CertificateFault> {
+        let identity = &cluster.identity;
+        let api = Api::<Secret>::namespaced(client.clone(), &identity.namespace);
+        let read = async |name: String| match timed(api.get(&name)).await {
+            Ok(secret) => Ok(secret.data.unwrap_or_default()),
+            Err(error) => Err(format!("cannot read Secret {name}: {error}")),
+        };
+        let mut shared = SecretData::from([(ENDPOINTS.to_owned(), endpoints(identity, uses_tls))]);
+        let mut authority = None;
+        match &cluster.tls.client.source {
+            _ if !uses_tls => {}
+            CertificateSource::Operator => {
+                let data = read(names::authority_secret(&identity.name)).await?;
+                shared.insert(CA.to_owned(), ByteString(bundle(&data)));
+                authority = Some(data);
+            }
+            CertificateSource::CertManager(_) => {
+                let mut data = read(names::client_secret(&identity.name)).await?;
+                shared.extend([CA, &crt(LEAF), &key(LEAF)].into_iter().filter_map(|entry| data.remove_entry(entry)));
+            }
+            // The key in this Secret is the members' own.
+            CertificateSource::Secret(name) => shared.extend(read(name.clone()).await?.remove_entry(CA)),
+        }
+        Ok(ConnectionEntries { issuer: CertificateIssuer { cluster, lifetimes }, shared, authority })
+    }
+
+    pub fn can_issue(&self) -> bool {
+        self.authority.is_some()
+    }
+
+    /// Brings the entries up to date. A certificate is kept until it is due for renewal.
+    pub fn update(&self, data: &mut SecretData, login: &str) -> Result<(), CertificateFault> {
+        match &self.authority {
+            Some(authority) if is_current(data, login, authority) == Some(true) => {}
+            Some(authority) => data.extend(self.issuer.for_login(login, authority)?),
+            None => data.retain(|entry, _| ![CA, &crt(LEAF), &key(LEAF)].contains(&entry.as_str())),
+        }
+        data.extend(self.shared.clone());
+        Ok(())
+    }
+}
+
+/// `None` if an entry is missing or malformed.
+fn is_current(data: &SecretData, login: &str, authority: &SecretData) -> Option<bool> {
+    let (pem, issuer) = (data.get(&crt(LEAF))?, authority.get(&crt(ISSUER))?);
+    let pair = KeyPair::from_pem(std::str::from_utf8(&data.get(&key(LEAF))?.0).ok()?).ok()?;
+    let der = ders(&pem.0).into_iter().next()?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(&der).ok()?;
+    let is_for_login = leaf.subject().iter_common_name().next()?.as_str().ok()? == login;
+    let is_due = certificate(pem)?.needs_renewal(&certificate(issuer)?, now_seconds());
+    Some(is_for_login && !is_due && is_by(pem, issuer) && leaf.public_key().raw == pair.subject_public_key_info())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubernetes::testing::cluster;
+
+    #[test]
+    fn a_certificate_is_replaced_only_for_a_reason() {
+        let cluster = cluster();
+        let with_new_authority = |leaf| {
+            let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf, authority: 9_000 } };
+            let mut authority = SecretData::new();
+            issuer.put_authority(&mut authority, ISSUER).unwrap();
+            ConnectionEntries { issuer, shared: SecretData::new(), authority: Some(authority) }
+        };
+        let changes = |entries: &ConnectionEntries<'_>, data: &mut SecretData, login| {
+            let before = data.clone();
+            entries.update(data, login).unwrap();
+            *data != before
+        };
+        let (entries, mut data) = (with_new_authority(3_000), SecretData::new());
+        assert!(changes(&entries, &mut data, "a") && !changes(&entries, &mut data, "a"));
+        let old_key = data[&key(LEAF)].clone();
+        assert!(changes(&entries, &mut data, "b"), "another login");
+        data.insert(key(LEAF), old_key);
+        assert!(changes(&entries, &mut data, "b"), "the key does not match");
+        let expiring = with_new_authority(0);
+        assert!(changes(&expiring, &mut data, "b"), "another CA");
+        assert!(changes(&expiring, &mut data, "b"), "renewal");
+    }
+}

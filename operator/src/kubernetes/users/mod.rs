@@ -1,0 +1,149 @@
+//! The controller of ConsistentUsers. It reconciles all users of a cluster together, apart from the cluster's own loop.
+//!
+//! There is no finalizer. A login without a resource is revoked whenever it is found, which also covers one that a restore brought back.
+
+mod publish;
+mod reconcile;
+mod secret;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use kube::{Client, ResourceExt};
+use quorate_api::user::ConsistentUser;
+use quorate_plan::users::UserProblem;
+use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster, supports_authentication};
+
+use super::cache;
+use super::certificates::Lifetimes;
+use crate::args::RunArgs;
+use crate::auth::AuthAdministrator;
+use crate::members::MemberClients;
+use crate::platform::{AdminTls, ObservedCluster};
+
+const TICK: Duration = Duration::from_secs(1);
+/// Secrets are not watched, so they are read at this interval. Failures are retried at the same interval.
+const RESYNC: Duration = Duration::from_secs(15);
+
+/// What the cluster's loop last observed. Any change triggers a reconciliation.
+#[derive(Debug, Clone)]
+struct UserTarget {
+    cluster: ValidatedCluster,
+    uses_tls: bool,
+    authentication: Result<AuthenticationReport, UserProblem>,
+    /// Rises with every restore.
+    incarnation: u64,
+    admin: Option<(String, Option<AdminTls>)>,
+}
+
+/// The clusters that this operator manages.
+#[derive(Debug, Default)]
+pub(super) struct UserTargets {
+    clusters: Mutex<BTreeMap<ClusterKey, Arc<UserTarget>>>,
+    changed: Mutex<BTreeSet<ClusterKey>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().expect("the lock is not poisoned")
+}
+
+impl UserTargets {
+    pub fn note(&self, intent: &Intent, seen: &ObservedCluster) {
+        let observed = &seen.observation;
+        let cluster = match intent {
+            // Defaults, such as the TLS mode, depend on a complete observation.
+            _ if !observed.unread.is_empty() => return,
+            Intent::Run(cluster) => cluster,
+            Intent::Refused(RefusedSpec { certified: Some(cluster), .. }) => cluster,
+            Intent::Refused(_) | Intent::Delete(_) => return self.forget(&intent.identity().uid),
+        };
+        let cluster = cluster.clone().with_defaults(observed);
+        let key = ClusterKey { namespace: cluster.identity.namespace.clone(), name: cluster.identity.name.clone() };
+        let leader = quorate_plan::view::ClusterView::new(observed).leader.map(|leader| leader.report);
+        let url = leader.and_then(|report| seen.admin_urls.get(&report.record));
+        let target = Arc::new(UserTarget {
+            uses_tls: cluster.tls.serves_clients(observed),
+            cluster,
+            authentication: match leader {
+                Some(report) if !supports_authentication(&report.cluster_version) => Err(UserProblem::ClusterTooOld),
+                _ => leader.and(observed.authentication).ok_or(UserProblem::ClusterUnavailable),
+            },
+            incarnation: leader.map_or(0, |report| report.incarnation),
+            admin: url.map(|url| (url.clone(), seen.admin_tls.get(url).cloned())),
+        });
+        let version =
+            |t: &UserTarget| (t.cluster.identity.clone(), t.uses_tls, t.authentication.clone(), t.incarnation);
+        let before = locked(&self.clusters).insert(key.clone(), target.clone());
+        if before.as_deref().map(version) != Some(version(&target)) {
+            locked(&self.changed).insert(key);
+        }
+    }
+
+    pub fn forget(&self, uid: &str) {
+        locked(&self.clusters).retain(|_, target| target.cluster.identity.uid != uid);
+    }
+}
+
+struct UserController {
+    client: Client,
+    lifetimes: Lifetimes,
+    members: MemberClients,
+    /// The inherited logins that were reported, with the UID of their cluster.
+    warned: Mutex<BTreeSet<(String, String)>>,
+}
+
+impl UserController {
+    fn administrator(&self, target: &UserTarget) -> Result<AuthAdministrator, UserProblem> {
+        target.authentication.clone()?;
+        let (url, tls) = target.admin.as_ref().ok_or(UserProblem::ClusterUnavailable)?;
+        let channel = self.members.channel(url, tls.as_ref());
+        channel.map(AuthAdministrator::new).map_err(|error| UserProblem::Failed(error.to_string()))
+    }
+}
+
+/// Never returns.
+pub(super) async fn run(client: Client, args: &RunArgs, lifetimes: Lifetimes, targets: &UserTargets) {
+    let (users, mut touched) = cache::custom::<ConsistentUser>(&client, args);
+    let controller = &UserController { client, lifetimes, members: MemberClients::default(), warned: Mutex::default() };
+    let mut due = BTreeMap::<ClusterKey, Instant>::new();
+    let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut tick = tokio::time::interval(TICK);
+    let cluster_of = |user: &ConsistentUser| ClusterKey {
+        namespace: user.namespace().unwrap_or_default(),
+        name: user.spec.cluster_name.clone(),
+    };
+    loop {
+        tokio::select! {
+            _ = tick.tick() => {}
+            Some(Ok(user)) = touched.next() => drop(locked(&targets.changed).insert(cluster_of(&user))),
+            Some((key, needs_resync)) = running.next() => {
+                busy.remove(&key);
+                if needs_resync {
+                    due.entry(key).or_insert(Instant::now() + RESYNC);
+                }
+            }
+        }
+        let now = Instant::now();
+        for key in std::mem::take(&mut *locked(&targets.changed)) {
+            due.entry(key).and_modify(|at| *at = now.min(*at)).or_insert(now);
+        }
+        while running.len() < usize::from(args.concurrency).max(1) {
+            let waiting = due.iter().filter(|(key, at)| **at <= now && !busy.contains(*key));
+            let Some(key) = waiting.min_by_key(|(_, at)| **at).map(|(key, _)| key.clone()) else { break };
+            due.remove(&key);
+            busy.insert(key.clone());
+            let target = locked(&targets.clusters).get(&key).cloned();
+            let has_users = users.find(|user| cluster_of(user) == key).is_some();
+            running.push(async move {
+                let result = controller.reconcile(&key, target.as_deref(), has_users).await;
+                if let Err(problem) = &result {
+                    tracing::warn!(cluster = %key, "cannot reconcile users: {problem:?}");
+                }
+                (key, has_users || result.is_err())
+            });
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! One pass over the users of a cluster.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::ListParams;
+use kube::core::DeserializeGuard;
+use kube::runtime::events::EventType;
+use kube::{Api, Resource, ResourceExt};
+use quorate_api::ConsistentCluster;
+use quorate_api::user::ConsistentUser;
+use quorate_plan::ClusterKey;
+use quorate_plan::users::{
+    CatalogChange, CredentialRecord, RotationCause, UserCatalog, UserProblem, ValidatedUser, login_name,
+};
+
+use super::publish::cluster_reference;
+use super::secret::{UserSecret, random};
+use super::{UserController, UserTarget};
+use crate::auth::AuthAdministrator;
+use crate::clock;
+use crate::kubernetes::certificates::ConnectionEntries;
+use crate::kubernetes::request::timed;
+
+/// A reachable cluster, and its catalog at the start of the pass.
+struct CatalogSession {
+    administrator: AuthAdministrator,
+    catalog: UserCatalog,
+}
+
+impl CatalogSession {
+    async fn apply(&self, changes: Vec<CatalogChange>, password: Option<&str>) -> Result<(), UserProblem> {
+        for change in changes {
+            self.administrator.change(change, password).await.map_err(|status| member_failure(&status))?;
+        }
+        Ok(())
+    }
+}
+
+fn member_failure(status: &tonic::Status) -> UserProblem {
+    UserProblem::Failed(format!("a request to the cluster failed: {}", status.message()))
+}
+
+pub(super) fn api_failure(action: &str, error: &kube::Error) -> UserProblem {
+    match error {
+        kube::Error::Api(status) => UserProblem::Failed(format!("cannot {action}: {}", status.message)),
+        other => UserProblem::Failed(format!("cannot {action}: {other}")),
+    }
+}
+
+impl UserController {
+    pub async fn reconcile(
+        &self,
+        key: &ClusterKey,
+        target: Option<&UserTarget>,
+        has_users: bool,
+    ) -> Result<(), UserProblem> {
+        let Some(target) = target else { return self.report_missing_cluster(key).await };
+        if !has_users && target.authentication.is_err() {
+            return Ok(());
+        }
+        // The catalog is read first, so that the resource of each of its logins is in the list unless it was deleted.
+        let session = self.open(target).await;
+        let (users, declared) = self.list(key).await?;
+        let maintained = match &session {
+            Ok(session) => self.maintain(target, session, declared.as_ref()).await,
+            // The cluster's recovery triggers another pass.
+            Err(_) if target.authentication.is_err() => Ok(()),
+            Err(problem) => Err(problem.clone()),
+        };
+        if users.is_empty() {
+            return maintained;
+        }
+        let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
+        let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
+        for user in &users {
+            let outcome = self.reconcile_user(user, &session, &entries).await;
+            self.write_status(user, &outcome, is_enforced).await;
+        }
+        maintained
+    }
+
+    /// A cluster that exists but has no target is not observed yet, or belongs to another operator.
+    async fn report_missing_cluster(&self, key: &ClusterKey) -> Result<(), UserProblem> {
+        let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &key.namespace);
+        let found = timed(api.get_metadata_opt(&key.name)).await.map_err(|e| api_failure("read the cluster", &e))?;
+        if found.is_none_or(|cluster| cluster.metadata.deletion_timestamp.is_some()) {
+            for user in self.list(key).await?.0 {
+                self.write_status(&user, &Err(UserProblem::ClusterNotFound), false).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn open(&self, target: &UserTarget) -> Result<CatalogSession, UserProblem> {
+        let administrator = self.administrator(target)?;
+        let api = Api::<Namespace>::all(self.client.clone());
+        let namespace = timed(api.get_metadata(&target.cluster.identity.namespace)).await;
+        let uid = namespace.map_err(|e| api_failure("read the namespace", &e))?.uid().unwrap_or_default();
+        let catalog = administrator.catalog(uid).await.map_err(|status| member_failure(&status))?;
+        Ok(CatalogSession { administrator, catalog })
+    }
+
+    /// The cluster's users, and the names that must not be revoked. Those are unknown without the CRD or the permission to list it.
+    async fn list(&self, key: &ClusterKey) -> Result<(Vec<ConsistentUser>, Option<BTreeSet<String>>), UserProblem> {
+        let api = Api::<DeserializeGuard<ConsistentUser>>::namespaced(self.client.clone(), &key.namespace);
+        let mut found = match timed(api.list(&ListParams::default())).await {
+            Ok(list) => list.items,
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok((Vec::new(), None)),
+            Err(error) => return Err(api_failure("list ConsistentUsers", &error)),
+        };
+        found.retain(|user| {
+            user.meta().deletion_timestamp.is_none()
+                && !user.0.as_ref().is_ok_and(|user| user.spec.cluster_name != key.name)
+        });
+        let declared = found.iter().map(ResourceExt::name_any).collect();
+        Ok((found.into_iter().filter_map(|user| user.0.ok()).collect(), Some(declared)))
+    }
+
+    /// Revokes deleted users and applies the grants to other clusters.
+    async fn maintain(
+        &self,
+        target: &UserTarget,
+        session: &CatalogSession,
+        declared: Option<&BTreeSet<String>>,
+    ) -> Result<(), UserProblem> {
+        let cluster = cluster_reference(&target.cluster.identity);
+        let (changes, inherited) = declared.map(|declared| session.catalog.prune(declared)).unwrap_or_default();
+        session.apply(changes.clone(), None).await?;
+        for change in changes {
+            if let CatalogChange::DeleteLogin(login) = change {
+                let note = format!("{login} is revoked because its ConsistentUser no longer exists");
+                self.event(&cluster, EventType::Normal, "UserRevoked", note).await;
+            }
+        }
+        self.warn_of_inherited(&cluster, inherited).await;
+        match target.cluster.authentication.as_ref().filter(|_| !target.cluster.paused) {
+            Some(spec) => session.apply(session.catalog.authorize_participants(spec), None).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The order keeps the Secret valid wherever the pass is interrupted: add the login, write the Secret, delete old logins.
+    async fn reconcile_user(
+        &self,
+        resource: &ConsistentUser,
+        session: &Result<CatalogSession, UserProblem>,
+        entries: &Result<ConnectionEntries<'_>, String>,
+    ) -> Result<(ValidatedUser, CredentialRecord), UserProblem> {
+        let user = ValidatedUser::of(resource)?;
+        if let Ok(session) = session {
+            session.apply(session.catalog.authorize(&user), None).await?;
+        }
+        let entries = entries.as_ref().map_err(|fault| UserProblem::Failed(fault.clone()))?;
+        let (mut secret, stored) = UserSecret::read(&self.client, resource, &user).await?;
+        let method = user.choose_method(stored.as_ref().map(|record| record.method), entries.can_issue())?;
+        let session = match session {
+            Ok(session) => session,
+            Err(problem) => {
+                // Certificates also expire while the cluster is down or scaled to zero.
+                if let Some(record) = &stored {
+                    secret.render(resource, record, entries)?;
+                    secret.write().await?;
+                }
+                return Err(problem.clone());
+            }
+        };
+        let now_ms = clock::now_ms();
+        let fresh = (login_name(&user.name, u32::from_le_bytes(random()?)), method);
+        let (mut record, cause) = if let Some(record) = stored {
+            match record.rotation_due(&user, method, secret.password().is_some(), now_ms) {
+                None => (record, None),
+                cause => (record.rotated(&user, fresh, now_ms), cause),
+            }
+        } else {
+            let published = resource.status.as_ref().and_then(|status| status.username.as_deref());
+            (
+                CredentialRecord::first(&user, fresh, &session.catalog, published, now_ms),
+                Some(RotationCause::SecretMissing),
+            )
+        };
+        record.expire(&user, now_ms);
+        secret.render(resource, &record, entries)?;
+        if cause.is_some() {
+            secret.reset_password(method)?;
+            // A Secret that is always refused, for example by a quota, would otherwise leave a login behind on every pass.
+            secret.dry_run().await?;
+        }
+        session.apply(session.catalog.admit(&user, &record.login), secret.password()).await?;
+        secret.write().await?;
+        if let Some(cause) = cause {
+            let note = format!("Secret {} now holds the credentials of {} ({cause:?})", user.secret_name, record.login);
+            self.event(&resource.object_ref(&()), EventType::Normal, "CredentialsIssued", note).await;
+        }
+        session.apply(session.catalog.retire(&user, &record), None).await?;
+        Ok((user, record))
+    }
+}
