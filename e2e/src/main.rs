@@ -4,6 +4,7 @@
 //! KUBECONFIG. A linearizable writer runs under every scenario and accounts for each acknowledged write.
 
 mod acks;
+mod application;
 mod bench;
 mod chaos;
 mod hosted;
@@ -36,6 +37,8 @@ enum Command {
     Kubernetes(kubernetes::KubernetesArgs),
     /// Writes until told to stop, recording each acknowledgement with fsync; then reads everything back
     Writer(writer::WriterArgs),
+    /// Uses the client library with a mounted Secret, and reports every error
+    Application(application::ApplicationArgs),
     /// Reads back what a running writer was acknowledged so far
     Check(writer::CheckArgs),
     /// Tells a running writer to stop
@@ -75,6 +78,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Monitoring(args) => monitoring::run(args).await,
         Command::Kubernetes(args) => kubernetes::run(args).await,
         Command::Writer(args) => writer::run(args).await,
+        Command::Application(args) => application::run(args).await,
         Command::Check(args) => writer::check_now(args).await,
         Command::StopWriter { stop_file } => Ok(std::fs::write(stop_file, b"stop")?),
         Command::Transfers(args) => transfers::run(args).await,

@@ -213,7 +213,8 @@ Examples:
   kubectl quorate etcdctl orders -- get --prefix shop/
   kubectl quorate etcdctl orders                  keep the port-forwards open, and print the settings for other programs
 
-You need the permissions get on the Secret CLUSTER-client-tls, and get and create on pods/portforward. The certificate is kept in a directory
+You need the permissions get on the Secret CLUSTER-client-tls (with authentication,
+CLUSTER-admin-tls), and get and create on pods/portforward. The certificate is kept in a directory
 that only you can read while the command runs. If ETCDCTL_CERT is set, that certificate is used instead.")]
     Etcdctl {
         cluster: String,
@@ -232,8 +233,8 @@ Examples:
   kubectl quorate backup orders --member orders-b7xk2 --consistency eventual      what it has, once it has lost the others
 
 Clients write on meanwhile. The file is a snapshot of etcd, which etcdutl reads too. It holds every key and value for whoever can read it. For
-backups every night see examples/backup.yaml. You need the permissions get on the Secret CLUSTER-client-tls, and get and create on
-pods/portforward.")]
+backups every night see examples/backup.yaml. You need the permissions get on the Secret CLUSTER-client-tls (with authentication,
+CLUSTER-admin-tls), and get and create on pods/portforward.")]
     Backup {
         cluster: String,
         /// The file to write [default: CLUSTER-TIME.db]

@@ -1,10 +1,11 @@
 //! Behavior that depends on details of the real scheduler and API server.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::common::{all_claims, beside, edit, object, ready_reason, up};
+use super::common::{all_claims, beside, edit, follower, object, ready_reason, up};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
+use crate::kubernetes::{api, audit};
 use crate::poll;
 
 async fn delete(cluster: &Cluster, name: &str) -> Result<String> {
@@ -65,6 +66,28 @@ pub async fn volume_on_lost_node(cluster: &Cluster) -> Result<String> {
     .await?;
     delete(cluster, name).await?;
     cluster.kubectl(&["delete", "pv", name], None).await?;
+    Ok(String::new())
+}
+
+/// The operator's eviction, as the API server decoded it, is replayed against the pod's successor of the same name.
+pub async fn stale_eviction(cluster: &Cluster) -> Result<String> {
+    let log = cluster.args.audit_log.as_deref().context("needs --audit-log")?;
+    let from = std::fs::metadata(log)?.len();
+    let member = text(&follower(cluster).await?, "/metadata/name");
+    cluster.plugin(&["restart", NAME, &member]).await?;
+    let requests = audit::read(log, from, &[&format!("{member}-0/eviction")])?;
+    let mut eviction = requests.into_iter().find(|request| request.succeeded()).context("nothing was evicted")?.body;
+    ensure!(eviction.is_object(), "the audit policy hides the bodies of evictions");
+    let path = format!("/api/v1/namespaces/{}/pods/{member}-0/eviction?dryRun=All", cluster.args.namespace);
+    // The disruption budget refuses first, until it has counted the new pod.
+    poll::until("a conflict", LIMIT, POLL, async || {
+        let answer = cluster.api.post(&path, &eviction).await;
+        ensure!(answer.as_ref().is_err_and(|error| api::is_code(error, 409)), "{answer:?}");
+        Ok(())
+    })
+    .await?;
+    eviction["deleteOptions"].take();
+    cluster.api.post(&path, &eviction).await.context("only the precondition should protect the pod")?;
     Ok(String::new())
 }
 

@@ -24,6 +24,7 @@ mod service_levels;
 mod status_accuracy;
 mod tls;
 mod transactions;
+mod users;
 
 use std::pin::Pin;
 
@@ -95,6 +96,10 @@ pub const TABLE: &[Scenario] = &[
     required("record_lost_by_hand_comes_back_with_its_member", |c| Box::pin(manual_requests::record_orphaned(c))),
     required("damaged_secret_is_made_anew", |c| Box::pin(tls::damaged(c))),
     required("cert_manager_issues_what_members_use", |c| Box::pin(tls::cert_manager(c))),
+    by_plugin(required("users_are_enforced_rotated_revoked_and_restored", |c| Box::pin(users::lifecycle(c)))),
+    more("users_survive_mishaps_with_their_secrets", |c| Box::pin(users::secret_mishaps(c))),
+    blind(more("users_converge_after_drift_and_outages", |c| Box::pin(users::convergence(c)))),
+    by_plugin(more("users_run_transactions_across_clusters", |c| Box::pin(users::transactions(c)))),
     required("keys_are_told_nowhere", |c| Box::pin(tls::told_nowhere(c))),
     by_plugin(required("drill_quorum_lost", |c| Box::pin(recovery::quorum_lost(c, "minority", 0)))),
     Scenario {
@@ -113,6 +118,7 @@ pub const TABLE: &[Scenario] = &[
     by_plugin(more("real_scheduler_replaces_without_a_spare_node", |c| Box::pin(conformance::no_spare_node(c)))),
     more("real_scheduler_reports_a_volume_on_a_lost_node", |c| Box::pin(conformance::volume_on_lost_node(c))),
     more("real_api_storage_class_and_size_are_corrected", |c| Box::pin(conformance::storage_corrected(c))),
+    by_plugin(on_nodes("real_api_refuses_a_stale_eviction", |c| Box::pin(conformance::stale_eviction(c)))),
     more("real_api_drift_is_repaired", |c| Box::pin(conformance::drift(c))),
     more("real_api_refusal_spares_the_leader_service", |c| Box::pin(conformance::leader_service(c))),
     more("real_api_accepts_standard_forms", |c| Box::pin(conformance::standard_forms(c))),

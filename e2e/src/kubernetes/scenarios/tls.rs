@@ -352,7 +352,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
 const CANARY: &str = "Q0FOQVJZLW5vYm9keS1tYXktcmVhZC10aGlzLWxpbmUtYW55d2hlcmU=";
 
 /// Lines of the keys in the Secrets of this namespace that are long enough to be found by accident nowhere.
-fn key_lines(secrets: &[Value]) -> Result<BTreeSet<String>> {
+pub(super) fn key_lines(secrets: &[Value]) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     for (name, data) in secrets.iter().flat_map(|s| s["data"].as_object().into_iter().flatten()) {
         if name.ends_with(".key") {
