@@ -53,10 +53,10 @@ const PROMTOOL: GoProgram =
 const ACTIONLINT: GoProgram =
     program("actionlint", "actionlint", "github.com/rhysd/actionlint/cmd/actionlint", "github.com/rhysd/actionlint");
 const KIND: GoProgram = program("kind", "kind", "sigs.k8s.io/kind", "sigs.k8s.io/kind");
-const COREDNS: GoProgram = program("coredns", "coredns", "github.com/coredns/coredns", "github.com/coredns/coredns");
+const COREDNS: GoProgram = program("coredns", "addons", "./coredns", "github.com/coredns/coredns");
 const LOCAL_PATH: GoProgram = program(
     "local-path-provisioner",
-    "local-path",
+    "addons",
     "github.com/rancher/local-path-provisioner",
     "github.com/rancher/local-path-provisioner",
 );

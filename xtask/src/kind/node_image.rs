@@ -106,7 +106,7 @@ fn local_name() -> Result<String> {
     let version = tools::kubernetes_version()?;
     // This file is the recipe: packages, masked units, names and what goes where.
     let mut inputs: Vec<Vec<u8>> = vec![include_str!("node_image.rs").into()];
-    for folder in ["node", "go/kubernetes", "go/etcd", "go/coredns", "go/local-path"] {
+    for folder in ["node", "go/kubernetes", "go/etcd", "go/addons"] {
         for path in files_below(&rig().join(folder))? {
             inputs.push(path.strip_prefix(rig()).unwrap_or(&path).display().to_string().into());
             inputs.push(fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?);
