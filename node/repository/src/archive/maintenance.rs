@@ -1,6 +1,6 @@
 //! The periodic work on a timeline: bases, copies of the registers, and retention.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use quorate_archive::{ArchiveName, ArchiveObjectKind, BaseManifest, BasePart};
@@ -95,20 +95,31 @@ impl TimelineWriter<'_> {
         let download = self.archiver.source.snapshot(self.folder.history).await?;
         let name = ArchiveName::base(self.timeline, &download.mark);
         let mut manifest = BaseManifest { mark: download.mark, parts: 0 };
-        if let Err(error) = self.store_parts(name, download, &mut manifest.parts).await {
-            // If this fails too, retention removes the parts.
+        let (taken, is_first) = (Some(Instant::now()), self.archiver.state().needs_base);
+        let stored = tokio::select! {
+            stored = self.store_parts(name, download, &mut manifest.parts) => stored.map(|()| true),
+            _ = self.pause(Duration::MAX), if !is_first => Ok(false),
+        };
+        // A later read of the log shows that the snapshot belongs to this timeline, and that segments lead up to it.
+        let is_usable = stored == Ok(true) && (self.ship_past(taken).await || is_first);
+        if !is_usable {
+            // If this fails, retention removes the parts.
             let _ = self.remove((0..manifest.parts).map(|number| name.part(number)).collect()).await;
-            return Err(error);
+            return stored.map(drop);
         }
-        // A base ahead of the segments would look like the start of a new window.
-        self.upload_now.notify_one();
-        let _ = self.shipped.subscribe().wait_for(|shipped| shipped.is_final || shipped.index >= name.index).await;
         self.folder.put(name, &manifest).await?;
         self.archiver.state().listing.names.insert(name);
         self.archiver.state().needs_base = false;
         self.update_lag();
         (self.archiver.log)(&format!("stored a base at revision {}", name.revision));
         Ok(())
+    }
+
+    /// Waits until a read that began after `instant` is uploaded. Returns false if the timeline ends first.
+    async fn ship_past(&self, instant: Option<Instant>) -> bool {
+        let mut shipped = self.shipped.subscribe();
+        let waited = shipped.wait_for(|shipped| shipped.is_final || shipped.read_at > instant).await;
+        waited.is_ok_and(|shipped| shipped.read_at > instant)
     }
 
     /// Each part is read back, because retention will remove older bases in favor of this one.

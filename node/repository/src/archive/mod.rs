@@ -1,6 +1,7 @@
 //! Moves the log archive between a cluster and a repository. [`quorate_archive`] defines its format and decisions.
 
 mod archiver;
+mod clock;
 mod cut;
 mod folder;
 mod maintenance;

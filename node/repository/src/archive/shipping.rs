@@ -30,7 +30,7 @@ pub(super) struct TimelineWriter<'a> {
     pub folder: ArchiveFolder,
     pub timeline: u64,
     pub shipped: watch::Sender<ShippedLog>,
-    pub upload_now: Notify,
+    upload_now: Notify,
     buffer: Mutex<UnshippedLog>,
     stopped: OnceLock<Instant>,
 }
@@ -96,6 +96,7 @@ impl TimelineWriter<'_> {
                 if failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
                     self.archiver.source.survey().await?;
                     surveyed = Instant::now();
+                    self.archiver.report(ArchiverActivity::Clock, self.archiver.source.clock.check());
                 }
                 self.read_once(patience(failures)).await
             };

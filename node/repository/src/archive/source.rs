@@ -21,6 +21,7 @@ use quorate_state::snapshot::{self, RunPosition};
 use tokio::time::timeout;
 use tonic::{Code, Status, Streaming};
 
+use super::clock::ClockGuard;
 use super::locked;
 use crate::error::FailureReason::{AccessDenied, ClusterUnavailable, InvalidConfiguration, LogGap, Unsupported};
 use crate::error::{RepositoryError, Result};
@@ -34,6 +35,7 @@ const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct ArchiveSource {
+    pub clock: ClockGuard,
     config: ClientConfig,
     connections: Mutex<BTreeMap<String, Connection>>,
     /// The members that answered the last survey. The leader is first, because it learns of commits first.
@@ -80,7 +82,12 @@ fn check_history(found: Option<LogHistory>, expected: HistoryId) -> Result<()> {
 
 impl ArchiveSource {
     pub fn new(config: ClientConfig) -> Arc<ArchiveSource> {
-        Arc::new(ArchiveSource { config, connections: Mutex::default(), responsive: Mutex::default() })
+        Arc::new(ArchiveSource {
+            clock: ClockGuard::default(),
+            config,
+            connections: Mutex::default(),
+            responsive: Mutex::default(),
+        })
     }
 
     /// Contacts all members, and returns the cluster's history and current position.
@@ -114,7 +121,8 @@ impl ArchiveSource {
                 .error(format!("{url} and {other} are different clusters: give the endpoints of one")));
         }
         *locked(&self.responsive) = answers.into_iter().map(|(_, url)| url).collect();
-        Ok((history, mark))
+        self.clock.observe(mark.complete_us);
+        Ok((history, ClockGuard::limit_mark(mark)))
     }
 
     /// The history, the current mark, and whether the member leads.
@@ -166,7 +174,8 @@ impl ArchiveSource {
             let reading = async {
                 let request = ReadLogRequest { history: wire(history), after: Some(after) };
                 let mut messages = within(patience, self.client(&url).await?.read_log(request)).await?.into_inner();
-                while let Some(message) = within(patience, messages.message()).await? {
+                while let Some(mut message) = within(patience, messages.message()).await? {
+                    message.marks.iter_mut().for_each(|mark| *mark = ClockGuard::limit_mark(*mark));
                     after = message.marks.last().copied().unwrap_or(after);
                     if receive(message)?.is_break() {
                         return Ok(ControlFlow::Break(()));
@@ -187,7 +196,11 @@ impl ArchiveSource {
         let mut messages = within(BULK_TIMEOUT, client.snapshot(ArchiveSnapshotRequest {})).await?.into_inner();
         let first = within(BULK_TIMEOUT, messages.message()).await?.ok_or_else(incomplete)?;
         check_history(first.history, history)?;
-        Ok(BaseDownload { mark: first.mark.ok_or_else(incomplete)?, messages, position: RunPosition::default() })
+        Ok(BaseDownload {
+            mark: first.mark.map(ClockGuard::limit_mark).ok_or_else(incomplete)?,
+            messages,
+            position: RunPosition::default(),
+        })
     }
 
     pub async fn registers(&self, history: HistoryId) -> Result<ReadRegistersResponse> {
@@ -195,6 +208,7 @@ impl ArchiveSource {
         let mut messages = within(BULK_TIMEOUT, client.read_registers(ReadRegistersRequest {})).await?.into_inner();
         let mut copy = within(BULK_TIMEOUT, messages.message()).await?.ok_or_else(incomplete)?;
         check_history(copy.history, history)?;
+        copy.time_us = ClockGuard::limit(copy.time_us);
         while let Some(message) = within(BULK_TIMEOUT, messages.message()).await? {
             copy.registers.extend(message.registers);
         }

@@ -21,6 +21,7 @@ pub(super) enum ArchiverActivity {
     Base,
     Registers,
     Retention,
+    Clock,
 }
 
 #[derive(Debug, Default)]
