@@ -1,6 +1,6 @@
 //! `backup archive`.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::Result;
@@ -28,6 +28,19 @@ pub struct ArchiveLogArgs {
     job: BackupJobArgs,
 }
 
+/// As for members, 0.0.0.0 includes IPv6. The IPv6 socket usually takes both families, so the second may fail to bind.
+async fn listen(address: SocketAddr) -> std::io::Result<Vec<TcpListener>> {
+    let mut listeners = Vec::new();
+    if address.ip() == Ipv4Addr::UNSPECIFIED {
+        listeners.extend(TcpListener::bind((Ipv6Addr::UNSPECIFIED, address.port())).await);
+    }
+    match TcpListener::bind(address).await {
+        Err(error) if listeners.is_empty() => return Err(error),
+        bound => listeners.extend(bound),
+    }
+    Ok(listeners)
+}
+
 impl ArchiveLogArgs {
     pub async fn run(&self, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
         // A signal cancels a job, but the archiver must upload its last segment first.
@@ -44,11 +57,13 @@ impl ArchiveLogArgs {
             let unusable = |error| {
                 InvalidConfiguration.error(format!("--listen-status {address}: {error}; choose another address"))
             };
-            let listener = TcpListener::bind(address).await.map_err(unusable)?;
+            let listeners = listen(address).await.map_err(unusable)?;
             let routes = Router::new()
                 .route("/status", get(async |archiver: State<Arc<Archiver>>| Json(archiver.status())))
                 .route("/metrics", get(async |archiver: State<Arc<Archiver>>| archiver.status().metrics()));
-            tokio::spawn(axum::serve(listener, routes.with_state(archiver.clone())).into_future());
+            for listener in listeners {
+                tokio::spawn(axum::serve(listener, routes.clone().with_state(archiver.clone())).into_future());
+            }
         }
         let stop = async {
             tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }

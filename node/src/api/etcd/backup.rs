@@ -123,7 +123,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 /// Uses a thread of its own, because a pooled thread could not raise its priority again.
-fn spawn_background(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
+pub(crate) fn spawn_background(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
     let spawned = std::thread::Builder::new().name("backup".to_owned()).spawn(|| {
         quorate_process::lower_thread_priority();
         work();
@@ -149,7 +149,7 @@ async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, St
 
 /// Limits the rate while the cluster is written to. A low priority is not enough, because the threads that serve
 /// clients also send the pieces.
-struct BackupPacer {
+pub(crate) struct BackupPacer {
     handle: Handle,
     burst_bytes: usize,
     burst_began: Instant,
@@ -158,13 +158,13 @@ struct BackupPacer {
 }
 
 impl BackupPacer {
-    fn new(handle: Handle) -> BackupPacer {
+    pub(crate) fn new(handle: Handle) -> BackupPacer {
         let (applied_index, now) = (handle.overview().applied_index(), Instant::now());
         BackupPacer { handle, burst_bytes: 0, burst_began: now, applied_index, busy_until: now }
     }
 
     /// May block the thread.
-    fn advance(&mut self, bytes: usize) {
+    pub(crate) fn advance(&mut self, bytes: usize) {
         self.burst_bytes += bytes;
         if self.burst_bytes < BURST_BYTES {
             return;

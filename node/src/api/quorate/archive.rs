@@ -21,15 +21,17 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use crate::api::etcd::backup::{BackupPacer, spawn_background};
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::mailbox::channels::DriverInput;
 use crate::replica::journal::unix_us;
 use crate::system::clock;
 
-/// A message ends with the entry or record that reaches this size.
+/// A message ends with the entry that reaches this size.
 const MESSAGE_BYTES: usize = 256 << 10;
 const MESSAGE_ENTRIES: u64 = 512;
+const CHUNK_BYTES: usize = 64 << 10;
 /// A snapshot pins its state in memory, so the client must keep this pace after an initial allowance.
 const PACE_BYTES_PER_SECOND: f64 = 256.0 * 1024.0;
 const PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -47,18 +49,21 @@ impl Archive for Api {
         request: Request<ArchiveSnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let (history, mark, view) = self.archive_position(request.metadata()).await?;
-        let (sender, receiver) = mpsc::channel(2);
+        let (sender, receiver) = mpsc::channel(4);
         let runtime = tokio::runtime::Handle::current();
-        tokio::task::spawn_blocking(move || {
+        let mut pacer = BackupPacer::new(self.handle().clone());
+        spawn_background(move || {
+            let _runtime = runtime.enter();
             let mut deadline = Instant::now() + PAUSE_MAX;
-            for chunk in view.snapshot_chunks(b"").of_bytes(MESSAGE_BYTES) {
+            for chunk in view.snapshot_chunks(b"").of_bytes(CHUNK_BYTES) {
+                pacer.advance(chunk.len());
                 deadline += Duration::from_secs_f64(chunk.len() as f64 / PACE_BYTES_PER_SECOND);
                 let sending = sender.send(ArchiveSnapshotResponse { chunk, ..Default::default() });
                 if !matches!(runtime.block_on(timeout_at(deadline, sending)), Ok(Ok(()))) {
                     return tracing::info!("the client stopped reading an archive snapshot");
                 }
             }
-        });
+        })?;
         let first = ArchiveSnapshotResponse { history: Some(history), mark: Some(mark), chunk: Bytes::new() };
         Ok(Response::new(stream::iter([first]).chain(ReceiverStream::new(receiver)).map(Ok).boxed()))
     }
