@@ -98,9 +98,26 @@ async fn a_damaged_or_missing_segment_is_refused_and_retention_moves_the_window(
     let revision = put(&client, "d").await;
     archiver.wait("retention", |status| status["window"]["fromRevision"] == revision);
     wait_for("the old window to expire", || (!first_base.exists()).then_some(()));
-    archiver.terminate();
-    fs::remove_file(rig.objects(".part-").pop().unwrap()).unwrap();
-    assert_eq!(rig.fetch_keys(""), all_keys(&client).await, "an older base replaces a damaged one");
+    drop(archiver);
+    assert_eq!(rig.fetch_keys(""), all_keys(&client).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_base_is_replaced_and_a_damaged_one_is_passed_over() {
+    let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
+    let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s --base-every 2s");
+    archiver.catch_up();
+    archiver.wait("the loss to be noticed", |status| {
+        rig.objects(".base").iter().for_each(|base| fs::remove_file(base).unwrap());
+        status["gaps"] != 0
+    });
+    wait_for("a new base", || rig.objects("-1.base").pop());
+    put(&connect(&cluster).await, "a").await;
+    wait_for("a later base", || rig.objects("-2.base").pop());
+    drop(archiver);
+    rig.objects("-2.part-").iter().for_each(|part| fs::write(part, "").unwrap());
+    let report = rig.succeed("fetch fetched.db");
+    assert!(report["keys"] == 1 && report["warnings"][0].as_str().unwrap().contains("unusable"), "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
