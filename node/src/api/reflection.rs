@@ -1,11 +1,12 @@
 //! gRPC server reflection, for tools such as grpcurl.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_proto::admin::v1::admin_server;
 use tonic::service::Routes;
 use tonic_reflection::pb::{v1, v1alpha};
 use tonic_reflection::server::Builder;
+use tower::ServiceExt;
 
 use super::Api;
 use super::middleware::budgeted::Budgeted;
@@ -14,15 +15,28 @@ use super::middleware::schema::TYPES;
 /// A request names one file or symbol.
 const REQUEST_BYTES_MAX: usize = 4 << 10;
 
-/// Adds both versions of the protocol. The admin service can be described, but is not listed, as the client port lacks it.
+/// Adds both versions of the protocol. Their indexes are built on the first call, which most members never get.
 pub(super) fn add_to(routes: Routes, api: &Api) -> Routes {
+    let (api, built) = (api.clone(), Arc::new(OnceLock::new()));
+    let service = tower::service_fn(move |request: axum::extract::Request| {
+        Routes::clone(built.get_or_init(|| services(&api))).oneshot(request)
+    });
+    let mut router = routes.into_axum_router();
+    for name in [v1::server_reflection_server::SERVICE_NAME, v1alpha::server_reflection_server::SERVICE_NAME] {
+        router = router.route_service(&format!("/{name}/ServerReflectionInfo"), service.clone());
+    }
+    Routes::from(router)
+}
+
+/// The admin service can be described, but is not listed, as the client port lacks it.
+fn services(api: &Api) -> Routes {
     let builder = || {
         let files = [quorate_proto::DESCRIPTORS, v1::FILE_DESCRIPTOR_SET, v1alpha::FILE_DESCRIPTOR_SET];
         let builder = files.into_iter().fold(Builder::configure(), Builder::register_encoded_file_descriptor_set);
         let listed = TYPES.services().filter(|service| service.full_name() != admin_server::SERVICE_NAME);
         listed.fold(builder, |builder, service| builder.with_service_name(service.full_name()))
     };
-    routes.add_service(budgeted(builder().build_v1(), api)).add_service(budgeted(builder().build_v1alpha(), api))
+    Routes::new(budgeted(builder().build_v1(), api)).add_service(budgeted(builder().build_v1alpha(), api))
 }
 
 fn budgeted<S: Clone + Send + Sync + 'static>(

@@ -11,9 +11,11 @@ use http::{Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use prost_reflect::MethodDescriptor;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, Interval, interval_at, timeout};
+use tokio::time::{Duration, Instant, Interval, interval_at, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::body::Body;
@@ -30,6 +32,8 @@ use crate::system::memory::budget::{BudgetKind, ClientAccount, Reservation};
 pub(super) use handshake::is_requested;
 use socket::{SocketMessages, SocketWriter};
 
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Answers the handshake, and serves the call in a new task.
 pub(super) fn upgrade(
     gated: Gated,
@@ -42,15 +46,16 @@ pub(super) fn upgrade(
     let call = GatewayCall::admit(gated, method, request.into_parts().0)?;
     let buffers = call.memory.account().reserve(BudgetKind::Streams, socket::BUFFER_BYTES)?;
     tokio::spawn(async move {
-        if let Ok(connection) = connection.await {
-            serve(connection, call, buffers).await;
+        if let Ok(mut connection) = connection.await.map(TokioIo::new) {
+            serve(&mut connection, call, buffers).await;
+            let _ = timeout(CLOSE_TIMEOUT, disconnect(connection)).await;
         }
         drop(guard);
     });
     Ok(response)
 }
 
-async fn serve(connection: Upgraded, call: GatewayCall, buffers: Reservation) {
+async fn serve(connection: &mut TokioIo<Upgraded>, call: GatewayCall, buffers: Reservation) {
     let (method, account, shared) = (call.method.clone(), buffers.account().clone(), call.gated.shared.clone());
     let bytes_max = from_json::message_bytes_max(&method, call.gated.gateway.json_bytes_max);
     let (mut messages, mut writer) = socket::open(connection, bytes_max, buffers).await;
@@ -64,17 +69,22 @@ async fn serve(connection: Upgraded, call: GatewayCall, buffers: Reservation) {
         let json = refused_json(&error);
         (error.code(), if method.is_server_streaming() { format!("{{\"error\":{json}}}") } else { json })
     });
-    // Closing a connection with unread input would reset it, and the client could lose the last message.
     let closing = async {
         let _ = writer.close(error).await;
         while let Some(Ok(_)) = messages.next().await {}
     };
-    let _ = timeout(socket::CLOSE_TIMEOUT, closing).await;
+    let _ = timeout(CLOSE_TIMEOUT, closing).await;
+}
+
+/// Flushes the close frame. Dropping a connection with unread input would reset it, and the client could lose the last message.
+async fn disconnect(mut connection: TokioIo<Upgraded>) -> std::io::Result<u64> {
+    connection.shutdown().await?;
+    tokio::io::copy(&mut connection, &mut tokio::io::sink()).await
 }
 
 /// Converts messages to gRPC requests until the client closes the socket.
 async fn receive(
-    messages: &mut SocketMessages,
+    messages: &mut SocketMessages<'_>,
     requests: mpsc::Sender<Bytes>,
     method: &MethodDescriptor,
     account: &Arc<ClientAccount>,
@@ -94,7 +104,7 @@ async fn receive(
 }
 
 async fn respond(
-    writer: &mut SocketWriter,
+    writer: &mut SocketWriter<'_>,
     call: GatewayCall,
     mut requests: mpsc::Receiver<Bytes>,
 ) -> Result<(), Status> {
@@ -123,7 +133,7 @@ async fn respond(
 
 /// The member closes a connection on which it receives nothing, so a client that only listens has to be pinged.
 async fn with_pings<T>(
-    writer: &mut SocketWriter,
+    writer: &mut SocketWriter<'_>,
     pings: &mut Interval,
     work: impl Future<Output = T>,
 ) -> Result<T, Status> {

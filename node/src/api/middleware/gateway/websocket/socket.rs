@@ -4,7 +4,6 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
@@ -28,23 +27,22 @@ const FRAGMENT_BYTES: usize = 16 << 10;
 pub(super) const BUFFER_BYTES: usize = 2 * FRAGMENT_BYTES;
 /// The header and mask of a control frame.
 const CONTROL_OVERHEAD_BYTES: usize = 6;
-pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The payloads of text and binary messages. Polling it also answers pings.
-pub(super) type SocketMessages = BoxStream<'static, Result<Bytes, Status>>;
+pub(super) type SocketMessages<'a> = BoxStream<'a, Result<Bytes, Status>>;
 
-pub(super) struct SocketWriter {
-    sink: Pin<Box<dyn Sink<Message, Error = Error> + Send>>,
+pub(super) struct SocketWriter<'a> {
+    sink: Pin<Box<dyn Sink<Message, Error = Error> + Send + 'a>>,
     is_inside_message: bool,
 }
 
 /// `memory` grows with the largest message received, as the library's buffer does.
 pub(super) async fn open(
-    connection: Upgraded,
+    connection: &mut TokioIo<Upgraded>,
     message_bytes_max: usize,
     memory: Reservation,
-) -> (SocketMessages, SocketWriter) {
-    let (reader, writer) = tokio::io::split(TokioIo::new(connection));
+) -> (SocketMessages<'_>, SocketWriter<'_>) {
+    let (reader, writer) = tokio::io::split(connection);
     let buffered = Arc::new(AtomicUsize::new(0));
     let received = buffered.clone();
     let reader = StreamReader::new(ReaderStream::with_capacity(reader, READ_BYTES).map(move |chunk| {
@@ -88,7 +86,7 @@ fn status_of(error: Error) -> Status {
     }
 }
 
-impl SocketWriter {
+impl SocketWriter<'_> {
     /// Sends the next part of a text message.
     pub(super) async fn send(&mut self, mut part: Bytes, ends_message: bool) -> Result<(), Status> {
         loop {
