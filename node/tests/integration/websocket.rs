@@ -160,3 +160,37 @@ async fn only_listed_web_pages_may_call() {
         assert_eq!(response.headers().contains_key("access-control-allow-origin"), post_status == 200);
     }
 }
+
+#[tokio::test]
+async fn a_token_is_accepted_in_each_of_etcds_forms() {
+    let cluster = ready(&["--bcrypt-cost=4", "--cors=*", "--log-level=info,tungstenite=trace"]).await;
+    let member = &cluster.members[0];
+    let call = async |route, headers: &[(&str, &str)], request: &str| {
+        JsonSocket::open(member, route, headers).await.unwrap().call(request).await
+    };
+    let root = r#"{"name":"root","password":"open\nsesame"}"#;
+    call("auth/user/add", &[], root).await;
+    call("auth/user/grant", &[], r#"{"user":"root","role":"root"}"#).await;
+    call("auth/enable", &[], "{}").await;
+    assert_eq!(call("auth/authenticate", &[], &root.replace("\\n", "")).await["code"], 3);
+    let login = call("auth/authenticate", &[], root).await;
+    let token = login["token"].as_str().unwrap();
+    let (protocols, cookie) = (format!("Bearer, {token}"), format!("theme=dark; token={token}"));
+    // Browsers reject other characters in a subprotocol.
+    assert!(token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)), "{token}");
+    for (headers, expected) in [
+        (&[("authorization", token)][..], "events"),
+        (&[("sec-websocket-protocol", protocols.as_str())], "events"),
+        (&[("cookie", cookie.as_str())], "events"),
+        (&[("cookie", cookie.as_str()), ("origin", "https://unlisted.example")], "user name is empty"),
+        (&[("sec-websocket-protocol", "Bearer,wrong")], "invalid auth token"),
+    ] {
+        let mut socket = JsonSocket::open(member, "watch", headers).await.unwrap();
+        let mut response = socket.call(r#"{"create_request":{"key":"YQ==","start_revision":1}}"#).await;
+        if expected == "events" {
+            response = socket.read().await;
+        }
+        assert!(response.to_string().contains(expected), "{headers:?}: {response}");
+    }
+    assert!(!cluster.log(0).contains("sesame"));
+}

@@ -4,7 +4,7 @@ use super::ConformanceSuite;
 
 #[derive(Debug)]
 pub(super) struct KnownDifference {
-    /// Prefixes of case names. Every case that matches must differ.
+    /// Case names, which may end in `*`. Every case that matches must differ.
     pub cases: &'static [&'static str],
     /// Text in the output of the failure, so that a failure with another cause is not excused.
     pub symptom: &'static str,
@@ -13,19 +13,36 @@ pub(super) struct KnownDifference {
 
 impl KnownDifference {
     pub fn covers(&self, case: &str) -> bool {
-        self.cases.iter().any(|prefix| case.starts_with(prefix))
+        self.cases.iter().any(|pattern| matches(pattern, case))
     }
 }
 
-const COMMON: &[KnownDifference] = &[KnownDifference {
-    cases: &[
-        "TestMemberAdd/Learner/StrictReconfigCheck/NoWaitForQuorum/Peer",
-        "TestMemberAdd/NotLearner/StrictReconfigCheck/NoWaitForQuorum/Peer",
-        "TestMemberRemove/StrictReconfigCheck/NoWaitForQuorum/Peer",
-    ],
-    symptom: "An error is expected but got nil",
-    reason: "etcd refuses membership changes until its peers have been connected for 5 s. Quorate accepts a safe change at once",
-}];
+pub(super) fn matches(pattern: &str, case: &str) -> bool {
+    pattern.strip_suffix('*').map_or(case == pattern, |prefix| case.starts_with(prefix))
+}
+
+const COMMON: &[KnownDifference] = &[
+    KnownDifference {
+        cases: &[
+            "TestMemberAdd/Learner/StrictReconfigCheck/NoWaitForQuorum/Peer*",
+            "TestMemberAdd/NotLearner/StrictReconfigCheck/NoWaitForQuorum/Peer*",
+            "TestMemberRemove/StrictReconfigCheck/NoWaitForQuorum/Peer*",
+        ],
+        symptom: "An error is expected but got nil",
+        reason: "etcd refuses membership changes until its peers have been connected for 5 s. Quorate accepts a safe change at once",
+    },
+    KnownDifference {
+        cases: &["TestAlarm"],
+        // The line that disarms the alarm.
+        symptom: "alarm_test.go:90",
+        reason: "NOSPACE clears by itself after the compaction, so `alarm disarm` has nothing to print",
+    },
+    KnownDifference {
+        cases: &["TestVerifyHashKVAfterCompactAndDefrag/*"],
+        symptom: "Not equal",
+        reason: "At the compaction revision, etcd returns a hash that it cached before compacting. Quorate hashes the data that it has",
+    },
+];
 
 pub(super) fn of(suite: ConformanceSuite) -> &'static [KnownDifference] {
     if suite == ConformanceSuite::Common { COMMON } else { &[] }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::differences::KnownDifference;
+use super::differences::{KnownDifference, matches};
 use super::outcomes::{CaseOutcome, CaseOutcomes};
 use super::{ConformanceTarget, name_of};
 
@@ -39,9 +39,9 @@ pub(super) fn compare(columns: &[TargetColumn], known: &[KnownDifference], is_co
             (None, None) => {}
         }
     }
-    for prefix in known.iter().flat_map(|difference| difference.cases) {
-        if is_complete && !cases.iter().any(|case| case.starts_with(prefix)) {
-            report.problems.push(format!("stale explanation, no such case: {prefix}"));
+    for pattern in known.iter().flat_map(|difference| difference.cases) {
+        if is_complete && !cases.iter().any(|case| matches(pattern, case)) {
+            report.problems.push(format!("stale explanation, no such case: {pattern}"));
         }
     }
     report

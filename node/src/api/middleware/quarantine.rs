@@ -9,6 +9,7 @@ use http_body_util::{BodyStream, StreamBody};
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::api::request::details::ErrorDetails;
 use crate::replica::handle::Shared;
 
 pub(crate) const REASON: &str = "etcdserver: this member has a CORRUPT alarm, because its data differs from the majority's: use another member, and replace this one";
@@ -35,7 +36,7 @@ pub(crate) fn applies(shared: &Shared) -> bool {
 /// The code is `UNAVAILABLE`, so that clients try another member.
 pub(super) fn refusal(shared: &Shared, path: &str) -> Option<Status> {
     (applies(shared) && !STILL_SERVED.iter().any(|served| path.starts_with(served)))
-        .then(|| Status::unavailable(REASON))
+        .then(|| Status::unavailable(REASON).not_applied("NOT_SERVING"))
 }
 
 /// Ends an open stream instead of sending more data once the member is quarantined.
