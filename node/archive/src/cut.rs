@@ -90,7 +90,11 @@ impl CutSource {
             let before = machine.catalog().clone();
             apply(&mut machine, entry)?;
             let (command, after) = (command_of(entry)?, machine.catalog());
-            let Some(Command::Transaction(command)) = command.as_ref().map(Command::without_caller) else { continue };
+            let Some(Command::Transaction(command)) =
+                command.as_ref().map(Command::without_caller).map(Command::without_caller)
+            else {
+                continue;
+            };
             let id = match command {
                 TransactionCommand::Begin(_) | TransactionCommand::BeginFenced { .. } => {
                     // A transaction's number is at least the index of its first entry.

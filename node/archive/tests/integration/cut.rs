@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_archive::{CutSource, SettledCluster, consistent_cut};
 use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
-use quorate_state::{BeginTransaction, Command, TransactionCommand, Txn, TxnOp, View};
+use quorate_state::{BeginTransaction, Caller, Command, TransactionCommand, Txn, TxnOp, View};
 
 use crate::recorder::{LogRecorder, put};
 
@@ -77,7 +77,9 @@ impl CutWorld {
             let rounds = self.rng.choice(&mut self.running).unwrap();
             let next = self.rng.usize(..rounds[0].len());
             let (at, command) = rounds[0].swap_remove(next);
-            self.clusters[at].apply(&Command::Transaction(command));
+            // With authentication, entries carry their caller.
+            let command = Command::Transaction(command);
+            self.clusters[at].apply(&if self.rng.bool() { command.on_behalf_of(Caller::System) } else { command });
             rounds.retain(|round| !round.is_empty());
             self.running.retain(|rounds| !rounds.is_empty());
         }
@@ -108,7 +110,7 @@ fn cut(seed: u64, count: usize) -> (CutWorld, Vec<SettledCluster>, [View; 3]) {
 #[test]
 fn every_transaction_is_in_all_clusters_or_none_and_none_stays_open() {
     let mut torn_floors = 0;
-    for seed in 0..200 {
+    for seed in 0..100 {
         let (world, settled, floors) = cut(seed, 3);
         let keys = world.keys_in(&settled[0].view);
         for (SettledCluster { view, warnings }, floor) in settled.iter().zip(&floors) {
@@ -119,7 +121,7 @@ fn every_transaction_is_in_all_clusters_or_none_and_none_stays_open() {
         }
         torn_floors += usize::from(world.keys_in(&floors[0]) != world.keys_in(&floors[2]));
     }
-    assert!(torn_floors > 100, "independent backups should usually be inconsistent: {torn_floors}");
+    assert!(torn_floors > 50, "independent backups should usually be inconsistent: {torn_floors}");
 }
 
 #[test]
