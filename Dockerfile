@@ -1,6 +1,5 @@
-# The image of the operator, of the node that it runs as members, and of three commands for whoever has nothing else at hand: the
-# kubectl plugin (`kubectl exec -n quorate-system deploy/quorate-operator -- kubectl-quorate status -A`), quorate-tx for
-# transactions across clusters, quorate-backup and quoratectl. Nothing else is in it.
+# The image has the operator, the member, the PostgreSQL adapter, the command-line tools, and the public CA certificates that
+# backups to object storage need.
 #
 #   docker build -t quorate .
 #
@@ -15,19 +14,19 @@ COPY . .
 ENV RUSTFLAGS="-C target-feature=+crt-static"
 # Naming the target keeps the static flag away from procedural macros, which must stay dynamic.
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --release --locked --target "$target" -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl \
+    && cargo build --release --locked --target "$target" -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl -p quorate-postgres \
     && mkdir /out \
-    && cd "target/$target/release" && cp quorate-operator quorate-node quoratectl quorate-tx quorate-backup kubectl-quorate /out/ \
+    && cd "target/$target/release" && cp quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres /out/ \
     && cp /etc/ssl/certs/ca-certificates.crt /out/
 
 FROM scratch AS prebuilt
-COPY quorate-operator quorate-node quoratectl quorate-tx quorate-backup kubectl-quorate ca-certificates.crt /out/
+COPY quorate-operator quorate-node quorate-tx quorate-backup kubectl-quorate quoratectl quorate-postgres ca-certificates.crt /out/
 
 FROM ${PROGRAMS} AS programs
 
 FROM scratch
 COPY --from=programs /out/ca-certificates.crt /etc/ssl/certs/ca-certificates.crt
-COPY --from=programs /out/quorate-operator /out/quorate-node /out/quoratectl /out/quorate-tx /out/quorate-backup /out/kubectl-quorate /usr/local/bin/
+COPY --from=programs /out/quorate-operator /out/quorate-node /out/quorate-tx /out/quorate-backup /out/kubectl-quorate /out/quoratectl /out/quorate-postgres /usr/local/bin/
 ENV PATH=/usr/local/bin
 USER 65532:65532
 ENTRYPOINT ["quorate-operator"]

@@ -88,10 +88,6 @@ impl Programs {
         self.dir.join("quorate-node")
     }
     /// Built with the node.
-    pub fn transactions(&self) -> PathBuf {
-        self.dir.join("quorate-tx")
-    }
-    /// Built with the node.
     pub fn backup(&self) -> PathBuf {
         self.dir.join("quorate-backup")
     }

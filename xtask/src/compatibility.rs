@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::baseline::{Baseline, PRERELEASE, PREVIOUS_RELEASE};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
-use crate::{release, suite};
+use crate::suite;
 
 /// The programs of the previous release that the suites run.
 pub const PREVIOUS_PROGRAMS: [&str; 3] = ["quorate-node", "quorate-backup", "quorate-operator"];
@@ -28,7 +28,8 @@ pub fn check_fixtures(programs: &Programs) -> Result<()> {
 pub fn record_fixtures() -> Result<()> {
     let current = cmd::build_programs(&suite::PROGRAMS)?;
     let prerelease = PRERELEASE.programs(&["quorate-node"])?;
-    let previous = PREVIOUS_RELEASE.programs(&release::PROGRAMS)?;
+    let tools = ["quorate-tx", "kubectl-quorate", "quorate-audit"];
+    let previous = PREVIOUS_RELEASE.programs(&[PREVIOUS_PROGRAMS, tools].concat())?;
     cmd::run(stored_data(&current, &PRERELEASE, &prerelease)?.args(["--keys-only", "--record"]))?;
     cmd::run(stored_data(&current, &PREVIOUS_RELEASE, &previous)?.arg("--record"))?;
     cmd::run(public_names(&current, &previous)?.args(["--record", "--source"]).arg(PREVIOUS_RELEASE.source()?))

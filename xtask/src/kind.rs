@@ -369,14 +369,7 @@ fn ready_nodes(kubectl: &Path) -> Result<()> {
 pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     let engine = Engine::ensure()?;
     step("kind", &format!("building {image}"), || {
-        let context = image_context(&[
-            (&programs.operator(), "quorate-operator"),
-            (&programs.node(), "quorate-node"),
-            (&programs.transactions(), "quorate-tx"),
-            (&programs.dir.join("quoratectl"), "quoratectl"),
-            (&programs.backup(), "quorate-backup"),
-            (&programs.plugin(), "kubectl-quorate"),
-        ])?;
+        let context = image_context(programs)?;
         let path = root().join("Dockerfile");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         write(&context.join("Dockerfile"), without_compiling(&text)?)?;
@@ -432,11 +425,11 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
 }
 
 /// A directory with what the Dockerfile's `prebuilt` stage copies.
-fn image_context(programs: &[(&Path, &str)]) -> Result<PathBuf> {
+fn image_context(programs: &Programs) -> Result<PathBuf> {
     let context = cache_dir().join("build/image");
     fresh_dir(&context)?;
-    for (program, name) in programs {
-        copy(program, &context.join(name))?;
+    for name in crate::release::IMAGE_PROGRAMS {
+        copy(&programs.dir.join(name), &context.join(name))?;
     }
     let certificates = Path::new("/etc/ssl/certs/ca-certificates.crt");
     copy(certificates, &context.join("ca-certificates.crt")).context("is the package ca-certificates installed?")?;

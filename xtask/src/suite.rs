@@ -23,9 +23,10 @@ const SEEDS_PER_CHANGE: u32 = 1_000;
 const SEEDS_FAST: u32 = 100;
 
 /// What suites, faults and measurements run. Built together, so that what they share is compiled once.
-pub const PROGRAMS: [&str; 7] = [
+pub const PROGRAMS: [&str; 8] = [
     "quorate-node",
     "quorate-ctl",
+    "quorate-postgres",
     "quorate-operator",
     "quorate-kubectl",
     "quorate-e2e",

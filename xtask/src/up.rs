@@ -102,7 +102,7 @@ fn etcdctl_beside() -> Result<PathBuf> {
 }
 
 fn kubernetes(args: &UpArgs) -> Result<()> {
-    let programs = cmd::build_programs(&["quorate-node", "quorate-operator", "quorate-kubectl"])?;
+    let programs = cmd::build_programs(&crate::release::IMAGE_PACKAGES)?;
     if args.fresh && !args.current_context {
         kind::down()?;
     }

@@ -22,10 +22,13 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PLUGIN: &str = "kubectl-quorate";
 const CHECKSUMS: &str = "SHA256SUMS";
 const INSTALL_YAML: &str = "install.yaml";
-pub const PROGRAMS: [&str; 7] =
-    ["quorate-operator", "quorate-node", "quoratectl", "quorate-tx", "quorate-backup", PLUGIN, "quorate-audit"];
-const IMAGE_PROGRAMS: [&str; 6] =
-    ["quorate-operator", "quorate-node", "quoratectl", "quorate-tx", "quorate-backup", PLUGIN];
+pub const IMAGE_PROGRAMS: [&str; 7] =
+    ["quorate-operator", "quorate-node", "quorate-tx", "quorate-backup", PLUGIN, "quoratectl", "quorate-postgres"];
+/// The packages that build [`IMAGE_PROGRAMS`].
+pub const IMAGE_PACKAGES: [&str; 5] =
+    ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
+/// The program and package that is released, but not in the image.
+const AUDIT: &str = "quorate-audit";
 
 #[derive(Args, Debug)]
 pub struct ReleaseArgs {
@@ -68,7 +71,7 @@ fn package(programs: &Programs, args: &ReleaseArgs) -> Result<()> {
         write(&dist.join(INSTALL_YAML), manifests::install_yaml(&chart)?)
     })?;
     step("release", "programs", || {
-        stage(programs, &PROGRAMS, &bin)?;
+        stage(programs, &[&IMAGE_PROGRAMS[..], &[AUDIT]].concat(), &bin)?;
         let version = Run::new(bin.join("quorate-node"), "reading the version").arg("--version").output()?;
         ensure!(version.contains(VERSION), "{} is not version {VERSION}: {version}", programs.node().display());
         copy(&bin.join(PLUGIN), &plugin.join(PLUGIN))?;

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::VERSION;
+use super::{AUDIT, IMAGE_PACKAGES, VERSION};
 use crate::cmd;
 
-const PACKAGES: [&str; 5] = ["quorate-node", "quorate-ctl", "quorate-operator", "quorate-kubectl", "quorate-audit"];
 const ROOT: &str = "quorate";
 
 pub fn generate() -> Result<String> {
@@ -21,7 +20,7 @@ pub fn generate() -> Result<String> {
         "--prefix=depth",
         "--format=|{p}|{l}|",
     ]);
-    let tree = cmd::output(tree.args(PACKAGES.iter().flat_map(|package| ["-p", package])))?;
+    let tree = cmd::output(tree.args(IMAGE_PACKAGES.into_iter().chain([AUDIT]).flat_map(|package| ["-p", package])))?;
     let lock = std::fs::read_to_string(cmd::root().join("Cargo.lock"))?;
     Ok(format!("{:#}\n", document(&tree, &lock)?))
 }
