@@ -41,7 +41,7 @@ struct AuditedRequests {
 fn log(cluster: &Cluster, from: u64) -> Result<AuditedRequests> {
     let path = cluster.args.audit_log.as_deref().context("there is no audit log")?;
     let user = format!("system:serviceaccount:{}:{SERVICE_ACCOUNT}", cluster.args.operator_namespace);
-    let all = audit::read(path, from, &[&user, "consistentclusters", "-0/status"])?;
+    let all = audit::read(path, from, &[&user, "consistentclusters", "-0/status", r#""resource":"namespaces""#])?;
     let (asked, heard) = (timeline::asked(&all), double_outage::heard(&all));
     Ok(AuditedRequests { asked, heard, operators: all.into_iter().filter(|r| r.user == user).collect() })
 }

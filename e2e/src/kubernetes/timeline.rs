@@ -215,6 +215,12 @@ pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
     };
     let mut all: Vec<_> =
         edits.map(asked).filter(|a| a.fenced.is_some() || a.replicas.is_some() || a.exists.is_some()).collect();
+    // Deleting a namespace deletes every cluster in it.
+    let clusters: BTreeSet<_> = all.iter().map(|edit| edit.cluster.clone()).collect();
+    for request in requests.iter().filter(|r| r.verb == "delete" && r.resource == "namespaces" && r.succeeded()) {
+        let within = clusters.iter().filter(|cluster| cluster.starts_with(&format!("{}/", request.name)));
+        all.extend(within.map(|cluster| SpecEdit { cluster: cluster.clone(), ..asked(request) }));
+    }
     all.sort_by_key(|asked| asked.at);
     all
 }
