@@ -62,3 +62,44 @@ fn policies(source: &BackupSource, owner: &NetworkPolicy, home: &str) -> [Networ
         policy("archiver", backup_pods(), rule(&[STATUS_PORT.into()], vec![operator_pods(home)])),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::backup::BackupSettings;
+    use quorate_plan::Observation;
+    use serde_json::{from_value, json};
+
+    use super::super::sources::BackupInputs;
+    use super::super::{command, workload};
+    use super::*;
+    use crate::kubernetes::testing;
+
+    /// The kind suite enforces no NetworkPolicies and has no cloud identity.
+    #[test]
+    fn a_backup_pod_is_admitted_to_the_port_that_it_dials() {
+        let repository = json!({"url": "az://backups", "workloadIdentity": {"serviceAccountName": "backup"}});
+        let settings: BackupSettings = from_value(json!({"clusterName": "orders", "repository": repository})).unwrap();
+        for (version, port, secret) in [("0.1", 2379, "orders-client-tls"), ("0.3", 2381, "orders-admin-tls")] {
+            let member = json!({"name": "orders-b7xk2", "role": "Leader", "ready": true, "source": "Direct"});
+            let status = from_value(json!({"clusterVersion": version, "members": [member]})).unwrap();
+            let source = BackupSource { cluster: testing::cluster().with_defaults(&Observation::default()), status };
+            let [members, _] = policies(&source, &NetworkPolicy::default(), "quorate-system");
+            let inputs =
+                BackupInputs { sources: vec![source], secret_versions: Vec::new(), image: "operator".to_owned() };
+            let pod =
+                json!(workload::template(&settings, &inputs, command::backup(&settings, &inputs.sources, "first")));
+
+            let (rule, labels) = (&json!(members.spec)["ingress"][0], &pod["metadata"]["labels"]);
+            let admitted = rule["from"][0]["podSelector"]["matchLabels"].as_object().unwrap();
+            assert!(admitted.iter().all(|(key, value)| labels[key] == *value), "{labels}");
+            assert!(labels[names::LABEL_CLUSTER_UID].is_null(), "Services would select the pod");
+            assert_eq!(rule["ports"][0]["port"], port);
+            let args = pod["spec"]["containers"][0]["args"].to_string();
+            for part in [&format!("https://orders-b7xk2.shop.svc:{port}"), secret, "--workload-identity"] {
+                assert!(args.contains(part), "{args}");
+            }
+            assert_eq!(pod["spec"]["serviceAccountName"], "backup");
+            assert_eq!(labels["azure.workload.identity/use"], "true");
+        }
+    }
+}
