@@ -17,8 +17,8 @@ use super::job::{BackupJobArgs, progress};
 use super::report::{CommandReport, ReportedBackup};
 use crate::ConnectionArgs;
 
-/// Enough to outlast an election or the restart of one member.
-const CUT_ATTEMPTS: usize = 3;
+/// The pauses between them add up to 15 seconds, which outlasts an election in each cluster.
+const CUT_ATTEMPTS: u64 = 6;
 
 #[derive(clap::Args, Debug)]
 pub struct CutBackupArgs {
@@ -222,7 +222,7 @@ async fn read_clusters(clusters: &[CutCluster]) -> Result<Vec<Contents>> {
             }
             result => return Ok(result?),
         }
-        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        tokio::time::sleep(std::time::Duration::from_secs(attempt)).await;
         attempt += 1;
     }
 }

@@ -107,14 +107,16 @@ impl ArchiveSource {
                     answers.push((answer, url));
                     wait = STRAGGLER_WAIT;
                 }
+                Err(error) if error.message.contains(&url) => errors.push(error),
                 Err(error) => errors.push(error.about(url)),
             }
         }
         answers.sort_by_key(|((.., is_leader), _)| !is_leader);
         let Some(&((history, mark, _), ref url)) = answers.first() else {
-            let most_specific =
-                errors.into_iter().min_by_key(|error| (error.reason == ClusterUnavailable, error.message.clone()));
-            return Err(most_specific.unwrap_or_else(incomplete));
+            let specific = errors.iter().map(|error| error.reason).find(|reason| *reason != ClusterUnavailable);
+            let mut messages: Vec<_> = errors.into_iter().map(|error| error.message).collect();
+            messages.sort();
+            return Err(specific.unwrap_or(ClusterUnavailable).error(messages.join("; ")));
         };
         if let Some((_, other)) = answers.iter().find(|((other, ..), _)| other.cluster_id != history.cluster_id) {
             return Err(InvalidConfiguration
