@@ -93,6 +93,8 @@ pub struct NamedStatement {
     pub sql: String,
     /// The number of rows that the statement must affect or return.
     pub rows: Option<u64>,
+    /// The caller must have one of these roles in the coordinating cluster.
+    pub roles: Option<Vec<String>>,
 }
 
 fn seconds<const N: u64>() -> Duration {

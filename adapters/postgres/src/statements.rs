@@ -41,6 +41,11 @@ pub fn calls(
         let name = key.split_once('#').map_or(&*key, |(name, _)| name);
         let invalid = |why: String| Rejected(why).in_statement(name);
         let statement = known.get(name).ok_or_else(|| invalid("not in the adapter's configuration".to_owned()))?;
+        if let Some(roles) = &statement.roles
+            && !roles.iter().any(|role| request.caller_roles.iter().any(|held| held == role))
+        {
+            return Err(invalid(format!("permission denied: the caller needs one of the roles {roles:?}")));
+        }
         let parameters = serde_json::from_slice(if put.value.is_empty() { b"[]" } else { &put.value })
             .map_err(|error| invalid(format!("the parameters must be a JSON array: {error}")))?;
         let (sql, rows) = (statement.sql.clone(), statement.rows);

@@ -89,6 +89,7 @@ fn recovery_fetches_a_decision_that_is_not_delivered() {
 #[test]
 fn a_restored_coordinator_leaves_the_decision_to_the_administrator() {
     let mut shop = Shop::open();
+    shop.execute(sale("fig")).unwrap();
     let backup = shop.cluster.dir().join("backup.db");
     let mut save = std::process::Command::new(quorate_testbed::program("quorate-backup"));
     crate::postgres::output(save.args(["--endpoints", &shop.cluster.endpoints()[0], "save"]).arg(&backup)).unwrap();
@@ -105,5 +106,5 @@ fn a_restored_coordinator_leaves_the_decision_to_the_administrator() {
     member.wait_ready();
     assert_eq!(shop.run(&["resolve", id, "abort"]).unwrap(), format!("{id} aborted"));
     shop.execute(sale("pear")).unwrap();
-    assert_eq!(shop.settled_sales(), ["pear"]);
+    assert_eq!(shop.settled_sales(), ["fig", "pear"]);
 }

@@ -3,6 +3,8 @@
 use std::fs;
 
 use quorate_client::Pem;
+use quorate_proto::etcdserverpb as etcd;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_testbed::{TestAuthority, Testbed, wait_for};
 use serde_json::json;
 
@@ -46,5 +48,27 @@ fn both_sides_are_verified() {
     shop.config["tls"]["allowedNames"] = json!(["server"]);
     shop.restart_adapter();
     wait_for("a sale", || shop.execute(sale("pear")).ok());
+    assert_eq!(shop.settled_sales(), ["pear"]);
+}
+
+#[test]
+fn a_statement_can_require_a_role() {
+    let mut shop = Shop::without_adapter(Testbed::start(1, &["--bcrypt-cost=4"]));
+    shop.config["statements"]["charge"]["roles"] = json!(["cashier"]);
+    shop.restart_adapter();
+    assert_contains(&shop.execute(sale("apple")).unwrap().message, "permission denied");
+
+    let mut auth = shop.runtime.block_on(AuthClient::connect(shop.cluster.members[0].admin_url.clone())).unwrap();
+    let root = etcd::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
+    let grant = |role: &str| etcd::AuthUserGrantRoleRequest { user: "root".into(), role: role.into() };
+    shop.call(auth.user_add(root)).unwrap();
+    shop.call(auth.user_grant_role(grant("root"))).unwrap();
+    shop.call(auth.auth_enable(etcd::AuthEnableRequest {})).unwrap();
+    (shop.client.username, shop.client.password) = (Some("root".into()), Some("secret".into()));
+    assert_contains(&shop.execute(sale("lemon")).unwrap().message, "one of the roles");
+
+    shop.call(auth.role_add(etcd::AuthRoleAddRequest { name: "cashier".into() })).unwrap();
+    shop.call(auth.user_grant_role(grant("cashier"))).unwrap();
+    shop.execute(sale("pear")).unwrap();
     assert_eq!(shop.settled_sales(), ["pear"]);
 }
