@@ -62,6 +62,15 @@ func TestUnreachableEndpointsAreSkipped(t *testing.T) {
 	equal(t, stored(t, connect(t), "a"), nil)
 }
 
+func TestWatchNoticesAReplacedCluster(t *testing.T) {
+	old, secret := startMember(t), t.TempDir()
+	check(os.WriteFile(secret+"/endpoints", []byte(old.url), 0o600))
+	next := pull(t, must(connectWith(t, Config{SecretDir: secret}).Watch(t.Context(), "a")))
+	check(os.WriteFile(secret+"/endpoints", []byte(startMember(t).url), 0o600))
+	old.kill()
+	fails(t, errorOf(next()), ErrRestored, NotApplied)
+}
+
 func TestLoginsAndRotation(t *testing.T) {
 	ctx, admin := t.Context(), connect(t, startSecure(t).admin)
 	addUser := func(name, role string) {

@@ -12,22 +12,18 @@ import (
 )
 
 // Leadership is a won election: a lock whose holder publishes a value. Release resigns.
-type Leadership struct {
-	*Lock
-	key string
-}
+type Leadership struct{ *Lock }
 
 // Campaign waits until this client leads the named election. ttl is as in [Client.Lock].
 func (c *Client) Campaign(ctx context.Context, name, value string, ttl time.Duration) (*Leadership, error) {
-	var won lockpb.CampaignResponse
 	lock, err := c.acquire(ctx, name, ttl, func(lease int64) *call {
 		request := &lockpb.CampaignRequest{Name: []byte(name), Lease: lease, Value: []byte(value)}
-		return &call{method: "/v3electionpb.Election/Campaign", request: request, reply: &won}
+		return &call{method: "/v3electionpb.Election/Campaign", request: request, reply: &lockpb.CampaignResponse{}}
 	})
 	if err != nil {
 		return nil, err
 	}
-	return &Leadership{lock, string(won.GetLeader().GetKey())}, nil
+	return &Leadership{lock}, nil
 }
 
 // Proclaim changes the published value.

@@ -11,6 +11,9 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
+// driftMargin gives up a lease one twentieth of its TTL early, because clocks differ in speed.
+const driftMargin = 20
+
 // keptLease is renewed in the background. Its context ends as soon as the lease may have expired.
 type keptLease struct {
 	id        int64
@@ -42,7 +45,7 @@ func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, 
 		defer c.leases.Delete(lease)
 		var err *Error
 		for err == nil && sleep(lease.ctx, time.Until(sent.Add(lease.ttl/3))) {
-			if sent, err = c.renew(lease, sent.Add(lease.ttl)); err != nil {
+			if sent, err = c.renew(lease, sent.Add(lease.ttl-lease.ttl/driftMargin)); err != nil {
 				lease.end(notApplied(ErrLockLost, "lease %x was not renewed: %s", lease.id, err.Message))
 			}
 		}

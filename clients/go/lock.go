@@ -3,6 +3,7 @@ package quorate
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"quorate.dev/client/internal/lockpb"
@@ -15,6 +16,7 @@ type Lock struct {
 	KV
 	client *Client
 	lease  *keptLease
+	key    string
 	fence  string
 }
 
@@ -49,6 +51,15 @@ func (l *Lock) Lost() <-chan struct{} { return l.lease.ctx.Done() }
 // Release gives up the lock. If it fails, the lock expires after its TTL.
 func (l *Lock) Release() error { return l.client.revoke(context.Background(), l.lease) }
 
+// monitorKey notices a lock that was broken by deleting its key, which leaves the lease alive.
+func (l *Lock) monitorKey() {
+	for sleep(l.lease.ctx, l.lease.ttl/3) {
+		if response, err := l.Get(l.lease.ctx, l.key); err == nil && response.Count == 0 {
+			l.lease.end(notApplied(ErrLockLost, "the lock key %q was deleted", l.key))
+		}
+	}
+}
+
 // bind returns a context that also ends with the lease.
 func (l *keptLease) bind(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -76,6 +87,8 @@ func (c *Client) acquire(ctx context.Context, name string, ttl time.Duration, en
 		}
 		if err == nil && !hasExpired {
 			lock.KV = newKV(channel{c, lock})
+			lock.key = fmt.Sprintf("%s/%x", name, lease.id)
+			go lock.monitorKey()
 			return lock, nil
 		}
 		go lock.Release() // The caller's deadline may have passed.

@@ -41,6 +41,13 @@ func TestHolderNoticesAnUnreachableCluster(t *testing.T) {
 	}), ErrLockLost, NotApplied)
 }
 
+func TestHolderNoticesADeletedKey(t *testing.T) {
+	ctx, client := t.Context(), connect(t, startMember(t).url)
+	lock := must(client.Lock(ctx, "held", 2*time.Second))
+	must(client.Delete(ctx, "held/", clientv3.WithPrefix()))
+	waitFor(t, func() bool { return lock.lease.ctx.Err() != nil })
+}
+
 func TestElections(t *testing.T) {
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	next := pull(t, client.Observe(ctx, "boss"))

@@ -15,7 +15,7 @@ import (
 // the start revision, previous values and filters.
 //
 // The sequence continues across failovers and new logins without gaps or repeats. It can be used once, and its last
-// element is an error: ErrCompacted if events were lost to a compaction or restore. To stop, leave the loop or end ctx.
+// element is an error: ErrCompacted or ErrRestored if events were lost. To stop, leave the loop or end ctx.
 func (c *Client) Watch(ctx context.Context, key string, options ...clientv3.OpOption) (iter.Seq2[*clientv3.Event, error], error) {
 	op := clientv3.OpWatch(key, options...)
 	request := &pb.WatchCreateRequest{
@@ -41,6 +41,7 @@ type watch struct {
 	ctx     context.Context
 	conn    *connection
 	request *pb.WatchCreateRequest // StartRevision is where to resume.
+	cluster uint64
 	route   route
 	stream  pb.Watch_WatchClient
 	cancel  context.CancelFunc
@@ -67,11 +68,14 @@ func (w *watch) receive() ([]*clientv3.Event, error) {
 		return nil, streamError(w.stream, err)
 	case response.Canceled:
 		return nil, cancellation(response)
+	case response.Created && w.cluster != 0 && w.cluster != response.Header.GetClusterId():
+		return nil, notApplied(ErrRestored, "the cluster was replaced: read the keys and watch again")
 	case len(response.Events) > 0:
 		w.request.StartRevision = response.Events[len(response.Events)-1].Kv.ModRevision + 1
 	case !response.Created || w.request.StartRevision == 0:
 		w.request.StartRevision = max(w.request.StartRevision, response.Header.GetRevision()+1)
 	}
+	w.cluster = response.Header.GetClusterId()
 	return response.Events, nil
 }
 
@@ -114,6 +118,9 @@ func cancellation(response *pb.WatchResponse) *Error {
 		if strings.Contains(response.CancelReason, rpctypes.ErrorDesc(known)) {
 			return classify(known)
 		}
+	}
+	if strings.Contains(response.CancelReason, "ResourceExhausted") {
+		return notApplied(ErrOverloaded, "%s", response.CancelReason)
 	}
 	return notApplied(ErrOther, "the watch was cancelled: %s", response.CancelReason)
 }

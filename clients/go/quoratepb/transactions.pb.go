@@ -1051,6 +1051,7 @@ type PrepareRequest struct {
 	Acceptors     []*ClusterHistory      `protobuf:"bytes,4,rep,name=acceptors,proto3" json:"acceptors,omitempty"`
 	BeganMs       uint64                 `protobuf:"varint,5,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
 	Waits         bool                   `protobuf:"varint,6,opt,name=waits,proto3" json:"waits,omitempty"`
+	CallerRoles   [][]byte               `protobuf:"bytes,7,rep,name=caller_roles,json=callerRoles,proto3" json:"caller_roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1125,6 +1126,13 @@ func (x *PrepareRequest) GetWaits() bool {
 		return x.Waits
 	}
 	return false
+}
+
+func (x *PrepareRequest) GetCallerRoles() [][]byte {
+	if x != nil {
+		return x.CallerRoles
+	}
+	return nil
 }
 
 type PrepareResponse struct {
@@ -1899,13 +1907,13 @@ var File_quorate_client_transactions_proto protoreflect.FileDescriptor
 
 const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\n" +
-	"!quorate/client/transactions.proto\x12\x19quorate.client.quorate.v1\x1a\x14etcd/mvccpb/kv.proto\x1a\x1aetcd/etcdserverpb/kv.proto\"\x93\x01\n" +
+	"!quorate/client/transactions.proto\x12\x19quorate.client.quorate.v1\x1a\x14etcd/mvccpb/kv.proto\x1a\x1aetcd/etcdserverpb/kv.proto\"\x99\x01\n" +
 	"\x05Share\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12/\n" +
 	"\acompare\x18\x02 \x03(\v2\x15.etcdserverpb.CompareR\acompare\x127\n" +
 	"\n" +
 	"operations\x18\x03 \x03(\v2\x17.etcdserverpb.RequestOpR\n" +
-	"operations\"\xca\x01\n" +
+	"operationsJ\x04\b\x0f\x10\x10\"\xca\x01\n" +
 	"\x0eExecuteRequest\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\tR\bclientId\x128\n" +
 	"\x06shares\x18\x02 \x03(\v2 .quorate.client.quorate.v1.ShareR\x06shares\x12?\n" +
@@ -1954,14 +1962,15 @@ const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\x0eClusterHistory\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\x8d\x02\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xb0\x02\n" +
 	"\x0ePrepareRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x129\n" +
 	"\x02to\x18\x02 \x01(\v2).quorate.client.quorate.v1.ClusterHistoryR\x02to\x126\n" +
 	"\x05share\x18\x03 \x01(\v2 .quorate.client.quorate.v1.ShareR\x05share\x12G\n" +
 	"\tacceptors\x18\x04 \x03(\v2).quorate.client.quorate.v1.ClusterHistoryR\tacceptors\x12\x19\n" +
 	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\x12\x14\n" +
-	"\x05waits\x18\x06 \x01(\bR\x05waits\"\xb8\x01\n" +
+	"\x05waits\x18\x06 \x01(\bR\x05waits\x12!\n" +
+	"\fcaller_roles\x18\a \x03(\fR\vcallerRoles\"\xb8\x01\n" +
 	"\x0fPrepareResponse\x12\x10\n" +
 	"\x03yes\x18\x01 \x01(\bR\x03yes\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x126\n" +

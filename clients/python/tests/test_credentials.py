@@ -69,6 +69,16 @@ def test_bad_certificates_are_named(secure, tmp_path):
             Client(**{"secret_dir": tmp_path} | options)
 
 
+def test_a_watch_notices_a_replaced_cluster(cluster, tmp_path, connect):
+    (old,), (new,) = cluster(), cluster()
+    (tmp_path / "endpoints").write_text(old.url)
+    watch = connect(secret_dir=tmp_path).watch("a")
+    (tmp_path / "endpoints").write_text(new.url)
+    old.kill()
+    with fails(Reason.RESTORED):
+        next(watch)
+
+
 def test_logins_and_rotation(secure, tmp_path, connect):
     def log_in_as(user):
         secure.etcdctl(f"user add {user}:secret", f"user grant-role {user} app")

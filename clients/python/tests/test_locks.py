@@ -31,6 +31,13 @@ def test_a_holder_notices_an_unreachable_cluster(cluster, connect):
     assert lock.lost.wait(30)
 
 
+def test_a_holder_notices_a_deleted_key(cluster, connect):
+    client = connect(*cluster())
+    lock = client.lock("held", ttl=2)
+    client.delete("held/", prefix=True)
+    assert lock.lost.wait(30)
+
+
 def test_elections(cluster, connect):
     (member,) = cluster()
     client = connect(member)

@@ -9,6 +9,9 @@ from ._errors import NotAppliedError, QuorateError, Reason
 from ._proto import lease_pb2 as pb
 from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, retry, send
 
+# A lease is given up slightly early, because clocks differ in speed.
+TRUSTED_FRACTION = 0.95
+
 
 class Lease:
     """A lease that is renewed in the background. Leaving a `with` block revokes it.
@@ -20,7 +23,7 @@ class Lease:
         if not 0 < ttl < math.inf:
             raise ValueError(f"ttl is {ttl}: pass a positive number of seconds")
         request = pb.LeaseGrantRequest(TTL=math.ceil(ttl))
-        self._expiry = Deadline(request.TTL)
+        self._expiry = Deadline(request.TTL * TRUSTED_FRACTION)
         # A surplus lease from a retry is empty and expires.
         reply = send(connection, Safety.READ_ONLY, Call("/etcdserverpb.Lease/LeaseGrant", request, deadline))
         granted = pb.LeaseGrantResponse.FromString(reply.data)
@@ -29,6 +32,8 @@ class Lease:
         self.lost = threading.Event()
         self.supports_request_ids = "quorate-session" in reply.trailers
         self._connection = connection
+        if self._expiry.left < self.ttl / 2:  # The grant waited for an election, or raised the TTL.
+            self._expiry = self._renew_before(deadline)
         threading.Thread(target=self._keep_alive, name="quorate-lease", daemon=True).start()
 
     def revoke(self, timeout: float | None = None) -> None:
@@ -49,14 +54,17 @@ class Lease:
         try:
             with suppress(QuorateError):
                 while not self.lost.wait(max(0, self._expiry.left - self.ttl * 2 / 3)):
-                    self._expiry = retry(self._connection, Safety.READ_ONLY, self._expiry, self._renew)
+                    self._expiry = self._renew_before(self._expiry)
         finally:
             self.lost.set()
 
-    def _renew(self, route: Route) -> Deadline:
-        expiry = Deadline(self.ttl)  # Counted from before the request, so it is never later than the cluster's.
+    def _renew_before(self, deadline: Deadline) -> Deadline:
+        return retry(self._connection, Safety.READ_ONLY, deadline, lambda route: self._renew(route, deadline))
+
+    def _renew(self, route: Route, deadline: Deadline) -> Deadline:
+        expiry = Deadline(self.ttl * TRUSTED_FRACTION)  # Counted from before the request.
         request, headers = pb.LeaseKeepAliveRequest(ID=self.id), [*route.login.headers, REQUIRE_LEADER]
-        timeout = min(self.ttl / 3, self._expiry.left)
+        timeout = min(self.ttl / 3, deadline.left)
         for data in route.link.stream("/etcdserverpb.Lease/LeaseKeepAlive", request, headers, timeout):
             if pb.LeaseKeepAliveResponse.FromString(data).TTL <= 0:
                 raise NotAppliedError(Reason.LEASE_NOT_FOUND, "the lease has expired or was revoked")

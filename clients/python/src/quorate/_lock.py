@@ -3,7 +3,7 @@
 import math
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TypeVar
 
 from ._encoding import Data
@@ -11,9 +11,9 @@ from ._errors import NotAppliedError, QuorateError, Reason
 from ._keys import Keys
 from ._lease import Lease
 from ._link import Headers
-from ._proto.election_pb2 import CampaignRequest, CampaignResponse
+from ._proto.election_pb2 import CampaignRequest
 from ._proto.lock_pb2 import LockRequest
-from ._retry import Call, Deadline, Reply, Safety, deadline_for
+from ._retry import Call, Deadline, Safety, deadline_for
 from ._session import Session
 
 AnyLock = TypeVar("AnyLock", bound="Lock")
@@ -29,11 +29,13 @@ class Lock(Keys):
     The event `lost` is set when the lock was released or may have expired. `fence` is the fencing token.
     """
 
-    def __init__(self, session: Session, lease: Lease, reply: Reply) -> None:
+    def __init__(self, session: Session, lease: Lease, key: bytes, fence: str) -> None:
         super().__init__(session)
-        self.fence: str = reply.trailers["quorate-fence"]
+        self.fence = fence
         self.lost: threading.Event = lease.lost
         self._lease = lease
+        self._key = key
+        threading.Thread(target=self._monitor_key, name="quorate-lock", daemon=True).start()
 
     def release(self) -> None:
         """Give up the lock. If the cluster is unreachable, the lock expires instead."""
@@ -44,6 +46,13 @@ class Lock(Keys):
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+    def _monitor_key(self) -> None:
+        """Notice a lock that was broken by deleting its key, which leaves the lease alive."""
+        while not self.lost.wait(self._lease.ttl / 3):
+            with suppress(QuorateError):
+                if self.get(self._key) is None:
+                    self.lost.set()
 
     @contextmanager
     def _fenced(self) -> Iterator[Headers]:
@@ -58,10 +67,6 @@ class Lock(Keys):
 class Leadership(Lock):
     """A won election: a lock whose holder publishes a value. Releasing it resigns."""
 
-    def __init__(self, session: Session, lease: Lease, reply: Reply) -> None:
-        super().__init__(session, lease, reply)
-        self._key = CampaignResponse.FromString(reply.data).leader.key
-
     def proclaim(self, value: Data, *, timeout: float | None = None) -> None:
         """Change the published value."""
         # Unlike the Proclaim RPC, a put has a request ID, so a delayed retry cannot undo a later value.
@@ -70,8 +75,8 @@ class Leadership(Lock):
 
 def acquire(
     session: Session, method: str, request: LockRequest | CampaignRequest, ttl: float, timeout: float | None
-) -> tuple[Lease, Reply]:
-    """Wait in the queue, and join it again if the lease expires meanwhile."""
+) -> tuple[Lease, bytes, str]:
+    """Wait in the queue, and join it again if the lease expires meanwhile. Return lease, key and fence."""
     if not request.name:
         raise ValueError("name is empty: locks and elections need one")
     deadline = deadline_for(timeout, math.inf)
@@ -85,7 +90,7 @@ def acquire(
                 message = "no fencing token: the server is not Quorate, or the name is too long"
                 raise NotAppliedError(Reason.UNSUPPORTED, message)
             if is_held := not lease.lost.is_set():
-                return lease, reply
+                return lease, b"%s/%x" % (request.name, lease.id), reply.trailers["quorate-fence"]
         except QuorateError as error:
             if deadline.left == 0:
                 raise NotAppliedError(

@@ -17,13 +17,14 @@ _CANCEL_REASONS = {
     "invalid auth token": Reason.UNAUTHENTICATED,
     "user name is empty": Reason.UNAUTHENTICATED,
     "permission denied": Reason.PERMISSION_DENIED,
+    "ResourceExhausted": Reason.OVERLOADED,
 }
 
 
 class Watch(Iterator[Event]):
     """An iterator of events that continues across failovers and new logins without gaps or repeats.
 
-    It raises an error with reason COMPACTED if events were lost to a compaction or restore.
+    It raises an error with reason COMPACTED or RESTORED if events were lost.
     """
 
     def __init__(self, connection: Connection, request: WatchCreateRequest, deadline: Deadline) -> None:
@@ -31,6 +32,7 @@ class Watch(Iterator[Event]):
         self._request = request  # start_revision is where to resume.
         self._events: deque[Event] = deque()
         self._closed = threading.Event()
+        self._cluster = 0
         self._stream: Any = None
         self._route: Route | None = retry(connection, Safety.READ_ONLY, deadline, self._open)
 
@@ -86,6 +88,10 @@ class Watch(Iterator[Event]):
         if response.canceled:
             self._stream.cancel()
             raise _cancellation(response)
+        if response.created:
+            if self._cluster not in (0, response.header.cluster_id):
+                raise NotAppliedError(Reason.RESTORED, "the cluster was replaced: read the keys and watch again")
+            self._cluster = response.header.cluster_id
         if response.events:
             self._request.start_revision = response.events[-1].kv.mod_revision + 1
         elif not response.created or self._request.start_revision == 0:

@@ -162,20 +162,22 @@ class ClusterHistory(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class PrepareRequest(_message.Message):
-    __slots__ = ("id", "to", "share", "acceptors", "began_ms", "waits")
+    __slots__ = ("id", "to", "share", "acceptors", "began_ms", "waits", "caller_roles")
     ID_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     SHARE_FIELD_NUMBER: _ClassVar[int]
     ACCEPTORS_FIELD_NUMBER: _ClassVar[int]
     BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
     WAITS_FIELD_NUMBER: _ClassVar[int]
+    CALLER_ROLES_FIELD_NUMBER: _ClassVar[int]
     id: str
     to: ClusterHistory
     share: Share
     acceptors: _containers.RepeatedCompositeFieldContainer[ClusterHistory]
     began_ms: int
     waits: bool
-    def __init__(self, id: _Optional[str] = ..., to: _Optional[_Union[ClusterHistory, _Mapping]] = ..., share: _Optional[_Union[Share, _Mapping]] = ..., acceptors: _Optional[_Iterable[_Union[ClusterHistory, _Mapping]]] = ..., began_ms: _Optional[int] = ..., waits: _Optional[bool] = ...) -> None: ...
+    caller_roles: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, id: _Optional[str] = ..., to: _Optional[_Union[ClusterHistory, _Mapping]] = ..., share: _Optional[_Union[Share, _Mapping]] = ..., acceptors: _Optional[_Iterable[_Union[ClusterHistory, _Mapping]]] = ..., began_ms: _Optional[int] = ..., waits: _Optional[bool] = ..., caller_roles: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class PrepareResponse(_message.Message):
     __slots__ = ("yes", "reason", "reads", "waiting_for")
