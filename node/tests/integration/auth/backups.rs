@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use quorate_testbed::Testbed;
+use serde_json::json;
 
 use super::rpc::{RpcCaller, key};
 use super::{ANONYMOUS, DENIED, INVALID, Secured, secured};
@@ -43,4 +44,28 @@ async fn a_restored_cluster_has_the_users_but_not_their_tokens() {
     bed.members[0].kill();
     bed.members[0].flags.push("--force-new-cluster".to_owned());
     assert_protected(&bed.launch(), &app).await;
+}
+
+/// The file is an `etcdctl snapshot save` of etcd with the key `ro/k` and a user `app` who may read `ro/`.
+#[tokio::test]
+async fn a_snapshot_of_etcd_keeps_its_users_and_passwords() {
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/integration/auth/etcd-3.7.3.db");
+    let bed = Testbed::start(1, &["--restore-from", file]);
+    assert_protected(&bed, &RpcCaller::to(&bed.members[0].client_url).with("token", "aTokenOfEtcd.9")).await;
+}
+
+#[tokio::test]
+async fn a_survivor_without_a_quorum_gives_its_log_only_to_the_administrator() {
+    let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
+    admin.ok("KV/Put", key("ro/k")).await;
+    app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
+    bed.members.iter_mut().for_each(|member| member.kill());
+    // It has no checkpoint, so its applied state predates authentication.
+    bed.members[0].start();
+    quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
+    let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");
+    assert_eq!(anonymous.error("Maintenance/Snapshot", json!({})).await, ANONYMOUS);
+    let file = bed.dir().join("salvaged.db").display().to_string();
+    backup_tool(&bed.members[0].admin_url, &["save", "--consistency=eventual", &file]);
+    assert_protected(&Testbed::start(1, &["--restore-from", &file]), &app).await;
 }
