@@ -3,6 +3,7 @@
 //! Requests are checked here before anything is proposed; consensus and data are behind [`Handle`]. Must not know
 //! about peers, logs or how the core works.
 
+mod admin_port;
 mod etcd;
 pub(crate) mod middleware;
 mod monitoring;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::{select_all, try_join_all};
-use quorate_proto::admin::v1::admin_server::AdminServer;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::etcdserverpb::auth_server::AuthServer;
 use quorate_proto::etcdserverpb::cluster_server::ClusterServer;
@@ -307,8 +307,7 @@ pub async fn serve(
     let json_bytes_max = api.options().max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: api.options().allowed_origins.clone() });
     let client = client_routes(&api);
-    // The admin port needs no login, so no change of users can lock out the operator.
-    let admin = client_routes(&api.acting_as(Caller::System)).add_service(AdminServer::new(api.clone()));
+    let admin = admin_port::routes(&api, &listeners.admin, &listeners.client)?;
     let metrics = with_http(Routes::default(), &api);
     let (mut clients, mut others) = (Vec::new(), Vec::new());
     for (what, routes, plane, sockets) in [

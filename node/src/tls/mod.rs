@@ -256,6 +256,11 @@ impl Plane {
         Ok(callers.caller(leaf, chain, UnixTime::now())?)
     }
 
+    /// Whether a TLS connection needs a trusted certificate.
+    pub(crate) fn verifies_callers(&self) -> bool {
+        self.loaded().is_ok_and(|loaded| loaded.callers.is_some())
+    }
+
     fn loaded(&self) -> Result<Arc<Loaded>> {
         self.loaded.load_full().with_context(|| format!("the {} port has no certificate", self.role.name()))
     }

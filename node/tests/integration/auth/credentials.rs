@@ -133,3 +133,17 @@ async fn a_common_name_is_a_user_over_grpc_only() {
     admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
     assert_eq!(app.error("KV/Put", key("app/k")).await, DENIED);
 }
+
+#[tokio::test]
+async fn an_admin_port_that_is_more_exposed_than_the_client_port_serves_no_data() {
+    let mut bed = Testbed::configure(1, "http", &[]);
+    for flag in bed.members[0].flags.iter_mut().filter(|flag| flag.starts_with("--listen-admin-urls")) {
+        *flag = flag.replace("127.0.0.1", "0.0.0.0");
+    }
+    let bed = bed.launch();
+    let admin = RpcCaller::to(&bed.members[0].admin_url);
+    admin.ok("Admin/Status", json!({})).await;
+    for name in ["KV/Range", "Maintenance/Snapshot", "Auth/AuthDisable"] {
+        assert!(admin.error(name, json!({})).await.starts_with("Unimplemented"), "{name}");
+    }
+}
