@@ -110,7 +110,7 @@ impl Drop for Place {
             let compares = vec![is_changed_last_at(&key, written)];
             let delete = TxnOp::DeleteRange(DeleteRange { range: KeyRange::one(key), prev_kv: false });
             let deletion = Txn { compares, success: vec![delete], failure: Vec::new() }.into();
-            while api.propose_applied(&deletion).await.is_err() && !api.handle().shared.is_ending() {
+            while api.propose(&deletion).await.is_err() && !api.handle().shared.is_ending() {
                 sleep(LEAVE_PAUSE).await;
             }
         });
