@@ -128,7 +128,7 @@ class LossyRelay:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self._target = ("127.0.0.1", int(member.url.rsplit(":", 1)[1]))
-        self._meanwhile = []
+        self._meanwhile, self._holding = [], threading.Lock()
         threading.Thread(target=self._accept, daemon=True).start()
 
     def lose(self, meanwhile):
@@ -138,8 +138,8 @@ class LossyRelay:
     def _accept(self):
         while True:
             client, _ = self._listener.accept()
-            wait_for(lambda: not self._meanwhile)
-            threading.Thread(target=self._forward, args=[client], daemon=True).start()
+            with self._holding:
+                threading.Thread(target=self._forward, args=[client], daemon=True).start()
 
     def _forward(self, client):
         with suppress(OSError), client, socket.create_connection(self._target) as server:
@@ -149,6 +149,6 @@ class LossyRelay:
                     return
                 (server if source is client else client).sendall(data)
                 if source is client and b"lossy" in data and self._meanwhile:
-                    self._meanwhile[0]()
-                    self._meanwhile.clear()
+                    with self._holding:
+                        self._meanwhile.pop()()
                     return

@@ -58,7 +58,8 @@ class Link:
 
     def call(self, method: str, request: Message, headers: Headers, timeout: float | None) -> tuple[bytes, Any]:
         with self._starting() as channel:
-            return channel.unary_unary(method).with_call(request.SerializeToString(), timeout, tuple(headers))
+            data, call = channel.unary_unary(method).with_call(request.SerializeToString(), timeout, tuple(headers))
+        return data, call
 
     def stream(self, method: str, request: Message, headers: Headers, timeout: float | None = None) -> Any:
         """Send one request and return a cancellable iterator of responses."""
