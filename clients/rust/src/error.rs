@@ -6,6 +6,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 const REASON: &str = "quorate-reason";
+const CLIENT_ID: &str = "quorate-client-id";
 const OUTCOME: &str = "quorate-outcome";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -149,6 +150,26 @@ impl Error {
         Error { outcome, ..self }
     }
 
+    /// The caller chose the call's ID, so an earlier call with that ID may have been applied.
+    pub(crate) fn under_caller_id(self) -> Error {
+        let is_inconclusive = self.is_transient()
+            || self.is_access_denied()
+            || matches!(self.reason, Reason::SessionExpired | Reason::Restored | Reason::NoSpace);
+        if is_inconclusive { self.with_outcome(Outcome::Unknown) } else { self }
+    }
+
+    pub(crate) fn with_client_id(mut self, id: &str) -> Error {
+        if let Ok(id) = id.parse() {
+            self.status.metadata_mut().insert(CLIENT_ID, id);
+        }
+        self
+    }
+
+    /// After [`Client::execute`](crate::Client::execute), the ID with which the transaction can safely be repeated.
+    pub fn client_id(&self) -> Option<&str> {
+        trailer(&self.status, CLIENT_ID)
+    }
+
     pub fn reason(&self) -> Reason {
         self.reason
     }
@@ -235,6 +256,9 @@ impl fmt::Display for Error {
         f.write_str(match self.outcome {
             Outcome::NotApplied => "",
             Outcome::Applied => " (outcome: applied)",
+            Outcome::Unknown if let Some(id) = self.client_id() => {
+                return write!(f, " (outcome: unknown; client ID: {id})");
+            }
             Outcome::Unknown => " (outcome: unknown)",
         })
     }

@@ -147,9 +147,7 @@ impl Client {
         let (deadline, mut headers) = (self.deadline(), self.write_headers()?);
         if self.request_id.is_some() {
             let result = self.call(CallKind::Deduplicated, path, request, &headers, deadline).await;
-            // Another process may have made an earlier attempt.
-            let doubt = |error: Error| if is_expired(&error) { error.with_outcome(Outcome::Unknown) } else { error };
-            return result.map(Written::from).map_err(doubt);
+            return result.map(Written::from).map_err(Error::under_caller_id);
         }
         loop {
             let id = match self.request_ids.issue(&self.connection, deadline).await {

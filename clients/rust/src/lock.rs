@@ -94,17 +94,19 @@ impl Client {
     }
 
     async fn wait_in_queue(&self, request: &CampaignRequest) -> Result<Response<CampaignResponse>> {
-        let mut delay = RetryDelay::default();
+        let (mut delay, mut previous) = (RetryDelay::default(), None);
         loop {
             let call = self.connection.unary("/v3electionpb.Election/Campaign", request.clone(), MetadataMap::new());
+            let mut call = Box::pin(call);
             tokio::select! {
                 biased;
-                result = call => match result {
+                result = &mut call => match result {
                     Err(error) if error.is_transient() => delay.wait().await,
                     result => return result,
                 },
                 // A partitioned member would never see the lock become free. Lease renewals detect that.
-                () = self.connection.failed_over() => {}
+                // The old call stays open while the new one takes over its key, which keeps the place in the queue.
+                () = self.connection.failed_over() => drop(previous.replace(call)),
             }
         }
     }
@@ -145,9 +147,15 @@ impl Lock {
 
     /// Completes when the lease is lost or the lock's key is deleted. Stop all work that the fence does not protect.
     pub async fn lost(&self) {
+        let deleted = async {
+            let mut delay = RetryDelay::default();
+            while self.key_deleted().await.is_err() {
+                delay.wait().await;
+            }
+        };
         tokio::select! {
             () = self.lease.lost() => {}
-            Ok(()) = self.key_deleted() => {}
+            () = deleted => {}
         }
     }
 

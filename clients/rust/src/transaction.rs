@@ -69,11 +69,14 @@ impl Client {
     /// Commits a transaction with this cluster as the coordinator. An abort is an error with [`Reason::Aborted`].
     pub async fn execute(&self, transaction: impl Into<pb::ExecuteRequest>) -> Result<pb::Transaction> {
         let mut request = transaction.into();
-        if request.client_id.is_empty() {
+        let is_new = request.client_id.is_empty();
+        if is_new {
             request.client_id = uuid::Uuid::now_v7().to_string();
         }
         let (path, headers) = ("/quorate.v1.Transactions/Execute", self.write_headers()?);
-        let response = self.call(CallKind::Idempotent, path, &request, &headers, self.deadline()).await?;
+        let response = self.call(CallKind::Idempotent, path, &request, &headers, self.deadline()).await;
+        let response = response.map_err(|error| if is_new { error } else { error.under_caller_id() });
+        let response = response.map_err(|error| error.with_client_id(&request.client_id))?;
         let result: pb::Transaction = response.into_inner();
         let outcome = transaction_outcome(&result);
         let (reason, state) = match outcome {

@@ -41,7 +41,7 @@ impl MemberSelector {
     }
 
     pub fn fail_over(&self) {
-        self.link.send_replace(None);
+        self.link.send_if_modified(|current| current.take().is_some());
     }
 
     pub async fn failed_over(&self) {
@@ -89,7 +89,8 @@ impl MemberSelector {
                 // This configuration has worked before, so a certificate error may be a rotation in progress.
                 let dialed = dial::any(&self.config, &mut next).await;
                 let link = Arc::new(dialed.map_err(|error| Error::new(Reason::Unavailable, error.message()))?);
-                self.link.send_replace(Some(link.clone()));
+                // Subscribers are notified only when a link is given up.
+                self.link.send_if_modified(|current| current.replace(link.clone()).is_some());
                 link
             }
         };

@@ -84,3 +84,25 @@ async fn a_leader_that_cannot_renew_stops_before_the_next_is_elected() {
     second.resign().await.unwrap();
     assert_eq!(client.leader("e").await.unwrap(), None);
 }
+
+#[tokio::test]
+async fn a_waiter_keeps_its_place_when_the_client_fails_over() {
+    let (cluster, holder) = single().await;
+    let (first, client) = (holder.lock("l", TTL).await.unwrap(), connect(cluster.endpoints()).await);
+    let fail_over = async {
+        let waiter = async || {
+            let queue = holder.range(Keys::prefix("l/")).await.unwrap().kvs;
+            queue.into_iter().find(|kv| kv.create_revision > first.token())
+        };
+        until(async || waiter().await.is_some()).await;
+        let place = waiter().await.unwrap().create_revision;
+        client.connection().fail_over();
+        until(async || waiter().await.is_some_and(|kv| kv.mod_revision > place)).await;
+        first.release().await.unwrap();
+        place
+    };
+    let (second, place) = tokio::join!(soon(client.lock("l", TTL)), fail_over);
+    let second = second.unwrap();
+    assert_eq!(second.token(), place);
+    second.put("k", "").await.unwrap();
+}

@@ -97,6 +97,10 @@ async fn writes_and_watches_survive_a_frozen_and_a_killed_leader() {
     let client = client.with_timeout(Duration::from_millis(500));
     assert_fails(client.get("k").await, Reason::Unavailable, Outcome::NotApplied);
     assert_fails(client.put("k", "").await, Reason::Unavailable, Outcome::NotApplied);
+    let first = client.execute(Transaction::new()).await.unwrap_err();
+    assert_eq!(first.outcome(), Outcome::NotApplied);
+    let repeated = Transaction::new().client_id(first.client_id().unwrap());
+    assert_fails(client.execute(repeated).await, Reason::Unavailable, Outcome::Unknown);
 }
 
 #[tokio::test]
