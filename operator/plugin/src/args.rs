@@ -28,6 +28,7 @@ Examples:
   kubectl quorate logs orders -f                  follow the logs of all members, merged by time
   kubectl quorate backup orders                   save all keys into a file here
   kubectl quorate restore orders-2 FILE           write them into a new cluster
+  kubectl quorate ctl orders -- get --prefix a    read and write data with the commands of quoratectl
   kubectl quorate etcdctl orders -- get --prefix a    run etcdctl from here, with the clients' certificate
   kubectl quorate recover orders                  rebuild a cluster that has lost its quorum
   kubectl quorate tx list                         transactions with other clusters, and those in doubt
@@ -205,6 +206,21 @@ Examples:
         /// Print the time of each line
         #[arg(long)]
         timestamps: bool,
+    },
+    /// Read and write data with the commands of quoratectl, through port-forwards
+    #[command(after_help = "\
+Examples:
+  kubectl quorate ctl orders -- get --prefix shop/
+  kubectl quorate ctl orders -- put shop/open yes --ack ALL
+  kubectl quorate ctl orders -- register get mode
+  kubectl quorate ctl orders -- --help
+
+quoratectl is built in. The command needs the same permissions as `kubectl quorate etcdctl`, and ignores --endpoints.")]
+    Ctl {
+        cluster: String,
+        /// Arguments for quoratectl
+        #[arg(last = true)]
+        args: Vec<std::ffi::OsString>,
     },
     /// Run a local etcdctl against a cluster, through port-forwards and with the clients' certificate
     #[command(after_help = "\

@@ -9,6 +9,7 @@ pub mod backup;
 pub mod bundle;
 pub mod colors;
 pub mod connect;
+pub mod ctl;
 pub mod details;
 pub mod etcdctl;
 pub mod forward;

@@ -17,7 +17,7 @@ use quorate_kubectl::details::details;
 use quorate_kubectl::logs::{self, LogSelection};
 use quorate_kubectl::planned::{Planned, as_applied, caveats, changes, last_applied};
 use quorate_kubectl::user_request::UserRequest;
-use quorate_kubectl::{backup, bundle, etcdctl, observe, recover, screen, transactions, wait};
+use quorate_kubectl::{backup, bundle, ctl, etcdctl, observe, recover, screen, transactions, wait};
 use quorate_plan::{Intent, plan};
 use quorate_process::{note, print};
 use serde::Serialize;
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Err(error) => Err(error.into()),
     };
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(status) => status,
         Err(error) => {
             note(&format!("kubectl quorate: {error:#}"));
             ExitCode::FAILURE
@@ -40,11 +40,12 @@ fn main() -> ExitCode {
 }
 
 #[allow(clippy::too_many_lines, reason = "an arm for each command")]
-async fn command(cli: Cli) -> Result<()> {
+async fn command(cli: Cli) -> Result<ExitCode> {
     let colors = Colors::of(cli.color);
     let connect = async || Connection::open(&cli.connect).await;
     let ask = async |cluster: &str, what: UserRequest, how| wait::ask(&connect().await?, cluster, &what, how).await;
-    match &cli.command {
+    let done: Result<()> = match &cli.command {
+        Command::Ctl { cluster, args } => return ctl::run(&cli.connect, cluster, args).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "kubectl-quorate", &mut script);
@@ -112,7 +113,8 @@ async fn command(cli: Cli) -> Result<()> {
             let path = path.display();
             Ok(print(&format!("{path}: {files} files. Look at what is in it before you give it away\n"))?)
         }
-    }
+    };
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 fn now_ms() -> u64 {

@@ -69,6 +69,9 @@ async fn reaches(cluster: &Cluster) -> Result<()> {
     etcdctl(&["put", "by/plugin", "one"]).await?;
     let read = etcdctl(&["get", "by/plugin", "--print-value-only"]).await?;
     ensure!(read.trim() == "one", "etcdctl reads {read:?}");
+    let swap = ["ctl", NAME, "--", "txn", "--ack", "ALL", "if", "by/plugin=one", "put", "by/plugin=two"];
+    cluster.plugin(&swap).await?;
+    ensure!(cluster.plugin(&swap).await.is_err(), "ctl succeeded although its condition was false");
     let healthy = etcdctl(&["endpoint", "health"]).await?;
     ensure!(healthy.matches("is healthy").count() == 3, "not every member is reached: {healthy}");
     let refused = etcdctl(&["no-such-command"]).await;

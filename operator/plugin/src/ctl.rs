@@ -1,0 +1,52 @@
+//! `kubectl quorate ctl`: runs a `quoratectl` command in this process, through port-forwards to all members.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Parser;
+use k8s_openapi::api::core::v1::Pod;
+use kube::Api;
+use quorate_api::names;
+use quorate_client::Pem;
+use quorate_ctl::Quoratectl;
+
+use crate::args::ConnectArgs;
+use crate::connect::Connection;
+use crate::etcdctl::running_members;
+use crate::forward::{ForwardFailure, forward};
+use crate::port::MemberPort;
+
+/// # Errors
+/// No member is running, or the certificate cannot be read. The command reports its own errors.
+pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Result<ExitCode> {
+    let mut command = Quoratectl::parse_from(std::iter::once(&"quoratectl".into()).chain(args));
+    let target = &mut command.connection;
+    let connection = Connection::open(connect).await?;
+    let (found, members) = running_members(&connection, cluster).await?;
+    let is_set = |flag: &Option<String>| flag.as_ref().is_some_and(|value| !value.is_empty());
+    let has_certificate = is_set(&target.cert) || is_set(&target.secret_dir);
+    // The admin port would ignore the permissions of the caller's user.
+    let port = if has_certificate || is_set(&target.user) {
+        MemberPort::client(&found)
+    } else {
+        MemberPort::privileged(&found)
+    };
+    if port.uses_tls && !has_certificate {
+        let mut secret = port.certificate(&connection).await?;
+        target.default_tls = ["ca.crt", "tls.crt", "tls.key"].map(|key| Some(Pem::Bytes(secret.remove(key)?.0)));
+    }
+    let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
+    let (scheme, failed) = (if port.uses_tls { "https" } else { "http" }, ForwardFailure::default());
+    // The named cluster overrides ETCDCTL_ENDPOINTS.
+    target.endpoints.clear();
+    for member in &members {
+        let local = forward(pods.clone(), names::pod(member), port.number, failed.clone()).await?;
+        target.endpoints.push(format!("{scheme}://{local}"));
+    }
+    let status = command.run().await;
+    if let Some(reason) = failed.take() {
+        quorate_process::note(&reason);
+    }
+    Ok(status)
+}
