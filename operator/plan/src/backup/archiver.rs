@@ -9,6 +9,8 @@ use super::schedule::ScheduleInput;
 
 /// Three times the archiver's own limit, so that one slow upload does not change the condition.
 const LAG_SECONDS_MAX: f64 = 30.0;
+/// A younger pod may report its predecessor's window before it has tried an upload.
+const PROVEN_AFTER_MS: u64 = 20_000;
 /// A pod reads its credentials once. If they are refused, it is replaced at this age.
 const RELOAD_AFTER_MS: u64 = 300_000;
 
@@ -18,6 +20,9 @@ const RELOAD_AFTER_MS: u64 = 300_000;
 pub struct ArchiverReport {
     pub window: Option<PointInTimeWindow>,
     pub lag_seconds: Option<f64>,
+    /// How often this process found that the members had discarded entries that it needed.
+    #[serde(default)]
+    pub gaps: u64,
     pub error: Option<BackupProblem>,
 }
 
@@ -66,7 +71,9 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
 fn replace_outdated(pods: &[ArchiverPod]) -> ArchiverPlan {
     let kept = pods.iter().find(|pod| pod.is_current && !pod.is_lost && !pod.needs_reload());
     // One working predecessor continues until its successor works, so that no write waits for a pod to start.
-    let predecessor = pods.iter().find(|pod| pod.is_working() && !kept.is_some_and(ArchiverPod::is_working));
+    let is_proven = kept.is_some_and(|pod| pod.is_working() && pod.age_ms >= PROVEN_AFTER_MS);
+    let is_earlier = |pod: &ArchiverPod| kept.is_none_or(|kept| kept.name != pod.name);
+    let predecessor = pods.iter().find(|pod| pod.is_working() && is_earlier(pod) && !is_proven);
     let is_obsolete = |pod: &&ArchiverPod| kept.into_iter().chain(predecessor).all(|stays| stays.name != pod.name);
     let starting = || Err(BackupProblem::in_progress("the archiver is starting"));
     ArchiverPlan {
@@ -95,6 +102,9 @@ fn health(report: ArchiverReport) -> Result<(&'static str, String), BackupProble
         }
         ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > LAG_SECONDS_MAX => {
             Err(BackupProblem::new("Lagging", format!("writes after {} are not archived", window.to_time)))
+        }
+        ArchiverReport { gaps: 1.., .. } => {
+            Ok(("ResumedAfterGap", "status.window can be restored, but a period before it was not archived".to_owned()))
         }
         ArchiverReport { .. } => Ok(("UpToDate", "any revision or time in status.window can be restored".to_owned())),
     }

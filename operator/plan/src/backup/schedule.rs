@@ -2,6 +2,8 @@
 //!
 //! The next run follows from the start of the previous one, so any number of missed runs leads to one backup.
 
+use std::collections::BTreeSet;
+
 use quorate_api::backup::{
     ANNOTATION_SOURCE_HASH, BackupPhase, BackupSettings, ConsistentBackup, ConsistentScheduledBackup, READY,
     ScheduledBackupStatus, VerifiedBackup,
@@ -63,8 +65,7 @@ pub fn check_schedule<'a>(
         other.metadata.namespace == meta.namespace
             && other.metadata.name != meta.name
             && (&other.metadata.creation_timestamp, &other.metadata.name) < (&meta.creation_timestamp, &meta.name)
-            && destination(&other.spec.settings) == destination(&spec.settings)
-            && other.spec.settings.cluster_names().any(|name| spec.settings.cluster_names().any(|own| own == name))
+            && share_folder(&other.spec.settings, &spec.settings)
     });
     let Some(name) = rival.and_then(|rival| rival.metadata.name.as_ref()) else { return Ok(()) };
     let location = spec.settings.repository.location();
@@ -72,6 +73,38 @@ pub fn check_schedule<'a>(
         "schedule {name} already backs up this cluster to {location}; use another prefix or claim in spec.repository"
     );
     Err(BackupProblem::new("RepositoryInUse", message))
+}
+
+/// Validates a backup against the `schedules` that the operator knows.
+///
+/// # Errors
+/// A schedule uses the folder for another set of clusters. A restore of the newest state would then mix a cut with a later state.
+pub fn check_backup<'a>(
+    backup: &ConsistentBackup,
+    mut schedules: impl Iterator<Item = &'a ConsistentScheduledBackup>,
+) -> Result<(), BackupProblem> {
+    let settings = &backup.spec.settings;
+    let is_scheduled = backup.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ANNOTATION_SOURCE_HASH));
+    let rival = schedules.find(|schedule| {
+        schedule.metadata.namespace == backup.metadata.namespace
+            && share_folder(&schedule.spec.settings, settings)
+            && clusters(&schedule.spec.settings) != clusters(settings)
+    });
+    let Some(name) = rival.filter(|_| !is_scheduled).and_then(|rival| rival.metadata.name.as_ref()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "schedule {name} uses this repository for another set of clusters; match its spec.togetherWith, or use another prefix"
+    );
+    Err(BackupProblem::new("RepositoryInUse", message))
+}
+
+fn clusters(settings: &BackupSettings) -> BTreeSet<&String> {
+    settings.cluster_names().collect()
+}
+
+fn share_folder(a: &BackupSettings, b: &BackupSettings) -> bool {
+    destination(a) == destination(b) && !clusters(a).is_disjoint(&clusters(b))
 }
 
 fn destination(settings: &BackupSettings) -> (&str, Option<&str>) {

@@ -8,7 +8,7 @@ use quorate_api::units::{rfc3339, unix_ms};
 use quorate_plan::backup::archiver::{ArchiverPod, ArchiverReport, plan_archiver, report_archiver};
 use quorate_plan::backup::output::BackupOutput;
 use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, start_refusal};
-use quorate_plan::backup::schedule::{ScheduleInput, check_schedule, plan_schedule};
+use quorate_plan::backup::schedule::{ScheduleInput, check_backup, check_schedule, plan_schedule};
 use quorate_plan::backup::{BackupProblem, BackupSource};
 use serde_json::{Value, from_value, json};
 
@@ -255,6 +255,18 @@ fn two_schedules_do_not_prune_one_folder() {
 }
 
 #[test]
+fn cuts_and_single_backups_do_not_share_a_folder() {
+    let [single, cut] =
+        [Value::Null, json!({"togetherWith": ["ledger"]})].map(|fields| ScheduleRig::new(fields).schedule);
+    for (like, schedule, is_allowed) in
+        [(&single, &single, true), (&cut, &cut, true), (&single, &cut, false), (&cut, &single, false)]
+    {
+        let backup = from_value(json!({"metadata": {}, "spec": like.spec.settings})).unwrap();
+        assert_eq!(check_backup(&backup, [schedule].into_iter()).is_ok(), is_allowed);
+    }
+}
+
+#[test]
 fn old_members_are_backed_up_on_the_client_port_without_an_archiver() {
     let mut rig = ScheduleRig::new(Value::Null);
     rig.sources = source(3, "0.1", 1);
@@ -265,9 +277,13 @@ fn old_members_are_backed_up_on_the_client_port_without_an_archiver() {
 }
 
 fn archiver(name: &str, lag_seconds: f64) -> ArchiverPod {
-    let report =
-        ArchiverReport { window: Some(PointInTimeWindow::default()), lag_seconds: Some(lag_seconds), error: None };
-    ArchiverPod { name: name.to_owned(), age_ms: 0, is_current: name == "new", is_lost: false, report: Ok(report) }
+    let report = ArchiverReport {
+        window: Some(PointInTimeWindow::default()),
+        lag_seconds: Some(lag_seconds),
+        gaps: 0,
+        error: None,
+    };
+    ArchiverPod { name: name.to_owned(), age_ms: 60_000, is_current: name == "new", is_lost: false, report: Ok(report) }
 }
 
 #[test]
@@ -278,6 +294,7 @@ fn an_archiver_stays_until_its_successor_works() {
     for (pods, create, delete) in [
         (vec![old.clone()], true, ""),
         (vec![old.clone(), denied.clone()], false, ""),
+        (vec![old.clone(), ArchiverPod { age_ms: 3_000, ..new.clone() }], false, ""),
         (vec![old.clone(), new.clone()], false, "old"),
         (vec![ArchiverPod { is_lost: true, ..new }], true, "new"),
         (vec![ArchiverPod { age_ms: 300_000, ..denied }], true, "new"),

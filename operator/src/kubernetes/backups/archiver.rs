@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use quorate_api::backup::{ConsistentScheduledBackup, LABEL_SCHEDULE_UID};
 use quorate_api::names::ANNOTATION_TEMPLATE_HASH;
@@ -19,6 +20,7 @@ use super::schedule::mark_owned;
 use super::sources::BackupInputs;
 use super::{BackupScope, diagnose, workload};
 
+const REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")];
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const STATUS_BYTES_MAX: u64 = 16 << 10;
 /// A younger pod that does not answer is still starting.
@@ -91,7 +93,12 @@ async fn request_status(pod: &Pod) -> Result<ArchiverReport> {
 
 fn render(schedule: &ConsistentScheduledBackup, inputs: &BackupInputs) -> Pod {
     let settings = &schedule.spec.settings;
-    let template = workload::template(settings, inputs, command::archive(settings, &inputs.sources[0]));
+    let mut template = workload::template(settings, inputs, command::archive(settings, &inputs.sources[0]));
+    // The archiver streams, so it does not reserve what a Job needs for verification.
+    for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        let requests = REQUESTS.map(|(resource, amount)| (resource.to_owned(), Quantity(amount.to_owned())));
+        container.resources.get_or_insert_default().requests = Some(requests.into());
+    }
     let hash = short_hash(&json!([template, inputs.secret_versions]).to_string());
     let mut metadata = template.metadata.unwrap_or_default();
     metadata.generate_name = Some(suffixed(&schedule.name_any(), "archiver-"));

@@ -10,6 +10,7 @@ use kube::{Resource, ResourceExt};
 use quorate_api::backup::ConsistentBackup;
 use quorate_plan::backup::BackupProblem;
 use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, remaining_ms, start_refusal};
+use quorate_plan::backup::schedule::check_backup;
 
 use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, workload};
 use crate::clock::now_ms;
@@ -43,6 +44,7 @@ impl BackupScope<'_> {
         if let Some(refusal) = start_refusal(backup, now_ms()) {
             return Err(refusal);
         }
+        check_backup(backup, self.context.schedules.state().iter().map(Arc::as_ref))?;
         let (settings, name) = (&backup.spec.settings, backup_name(backup));
         let inputs = self.inputs(settings).await?;
         let spec = JobSpec {
