@@ -6,6 +6,7 @@
 mod archive;
 mod backends;
 mod backups;
+mod common_cut;
 mod directory;
 mod envelope;
 mod error;

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use quorate_archive::{ArchiveListing, ArchiveWindow, RestoreTarget, timestamp};
 use serde::Serialize;
 
+use crate::common_cut::common_cut;
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, TargetOutsideWindow};
 use crate::error::Result;
 use crate::inventory::{Inventory, StoredBackup};
@@ -114,7 +115,11 @@ impl RestorePoints {
         if let Some(newer) =
             self.inventory.of_history(manifest.history).next_back().filter(|last| last.manifest != *manifest)
         {
-            let why = if newer.health.is_failed() { "it failed verification" } else { "its cut is incomplete" };
+            let why = if newer.health.is_failed() {
+                "it failed verification"
+            } else {
+                "it is empty or its cut is incomplete"
+            };
             cautions.push(format!("the newer backup {} was not used, because {why}", newer.manifest.name));
         }
         if let Some(window) = self.archived(manifest.history).filter(|window| window.to_revision > manifest.revision) {
@@ -190,38 +195,16 @@ impl Repository {
         if let Some(target) = selector.target() {
             return points.at(selector, target);
         }
-        match points.newest(selector)? {
-            Some(RestorePoint::Backup(backup)) if !backup.manifest.cut.is_empty() => {
-                self.newest_complete_cut(&points.inventory, backup).await.map(RestorePoint::Backup)
-            }
-            Some(point) => Ok(point),
-            None => Err(self.explain_absence().await),
-        }
-    }
-
-    /// A process that was killed between two uploads leaves a cut that only some of its clusters have.
-    async fn newest_complete_cut<'a>(
-        &self,
-        inventory: &'a Inventory,
-        newest: &StoredBackup,
-    ) -> Result<&'a StoredBackup> {
-        let mut siblings = Vec::new();
-        for cluster in &newest.manifest.cut {
-            siblings.push((cluster, self.sibling(cluster).inventory().await?));
-        }
-        let is_complete = |StoredBackup { manifest, health }: &&StoredBackup| {
-            let is_same_cut = |other: &StoredBackup| {
-                (&other.manifest.name, other.manifest.created_at) == (&manifest.name, manifest.created_at)
-                    && !other.health.is_failed()
-            };
-            let mut members = siblings.iter().filter(|(cluster, _)| manifest.cut.contains(cluster));
-            !manifest.cut.is_empty()
-                && !health.is_failed()
-                && members.all(|(_, theirs)| theirs.backups.iter().any(is_same_cut))
+        let Some(point) = points.newest(selector)? else { return Err(self.explain_absence().await) };
+        let history = match point {
+            RestorePoint::Backup(backup) => backup.manifest.history,
+            RestorePoint::Archive(history, _) => history,
         };
-        inventory.of_history(newest.manifest.history).rfind(is_complete).ok_or_else(|| {
-            let clusters = newest.manifest.cut.join(", ");
-            BackupNotFound.error(format!("no cut is complete in the folders of {clusters}: give the cluster's folder as --prefix, or choose with --backup"))
-        })
+        let last_cut = points.inventory.of_history(history).rfind(|backup| !backup.manifest.cut.is_empty());
+        let mut members = Vec::new();
+        for cluster in last_cut.map_or(&[][..], |backup| &backup.manifest.cut) {
+            members.push((cluster.as_str(), self.sibling(cluster).inventory().await?));
+        }
+        Ok(common_cut(&points.inventory, history, &members)?.map_or(point, RestorePoint::Backup))
     }
 }

@@ -66,7 +66,10 @@ impl Inventory {
 
     /// The newest backup of a history that has not failed verification.
     pub fn newest(&self, history: HistoryId) -> Result<&StoredBackup> {
-        match self.of_history(history).rfind(|backup| !backup.health.is_failed()) {
+        // Below cluster version 0.2, an empty replacement has the same history as the lost cluster.
+        let is_written = |backup: &StoredBackup| backup.manifest.revision > 1;
+        let was_written = self.of_history(history).any(is_written);
+        match self.of_history(history).rfind(|backup| !backup.health.is_failed() && is_written(backup) == was_written) {
             Some(backup) => Ok(backup),
             None if self.of_history(history).next().is_some() => Err(VerificationFailed.error(format!(
                 "every backup of history {history} failed verification: choose with --history or --backup"
@@ -109,6 +112,18 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backup_from_before_the_first_write_never_stands_in_for_one_with_data() {
+        let backup = |revision| StoredBackup {
+            manifest: crate::BackupManifest { revision, ..Default::default() },
+            health: crate::BackupHealth::Unverified,
+        };
+        let mut inventory = Inventory { backups: vec![backup(9), backup(1)], ..Inventory::default() };
+        assert_eq!(inventory.newest(HistoryId::default()).unwrap().manifest.revision, 9);
+        inventory.backups[0].health = crate::BackupHealth::Failed(Timestamp::MIN);
+        assert_eq!(inventory.newest(HistoryId::default()).unwrap_err().reason, VerificationFailed);
+    }
 
     #[test]
     fn the_newest_history_must_descend_from_the_others() {
