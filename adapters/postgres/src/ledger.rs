@@ -27,7 +27,8 @@ const CONTROL_CONNECTIONS: u16 = 4;
 const PRUNE: &str = "
     WITH pruned AS (
         DELETE FROM quorate.outcomes WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM quorate.outcomes WHERE recorded_at < now() - interval '7 days' LIMIT 50000))
+            SELECT ctid FROM quorate.outcomes
+            WHERE committed IS NOT NULL AND recorded_at < now() - interval '7 days' LIMIT 50000))
         RETURNING coordinator, number)
     INSERT INTO quorate.horizons SELECT coordinator, max(number) FROM pruned GROUP BY coordinator
     ON CONFLICT (coordinator) DO UPDATE SET number = greatest(horizons.number, excluded.number);
@@ -139,10 +140,18 @@ impl Ledger {
                 }
             }
             if !commit {
-                let tombstone = "INSERT INTO quorate.outcomes VALUES ($1, $2, false) ON CONFLICT DO NOTHING";
+                let tombstone = "INSERT INTO quorate.outcomes SELECT $1, $2, false
+                    WHERE NOT EXISTS (SELECT FROM quorate.horizons WHERE coordinator = $1 AND number >= $2)
+                    ON CONFLICT DO NOTHING";
                 query_by_id(session, tombstone, id).await?;
             }
-            confirm(id, stored_outcome(session, id).await?, commit)
+            let stored = stored_outcome(session, id).await?;
+            if stored == StoredOutcome::None {
+                // Without this row, pruning would eventually make the lost transaction pass for committed.
+                let lost = "INSERT INTO quorate.outcomes VALUES ($1, $2, NULL) ON CONFLICT DO NOTHING";
+                query_by_id(session, lost, id).await?;
+            }
+            confirm(id, stored, commit)
         };
         self.control.run(apply).await
     }
@@ -225,13 +234,13 @@ async fn is_prepared(session: &DatabaseSession, id: TransactionId) -> Result<boo
 }
 
 async fn stored_outcome(session: &DatabaseSession, id: TransactionId) -> Result<StoredOutcome> {
-    let sql = "SELECT committed FROM quorate.outcomes WHERE coordinator = $1 AND number = $2
-        UNION ALL SELECT NULL FROM quorate.horizons WHERE coordinator = $1 AND number >= $2
-        ORDER BY 1 NULLS LAST LIMIT 1";
-    Ok(match query_by_id(session, sql, id).await?.map(|row| row.get(0)) {
-        Some(Some(commit)) => StoredOutcome::Decided { commit },
-        Some(None) => StoredOutcome::Pruned,
-        None => StoredOutcome::None,
+    let sql = "SELECT false AS pruned, committed FROM quorate.outcomes WHERE coordinator = $1 AND number = $2
+        UNION ALL SELECT true, NULL FROM quorate.horizons WHERE coordinator = $1 AND number >= $2
+        ORDER BY pruned LIMIT 1";
+    Ok(match query_by_id(session, sql, id).await?.map(|row| (row.get(0), row.get(1))) {
+        Some((true, _)) => StoredOutcome::Pruned,
+        Some((false, Some(commit))) => StoredOutcome::Decided { commit },
+        Some((false, None)) | None => StoredOutcome::None,
     })
 }
 

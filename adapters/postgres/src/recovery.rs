@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use futures::future::join_all;
-use quorate_client::{ClientConfig, Connection};
+use quorate_client::{ClientConfig, Connection, Reason};
 use quorate_patterns::TransactionId;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::fate_response::Fate;
@@ -23,13 +23,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a coordinator waits for votes.
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
+type ClusterConnection = Result<Connection, quorate_client::Error>;
+
 /// What the configured clusters report about one transaction.
 #[derive(Default, Debug)]
 struct OutcomeReports {
     decisions: Vec<bool>,
     /// The coordinator's response.
     fate: Option<Fate>,
-    /// A reachable cluster did not say what it knows.
+    /// A cluster that may be running did not say what it knows.
     failure: Option<String>,
 }
 
@@ -42,7 +44,7 @@ impl OutcomeReports {
         match (self.decision(), self.fate, &self.failure) {
             (Some(decided), ..) => ensure!(decided == commit, "a cluster recorded it as {}", outcome_name(decided)),
             (None, Some(Fate::Undecided), _) => bail!("the coordinator has not decided yet: wait, or abort it there"),
-            (None, _, Some(failure)) => bail!("a cluster is reachable but did not report the outcome: {failure}"),
+            (None, _, Some(failure)) => bail!("a cluster could not be asked for the outcome: {failure}"),
             (None, Some(_), None) => {}
             (None, None, None) => ensure!(
                 coordinator_is_gone,
@@ -52,10 +54,20 @@ impl OutcomeReports {
         Ok(())
     }
 
-    async fn collect(clusters: &[Connection], id: TransactionId, identity: pb::ClusterHistory) -> OutcomeReports {
+    async fn collect(
+        clusters: &[ClusterConnection],
+        id: TransactionId,
+        identity: pb::ClusterHistory,
+    ) -> OutcomeReports {
         let mut reports = OutcomeReports::default();
         for cluster in clusters {
-            if let Err(error) = reports.ask(cluster, id, identity).await {
+            let asked = match cluster {
+                Ok(connection) => reports.ask(connection, id, identity).await,
+                Err(error) if error.reason() == Reason::Unavailable => continue,
+                // Bad credentials are no evidence that a cluster is gone.
+                Err(error) => Err(anyhow!("{error}")),
+            };
+            if let Err(error) = asked {
                 reports.failure = Some(error.to_string());
             }
         }
@@ -76,15 +88,15 @@ impl OutcomeReports {
     }
 }
 
-async fn reachable_clusters(config: &AdapterConfig) -> Vec<Connection> {
+async fn connect_clusters(config: &AdapterConfig) -> Vec<ClusterConnection> {
     let open = async |cluster: &ClusterAccess| {
         let (mut endpoints, secret_dir) = (cluster.endpoints.clone(), cluster.secret_dir.clone());
         // A partitioned member must not be the one that every round asks.
         fastrand::shuffle(&mut endpoints);
         let opened = Connection::open(ClientConfig { endpoints, secret_dir, ..ClientConfig::default() }).await;
-        opened.inspect_err(|error| tracing::warn!("cannot ask a cluster for outcomes: {error}")).ok()
+        opened.inspect_err(|error| tracing::warn!("cannot ask a cluster for outcomes: {error}"))
     };
-    join_all(config.clusters.iter().map(open)).await.into_iter().flatten().collect()
+    join_all(config.clusters.iter().map(open)).await
 }
 
 pub async fn run(config: &AdapterConfig, ledger: &Ledger) {
@@ -104,7 +116,7 @@ async fn finish_overdue(config: &AdapterConfig, ledger: &Ledger) -> Result<()> {
     if overdue.is_empty() {
         return Ok(());
     }
-    let (identity, clusters) = (ledger.identity().await?, reachable_clusters(config).await);
+    let (identity, clusters) = (ledger.identity().await?, connect_clusters(config).await);
     for (id, age) in overdue {
         let reports = OutcomeReports::collect(&clusters, id, identity).await;
         if let Some(commit) = reports.decision() {
@@ -131,7 +143,7 @@ pub async fn resolve(
     let is_prepared = ledger.prepared().await?.iter().any(|(prepared, _)| *prepared == id);
     ensure!(is_prepared, "transaction {id} is not prepared in this database: see `quorate-postgres list`");
     let identity = ledger.identity().await?;
-    let reports = OutcomeReports::collect(&reachable_clusters(config).await, id, identity).await;
+    let reports = OutcomeReports::collect(&connect_clusters(config).await, id, identity).await;
     reports.permit(commit, coordinator_is_gone).map_err(|error| error.context(format!("cannot resolve {id}")))?;
     Ok(ledger.decide(id, identity, commit).await?)
 }

@@ -15,7 +15,7 @@ CREATE TABLE IF NOT EXISTS quorate.identity (
 CREATE TABLE IF NOT EXISTS quorate.outcomes (
     coordinator text,
     number bigint,
-    committed boolean NOT NULL,
+    committed boolean, -- NULL: it was decided to commit, but the prepared transaction is lost.
     recorded_at timestamptz NOT NULL DEFAULT now(),
     PRIMARY KEY (coordinator, number)
 );

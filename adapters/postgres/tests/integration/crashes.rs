@@ -74,6 +74,9 @@ fn recovery_fetches_a_decision_that_is_not_delivered() {
     let id = shop.open_transactions().remove(0).id;
     let refusal = shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err();
     assert_contains(&refusal, "recorded it as committed");
+    shop.config["clusters"][0]["secretDir"] = "missing".into();
+    assert_contains(&shop.run(&["resolve", &id, "abort", "--coordinator-is-gone"]).unwrap_err(), "could not be asked");
+    shop.config["clusters"][0]["secretDir"].take();
 
     // Neither an address that the coordinator does not know nor a broken statement prevents recovery.
     shop.address = format!("127.0.0.1:{}", free_port());

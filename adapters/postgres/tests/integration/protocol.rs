@@ -60,10 +60,13 @@ fn repeated_late_and_contradictory_messages_change_nothing() {
         assert_contains(&shop.call(shop.participant().prepare(request)).unwrap().reason, reason);
     }
 
+    decide(&shop, 4, false).unwrap();
     shop.postgres.sql("UPDATE quorate.outcomes SET recorded_at = now() - interval '8 days'");
     shop.restart_adapter();
     wait_for("pruning", || (inspect(&shop, 1) == (ShareState::Ended, None)).then_some(()));
     assert_contains(&prepare(&shop, 1).reason, "already ended");
+    assert_contains(decide(&shop, 3, true).unwrap_err().message(), "rolled back manually");
+    assert_eq!(inspect(&shop, 3), (ShareState::Absent, None));
     assert_eq!(shop.postgres.sql("SELECT balance, (SELECT count(*) FROM quorate.votes) FROM accounts"), "99|0");
     assert_eq!(shop.postgres.prepared(), 0);
 }
