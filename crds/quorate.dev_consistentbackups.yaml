@@ -174,11 +174,13 @@ spec:
                     description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
                     properties:
                       cpu:
-                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
+                        description: CPU cores, such as 500m, 2 or 0.5.
+                        maxItems: 0
                         maxLength: 20
-                        nullable: true
+                        maxProperties: 0
+                        minimum: 0.0
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
-                        x-kubernetes-int-or-string: true
+                        x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
                         description: Node-local storage for logs, such as 1Gi.
                         maxLength: 20
@@ -197,11 +199,13 @@ spec:
                     description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
                     properties:
                       cpu:
-                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
+                        description: CPU cores, such as 500m, 2 or 0.5.
+                        maxItems: 0
                         maxLength: 20
-                        nullable: true
+                        maxProperties: 0
+                        minimum: 0.0
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
-                        x-kubernetes-int-or-string: true
+                        x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
                         description: Node-local storage for logs, such as 1Gi.
                         maxLength: 20

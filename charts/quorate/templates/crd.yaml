@@ -70,6 +70,67 @@ spec:
                 - Disruptive
                 - Manual
                 type: string
+              authentication:
+                description: Whether clients must authenticate. While this is absent, the operator neither enables nor disables authentication.
+                nullable: true
+                properties:
+                  enabled:
+                    description: Whether clients must authenticate, for example as a ConsistentUser. A change restarts no member. Requires cluster version 0.3.
+                    type: boolean
+                  participants:
+                    description: The keys that transactions coordinated by other clusters may access while authentication is enabled. By default, none.
+                    items:
+                      properties:
+                        name:
+                          description: The coordinating cluster, as status.participants names it.
+                          maxLength: 127
+                          minLength: 1
+                          type: string
+                        permissions:
+                          description: The keys in this cluster that the transactions may access.
+                          items:
+                            properties:
+                              access:
+                                description: Read includes watches, and Write includes deletion. Locks and elections need ReadWrite.
+                                enum:
+                                - Read
+                                - Write
+                                - ReadWrite
+                                type: string
+                              key:
+                                description: Selects a single key.
+                                maxLength: 1024
+                                minLength: 1
+                                nullable: true
+                                type: string
+                              prefix:
+                                description: Selects the keys that start with this text. It has no wildcards. The empty string selects all keys.
+                                maxLength: 1024
+                                nullable: true
+                                type: string
+                            required:
+                            - access
+                            type: object
+                            x-kubernetes-validations:
+                            - message: set exactly one of prefix and key
+                              rule: has(self.prefix) != has(self.key)
+                          maxItems: 64
+                          type: array
+                        user:
+                          description: Restricts the grant to one ConsistentUser of that cluster. By default, it applies to all of its clients.
+                          maxLength: 50
+                          minLength: 1
+                          nullable: true
+                          type: string
+                      required:
+                      - name
+                      - permissions
+                      type: object
+                    maxItems: 64
+                    type: array
+                required:
+                - enabled
+                type: object
               bootstrap:
                 description: The initial data of a new cluster. By default, a new cluster is empty.
                 nullable: true
@@ -1569,6 +1630,16 @@ spec:
                   How many members must have a write before its client is answered. A majority always has it; these fields ask for more. A client can
                   ask for something else for one request with the header quorate-ack.
                 properties:
+                  clientOverrides:
+                    description: |-
+                      Which policies a client may choose for a request. Any: all. Stricter: a request that weakens this policy is denied; requires cluster
+                      version 0.3. Defaults to Any.
+                    enum:
+                    - Any
+                    - Stricter
+                    - null
+                    nullable: true
+                    type: string
                   onTimeout:
                     description: |-
                       What happens when that time is over. Report: the write stands, and the client is told which members lack it. Rollback: the write never
@@ -1622,11 +1693,13 @@ spec:
                     description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
                     properties:
                       cpu:
-                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
+                        description: CPU cores, such as 500m, 2 or 0.5.
+                        maxItems: 0
                         maxLength: 20
-                        nullable: true
+                        maxProperties: 0
+                        minimum: 0.0
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
-                        x-kubernetes-int-or-string: true
+                        x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
                         description: Node-local storage for logs, such as 1Gi.
                         maxLength: 20
@@ -1645,11 +1718,13 @@ spec:
                     description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
                     properties:
                       cpu:
-                        description: CPU cores, such as 500m, 2 or "0.5". A fraction needs quotes.
+                        description: CPU cores, such as 500m, 2 or 0.5.
+                        maxItems: 0
                         maxLength: 20
-                        nullable: true
+                        maxProperties: 0
+                        minimum: 0.0
                         pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
-                        x-kubernetes-int-or-string: true
+                        x-kubernetes-preserve-unknown-fields: true
                       ephemeral-storage:
                         description: Node-local storage for logs, such as 1Gi.
                         maxLength: 20
@@ -1715,7 +1790,9 @@ spec:
                     type: string
                   size:
                     default: 1Gi
-                    description: Size of each member's volume, such as 20Gi. It can be raised if the storage class allows expansion.
+                    description: |-
+                      Size of each member's volume, such as 20Gi. It can be raised if the storage class allows expansion, and lowered again
+                      to status.expandingFrom while no volume has reached it.
                     maxLength: 20
                     nullable: false
                     pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
@@ -1731,8 +1808,6 @@ spec:
                 x-kubernetes-validations:
                 - message: spec.storage.storageClassName cannot change while changePolicy is Expand; set it back, or set changePolicy to Replace
                   rule: (has(self.changePolicy) && self.changePolicy == 'Replace') || (has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName))
-                - message: spec.storage.size cannot shrink while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace
-                  rule: (has(self.changePolicy) && self.changePolicy == 'Replace') || quantity(string(self.size)).compareTo(quantity(string(oldSelf.size))) >= 0
               timing:
                 default:
                   profile: LAN
@@ -2060,6 +2135,9 @@ spec:
               observedGeneration: -1
             nullable: true
             properties:
+              authenticationEnabled:
+                description: Whether clients must authenticate, as the members last reported.
+                type: boolean
               clusterID:
                 nullable: true
                 type: string
@@ -2106,6 +2184,11 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              expandingFrom:
+                description: Capacity of the largest volume in bytes, while it is less than spec.storage.size.
+                maxLength: 20
+                nullable: true
+                type: string
               failover:
                 nullable: true
                 properties:
@@ -2416,6 +2499,8 @@ spec:
           rule: size(self.metadata.name) <= 40
         - message: metadata.name can have lower-case letters, digits and '-', must start with a letter and must not end with '-', because it names Services; choose another name
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
+        - message: spec.storage.size cannot shrink below the capacity of the volumes while changePolicy is Expand; set it to the old size or a larger one, or set changePolicy to Replace
+          rule: self.spec.storage.changePolicy == 'Replace' || quantity(string(self.spec.storage.size)).compareTo(quantity(string(oldSelf.spec.storage.size))) >= 0 || (has(oldSelf.status) && has(oldSelf.status.expandingFrom) && quantity(string(self.spec.storage.size)).compareTo(quantity(oldSelf.status.expandingFrom)) >= 0)
     served: true
     storage: true
     subresources:

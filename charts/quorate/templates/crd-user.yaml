@@ -1,0 +1,218 @@
+{{- if .Values.installCRDs }}
+# Generated from operator/api. `cargo xtask crds` writes it anew.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    helm.sh/resource-policy: keep
+    quorate.dev/release: {{ .Chart.AppVersion | quote }}
+  name: consistentusers.quorate.dev
+spec:
+  group: quorate.dev
+  names:
+    kind: ConsistentUser
+    plural: consistentusers
+    shortNames:
+    - qcu
+    singular: consistentuser
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .spec.clusterName
+      name: Cluster
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Status
+      type: string
+    - jsonPath: .status.secretName
+      name: Secret
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: A user of a ConsistentCluster. The operator keeps its credentials in a Secret.
+        properties:
+          spec:
+            description: A user of a ConsistentCluster. The operator keeps its credentials in a Secret.
+            properties:
+              clusterName:
+                description: Name of the ConsistentCluster in this namespace.
+                maxLength: 40
+                minLength: 1
+                type: string
+              method:
+                description: |-
+                  How the user authenticates. Defaults to Certificate if the operator issues the cluster's client certificates, and to Password
+                  otherwise. The JSON API needs Password. A change rotates the credentials.
+                enum:
+                - Certificate
+                - Password
+                - null
+                nullable: true
+                type: string
+              permissions:
+                description: The keys that the user may access. Permissions add up.
+                items:
+                  properties:
+                    access:
+                      description: Read includes watches, and Write includes deletion. Locks and elections need ReadWrite.
+                      enum:
+                      - Read
+                      - Write
+                      - ReadWrite
+                      type: string
+                    key:
+                      description: Selects a single key.
+                      maxLength: 1024
+                      minLength: 1
+                      nullable: true
+                      type: string
+                    prefix:
+                      description: Selects the keys that start with this text. It has no wildcards. The empty string selects all keys.
+                      maxLength: 1024
+                      nullable: true
+                      type: string
+                  required:
+                  - access
+                  type: object
+                  x-kubernetes-validations:
+                  - message: set exactly one of prefix and key
+                    rule: has(self.prefix) != has(self.key)
+                maxItems: 64
+                type: array
+              rotation:
+                default: {}
+                description: When credentials are replaced. To rotate them now, give the annotation quorate.dev/rotate a new value.
+                properties:
+                  gracePeriod:
+                    description: How long replaced credentials stay valid. 0s revokes them immediately. Defaults to 10m.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  interval:
+                    description: Time between automatic rotations, such as 30d. At least 1m and at least gracePeriod. By default, there are none.
+                    maxLength: 20
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                type: object
+              secretMetadata:
+                description: Additional labels and annotations of the Secret.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 16384
+                      type: string
+                    maxProperties: 64
+                    type: object
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      type: string
+                    maxProperties: 64
+                    type: object
+                type: object
+              secretName:
+                description: Name of the Secret that the operator creates. Defaults to NAME-credentials.
+                maxLength: 253
+                minLength: 1
+                nullable: true
+                type: string
+              superuser:
+                default: false
+                description: 'Grants the role root: all keys, compaction, snapshots, membership and user management.'
+                type: boolean
+            required:
+            - clusterName
+            type: object
+            x-kubernetes-validations:
+            - message: spec.clusterName cannot change; create another ConsistentUser
+              rule: self.clusterName == oldSelf.clusterName
+            - message: spec.secretName cannot change; create another ConsistentUser
+              rule: has(self.secretName) == has(oldSelf.secretName) && (!has(self.secretName) || self.secretName == oldSelf.secretName)
+          status:
+            default:
+              observedGeneration: -1
+            nullable: true
+            properties:
+              conditions:
+                description: Ready is True when the cluster and the Secret match the spec.
+                items:
+                  properties:
+                    lastTransitionTime:
+                      description: When the value of status last changed.
+                      format: date-time
+                      type: string
+                    message:
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      format: int64
+                      nullable: true
+                      type: integer
+                    reason:
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    status:
+                      enum:
+                      - 'True'
+                      - 'False'
+                      - Unknown
+                      type: string
+                    type:
+                      maxLength: 316
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              lastRotationTime:
+                description: When the current credentials were created.
+                nullable: true
+                type: string
+              observedGeneration:
+                description: The generation of the spec that this status describes.
+                format: int64
+                nullable: true
+                type: integer
+              previousValidUntil:
+                description: When the last of the replaced credentials will be revoked. Absent after that.
+                nullable: true
+                type: string
+              secretName:
+                description: The Secret that holds the credentials.
+                nullable: true
+                type: string
+              username:
+                description: The current user name in the cluster. It changes with each rotation.
+                nullable: true
+                type: string
+            type: object
+        required:
+        - spec
+        title: ConsistentUser
+        type: object
+        x-kubernetes-validations:
+        - message: metadata.name can have at most 50 characters, because it is part of a certificate's common name; choose a shorter name
+          rule: size(self.metadata.name) <= 50
+    served: true
+    storage: true
+    subresources:
+      status: {}
+{{- end }}
