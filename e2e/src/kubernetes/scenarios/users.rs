@@ -199,6 +199,7 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     fixture.expect("checkout", "get prices/ --prefix", "tea").await?;
 
     let (backup, old) = (fixture.file("backup.db"), fixture.login("pricing").await?);
+    let backed_up = cluster.mine(&["get", "consistentuser", "checkout", "-o", "jsonpath={.status.username}"]).await?;
     cluster.plugin(&["backup", fixture.name, "-f", &backup]).await?;
     let requests = tokio::try_join!(fixture.rotate_under_load("checkout"), fixture.rotate_under_load("pricing"))?;
     let current = fixture.login("pricing").await?;
@@ -210,6 +211,8 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     std::fs::remove_file(&backup)?;
     fixture.expect("pricing", &format!("{current} put prices/tea 2"), "OK").await?;
     fixture.expect("pricing", &format!("{old} put prices/tea 3"), REVOKED).await?;
+    let revocations = cluster.mine(&["get", "events", "--field-selector=reason=UserRevoked"]).await?;
+    ensure!(revocations.contains(&backed_up), "the restore revived the deleted user {backed_up}: {revocations}");
     ensure!(members().await? == before, "a member was changed or restarted");
     fixture.check_no_leak().await?;
     fixture.remove(&EXAMPLE.map(|(user, _)| user)).await?;

@@ -123,7 +123,8 @@ impl UserCatalog {
     pub fn authorize(&self, user: &ValidatedUser) -> Vec<CatalogChange> {
         let mut changes = self.set_role(&self.marker(), &RoleGrants::new());
         changes.extend(self.set_role(&role_name(&user.name), &user.grants));
-        changes.extend(self.logins_of(&user.name).flat_map(|login| self.set_login_roles(user, login)));
+        let own = self.logins_of(&user.name).filter(|login| !self.is_inherited(login));
+        changes.extend(own.flat_map(|login| self.set_login_roles(user, login)));
         changes
     }
 
@@ -135,10 +136,14 @@ impl UserCatalog {
         [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
     }
 
-    /// Deletes the user's logins that the record does not list. This follows the write of the Secret.
+    /// Deletes the user's logins that the record does not list, and adopts the inherited ones that it lists. This follows the write of the Secret.
     pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
         let is_valid = |login: &str| record.login == login || record.retired.iter().any(|old| old.login == login);
-        self.logins_of(&user.name).filter(|login| !is_valid(login)).cloned().map(CatalogChange::DeleteLogin).collect()
+        let (valid, expired): (Vec<&String>, Vec<&String>) =
+            self.logins_of(&user.name).partition(|login| is_valid(login));
+        let inherited = valid.into_iter().filter(|login| self.is_inherited(login));
+        let deleted = expired.into_iter().cloned().map(CatalogChange::DeleteLogin);
+        deleted.chain(inherited.flat_map(|login| self.set_login_roles(user, login))).collect()
     }
 
     /// Revokes users whose resource was deleted. Also returns the inherited logins without a resource. Those stay, because their

@@ -96,9 +96,11 @@ fn a_rebuilt_namespace_keeps_users_until_their_resources_return() {
     let shop = user(json!({}));
     let restored = UserCatalog { namespace_uid: "rebuilt".to_owned(), ..created(&shop) };
     assert_eq!(restored.prune(&BTreeSet::new()), (vec![], vec![login(1)]));
+    // The first pass is interrupted before it writes the Secret.
+    let restored = applied(&restored, &restored.authorize(&shop));
     let record = CredentialRecord::first(&shop, (login(2), Password), &restored, None, 0);
-    assert_eq!(restored.retire(&shop, &record), [], "the old login has a grace period");
-    let adopted = applied(&restored, &restored.authorize(&shop));
+    let adopted = applied(&restored, &restored.retire(&shop, &record));
+    assert!(adopted.logins.contains_key(&login(1)), "the old login has a grace period");
     assert!(adopted.prune(&BTreeSet::new()).0.contains(&DeleteLogin(login(1))));
 }
 
