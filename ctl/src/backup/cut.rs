@@ -194,12 +194,15 @@ impl CutBackupArgs {
             return Ok(existing.into_iter().flatten().cloned().collect());
         }
         // The remains of an interrupted attempt must not be restored together with this one.
-        for (cluster, old) in clusters.iter().zip(existing) {
-            if let Some(old) = old.filter(|old| !old.health.is_verified()) {
-                let removed =
-                    root.child(&cluster.name).delete_backup(name.as_str(), Some(old.manifest.history), false).await;
-                warnings.extend(removed.err().map(|error| format!("an incomplete cut of this name remains: {error}")));
-            }
+        if existing.iter().flatten().any(|old| old.health.is_verified()) {
+            let message =
+                format!("--name {} belongs to a cut that is only partly usable: choose another name", name.as_str());
+            return Err(InvalidConfiguration.error(message).into());
+        }
+        for (cluster, old) in clusters.iter().zip(existing).filter_map(|(cluster, old)| Some((cluster, old?))) {
+            let removed =
+                root.child(&cluster.name).delete_backup(name.as_str(), Some(old.manifest.history), false).await;
+            removed.context("an incomplete cut of this --name cannot be removed; choose another name")?;
         }
         let mut backups = Vec::new();
         for ((cluster, manifest), inventory) in clusters.iter().zip(manifests).zip(&inventories) {

@@ -94,6 +94,8 @@ async fn transfers_restore_with_their_total_and_nothing_in_doubt() {
         rig.succeed(&format!("{cut} --name cut2 --no-verify"))["backups"][0]["createdAt"],
         report["backups"][0]["createdAt"]
     );
+    rig.succeed("delete --prefix b --backup cut2 --force");
+    assert_eq!(rig.run(&format!("{cut} --name cut2"))["reason"], "InvalidConfiguration");
     drop(clusters);
 
     let mut total = 0;

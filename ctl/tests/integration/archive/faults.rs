@@ -118,6 +118,12 @@ async fn a_deleted_base_is_replaced_and_a_damaged_one_is_passed_over() {
     rig.objects("-2.part-").iter().for_each(|part| fs::write(part, "").unwrap());
     let report = rig.succeed("fetch fetched.db");
     assert!(report["keys"] == 1 && report["warnings"][0].as_str().unwrap().contains("unusable"), "{report}");
+
+    rig.objects(".registers").iter().for_each(|copy| fs::remove_file(copy).unwrap());
+    assert_eq!(rig.run("fetch never.db")["reason"], "Corrupt");
+    assert!(
+        rig.succeed("fetch fetched.db --to-revision 2")["warnings"].to_string().contains("registers are not included")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -145,5 +151,7 @@ async fn a_hanging_bucket_or_a_wrong_key_is_reported_and_loses_nothing() {
     for flags in ["--encryption-key-file wrong", ""] {
         rig.archive(&cluster.endpoints(), flags).wait_for_error("WrongKey");
     }
+    let replacement = Testbed::start(1, &[]);
+    rig.archive(&replacement.endpoints(), "--encryption-key-file wrong").wait_for_error("WrongKey");
     assert!(rig.fetch_keys("--encryption-key-file right") == all_keys(&client).await);
 }

@@ -62,6 +62,7 @@ impl TimelineWriter<'_> {
         let copy = self.archiver.source.registers(self.folder.history).await?;
         let is_stored = previous.as_ref().is_some_and(|(name, stored)| {
             (&stored.registers, &stored.warnings) == (&copy.registers, &copy.warnings)
+                && copy.time_us.saturating_sub(name.time_us) < micros(self.archiver.options.base_every)
                 && self.archiver.state().listing.names.contains(name)
         });
         if !is_stored {

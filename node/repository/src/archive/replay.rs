@@ -39,7 +39,7 @@ impl Repository {
             };
             let ReplayedState { view, time_us, warnings: of_replay } = folder.apply_segments(replay, plan).await?;
             warnings.extend(of_replay);
-            let (registers, path) = (folder.registers(listing, time_us).await?, path.to_owned());
+            let (registers, path) = (folder.registers(listing, time_us, target).await?, path.to_owned());
             let write = move || write_backup(&backup_of(&view, history.cluster_id, registers, warnings), &path);
             return Ok(ReplayedBackup { contents: crate::blocking(write).await?, time_us });
         }
@@ -62,9 +62,13 @@ impl ArchiveFolder {
     }
 
     async fn apply_segments(&self, mut replay: LogReplay, plan: ReplayPlan) -> Result<ReplayedState> {
-        let mut segments = stream::iter(plan.segments)
-            .map(|name| async move { (name, self.segment(name).await) })
-            .buffered(CONCURRENCY);
+        // Tasks, so that downloads do not time out while a segment is being applied.
+        let download = |name| {
+            let folder = self.clone();
+            let task = tokio::spawn(async move { folder.segment(name).await });
+            async move { (name, task.await.unwrap_or_else(|error| Err(Failed.error(error.to_string())))) }
+        };
+        let mut segments = stream::iter(plan.segments).map(download).buffered(CONCURRENCY);
         // An unreadable segment matters only if the target needs it and no other segment has its entries.
         let mut unreadable = Vec::new();
         while !replay.is_done()
@@ -72,7 +76,7 @@ impl ArchiveFolder {
         {
             match segment {
                 Ok(segment) if !unreadable.is_empty() && segment.start.index > replay.position().index => break,
-                Ok(segment) => replay.push(&segment)?,
+                Ok(segment) => replay = crate::blocking(move || Ok(replay.push(&segment).map(|()| replay)?)).await?,
                 Err(error) if error.reason == Corrupt => unreadable.push((name, error)),
                 Err(error) => return Err(error),
             }
@@ -93,7 +97,12 @@ impl ArchiveFolder {
     }
 
     /// The newest readable copy made by `time_us`. Clocks differ between members, so the first copy always qualifies.
-    async fn registers(&self, mut listing: ArchiveListing, time_us: u64) -> Result<ReadRegistersResponse> {
+    async fn registers(
+        &self,
+        mut listing: ArchiveListing,
+        time_us: u64,
+        target: RestoreTarget,
+    ) -> Result<ReadRegistersResponse> {
         listing.names.retain(|name| name.kind == ArchiveObjectKind::Registers);
         let time_us = listing.names.first().map_or(time_us, |first| first.time_us.max(time_us));
         let mut warnings = Vec::new();
@@ -105,10 +114,17 @@ impl ArchiveFolder {
                     copy.warnings.extend(warnings.into_iter().chain((!copy.registers.is_empty()).then_some(age)));
                     return Ok(copy);
                 }
+                Err(error) if error.reason == Corrupt && target == RestoreTarget::Latest => break,
                 Err(error) if error.reason == Corrupt => warnings.push(error.message),
                 Err(error) => return Err(error),
             }
             listing.names.remove(&name);
+        }
+        // The latest state is restored unattended, where a warning would go unread.
+        if target == RestoreTarget::Latest {
+            return Err(Corrupt.error(
+                "the archive's copy of the registers is missing or damaged: use --backup latest, or --to-revision to do without it",
+            ));
         }
         warnings.push("registers are not included, as the archive has no readable copy of them".to_owned());
         Ok(ReadRegistersResponse { warnings, ..Default::default() })
