@@ -38,6 +38,11 @@ const COMMON: &[KnownDifference] = &[
         reason: "NOSPACE clears by itself after the compaction, so `alarm disarm` has nothing to print",
     },
     KnownDifference {
+        cases: &["TestAuthAlarm"],
+        symptom: "expect no alarm after disarm",
+        reason: "NOSPACE stays listed while the store is full. etcd hides it after a disarm, until the next write fails",
+    },
+    KnownDifference {
         cases: &["TestVerifyHashKVAfterCompactAndDefrag/*"],
         symptom: "Not equal",
         reason: "At the compaction revision, etcd returns a hash that it cached before compacting. Quorate hashes the data that it has",
