@@ -5,6 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
+use rustls::pki_types::PrivateSec1KeyDer;
+use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -82,12 +84,34 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
         // Every byte counts, as in etcd, so that external issuers agree on the secret.
         AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem,
-        AlgorithmFamily::Ec => EncodingKey::from_ec_pem,
+        AlgorithmFamily::Ec => match sec1_as_pkcs8(&normalize(&bytes), algorithm) {
+            Some(der) => return Ok(EncodingKey::from_ec_der(&der)),
+            None => EncodingKey::from_ec_pem,
+        },
         _ => EncodingKey::from_ed_pem,
     };
     key(&normalize(&bytes)).map_err(|_| {
         anyhow!("not a PEM private key for {algorithm:?}: check sign-method, or convert it with `openssl pkcs8 -topk8 -nocrypt`")
     })
+}
+
+/// Wraps an `EC PRIVATE KEY` block, which `openssl ecparam` and cfssl write, because the JWT library reads only PKCS #8.
+fn sec1_as_pkcs8(pem: &[u8], algorithm: Algorithm) -> Option<Vec<u8>> {
+    use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384};
+    const SEQUENCE: u8 = 0x30;
+    const OCTET_STRING: u8 = 0x04;
+    const VERSION_0: [u8; 3] = [0x02, 1, 0];
+    // A key on either named curve is shorter than 256 bytes.
+    let element = |tag: u8, content: &[u8]| {
+        let length = u8::try_from(content.len()).ok()?;
+        let header = if length < 0x80 { vec![tag, length] } else { vec![tag, 0x81, length] };
+        Some([&header[..], content].concat())
+    };
+    let key = PrivateSec1KeyDer::from_pem_slice(pem).ok()?;
+    let curve = if algorithm == Algorithm::ES384 { ECDSA_P384 } else { ECDSA_P256 };
+    let fields =
+        [VERSION_0.to_vec(), element(SEQUENCE, curve.as_ref())?, element(OCTET_STRING, key.secret_sec1_der())?];
+    element(SEQUENCE, &fields.concat())
 }
 
 fn public_key(path: &Path, algorithm: Algorithm) -> Result<DecodingKey> {

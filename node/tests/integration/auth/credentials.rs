@@ -147,3 +147,21 @@ async fn an_admin_port_that_is_more_exposed_than_the_client_port_serves_no_data(
         assert!(admin.error(name, json!({})).await.starts_with("Unimplemented"), "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_sec1_key_signs_tokens() {
+    use base64::Engine;
+    for (method, kind) in [("ES256", &rcgen::PKCS_ECDSA_P256_SHA256), ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384)] {
+        let pair = rcgen::KeyPair::generate_for(kind).unwrap();
+        let (_, pkcs8) = x509_parser::der_parser::parse_der(pair.serialized_der()).unwrap();
+        let sec1 =
+            base64::engine::general_purpose::STANDARD.encode(pkcs8.as_sequence().unwrap()[2].as_slice().unwrap());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, format!("-----BEGIN EC PRIVATE KEY-----\n{sec1}\n-----END EC PRIVATE KEY-----\n"))
+            .unwrap();
+        let flag = format!("--auth-token=jwt,sign-method={method},priv-key={}", file.path().display());
+        let cluster = secured(1, &[&flag]).await;
+        cluster.app.ok("KV/Put", key("app/k")).await;
+        assert_eq!(cluster.app.error("KV/Put", key("no/k")).await, DENIED);
+    }
+}
