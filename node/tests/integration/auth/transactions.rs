@@ -87,3 +87,26 @@ async fn a_prepared_share_commits_after_everything_is_revoked() {
         assert_eq!(cluster.admin.ok("KV/Range", key("app/k")).await["count"], "1");
     }
 }
+
+#[tokio::test]
+async fn three_phase_commit_needs_the_permission_of_every_participant() {
+    let clusters = [("a", secured(1, &[]).await), ("b", secured(1, &[]).await), ("c", secured(1, &[]).await)];
+    for (own, cluster) in &clusters {
+        for (name, other) in &clusters {
+            let secret = format!("between-clusters-{}-and-{}", own.min(name), own.max(name));
+            cluster.admin.set(&format!("participant/{name}"), &other.bed.endpoints()[0]).await;
+            cluster.admin.set(&format!("participant-secret/{name}"), &secret).await;
+        }
+    }
+    let [(_, a), (_, b), (_, c)] = &clusters;
+    let shares = ["a", "b", "c"].map(|name| share(name, "app/k"));
+    for (permitting, state, count) in [(b, "ABORTED", Value::Null), (c, "COMMITTED", json!("1"))] {
+        permitting.admin.add_role("app@a", &[("READWRITE", "app/")]).await;
+        let begun = a.app.ok("Transactions/Execute", json!({"shares": shares, "protocol": "THREE_PHASE"})).await;
+        for (_, cluster) in &clusters {
+            settled(cluster).await;
+            assert_eq!(cluster.app.ok("KV/Range", key("app/k")).await["count"], count, "{begun}");
+        }
+        assert_eq!(a.app.ok("Transactions/Get", json!({"id": begun["id"]})).await["state"], state);
+    }
+}
