@@ -7,12 +7,15 @@ pub(crate) mod rules;
 mod simple;
 
 use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
+use quorate_member::decode_proposal;
+use quorate_raft::types::{Entry, Index, Payload};
 use quorate_state::auth::AuthStore;
-use quorate_state::{Caller, Overview};
+use quorate_state::{AuthCommand, Caller, Command, Overview};
 use tonic::Status;
 
 use crate::config::auth::{AuthArgs, TokenType};
@@ -49,6 +52,15 @@ pub struct Authenticator {
     scheme: TokenScheme,
     ttl_ms: u64,
     cache: TokenCache,
+    last_logged_change: AtomicU64,
+}
+
+fn changes_users(entry: &Entry) -> bool {
+    let Payload::Data(data) = &entry.payload else { return false };
+    decode_proposal(data.clone()).is_some_and(|proposal| match proposal.command.without_caller() {
+        Command::Auth(change) => !matches!(change, AuthCommand::AddTokenKey { .. }),
+        _ => false,
+    })
 }
 
 impl fmt::Debug for Authenticator {
@@ -69,7 +81,19 @@ impl Authenticator {
             }
         };
         let cache = TokenCache::new(if matches!(scheme, TokenScheme::Simple(_)) { ttl_ms } else { 0 });
-        Ok(Authenticator { passwords: PasswordPool::start(args.bcrypt_cost)?, scheme, ttl_ms, cache })
+        let passwords = PasswordPool::start(args.bcrypt_cost)?;
+        Ok(Authenticator { passwords, scheme, ttl_ms, cache, last_logged_change: AtomicU64::new(0) })
+    }
+
+    /// Call at startup. The entries after the checkpoint are not applied again until the member has a leader.
+    pub(crate) fn scan_log(&self, entries: &[Entry], checkpoint: Index) {
+        let last = entries.iter().rfind(|entry| entry.index > checkpoint && changes_users(entry));
+        self.last_logged_change.store(last.map_or(0, |entry| entry.index), Ordering::Relaxed);
+    }
+
+    /// The index of the last change of users or roles that [`Authenticator::scan_log`] found, or 0.
+    pub(crate) fn last_logged_change(&self) -> Index {
+        self.last_logged_change.load(Ordering::Relaxed)
     }
 
     /// The public key that must be added to the store before this member can issue tokens.

@@ -7,7 +7,10 @@ pub(crate) enum AccessRule {
     Identified,
     /// An existing user. The handler checks the permissions that the request needs.
     User,
+    /// Checked on a state that a quorum has confirmed, because most of these calls are not checked again.
     Root,
+    /// Root according to the local state if there is no quorum. A handler that returns keys must check again.
+    LocalRoot,
     /// A cluster that the settings name as a participant.
     Participant,
     /// The handler checks everything, because it answers some requests without valid credentials.
@@ -15,7 +18,7 @@ pub(crate) enum AccessRule {
     AdminPort,
 }
 
-use AccessRule::{AdminPort, Identified, InHandler, Open, Participant, Root, User};
+use AccessRule::{AdminPort, Identified, InHandler, LocalRoot, Open, Participant, Root, User};
 
 #[rustfmt::skip]
 const RULES: &[(&str, AccessRule, &[&str])] = &[
@@ -28,7 +31,7 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("etcdserverpb.Cluster", Root, &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"]),
     // The handler requires root to change an alarm.
     ("etcdserverpb.Maintenance", Identified, &["Status", "Alarm"]),
-    ("etcdserverpb.Maintenance", Root, &["Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"]),
+    ("etcdserverpb.Maintenance", LocalRoot, &["Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"]),
     ("etcdserverpb.Auth", Open, &["Authenticate", "AuthStatus"]),
     ("etcdserverpb.Auth", User, &["UserGet", "RoleGet"]),
     ("etcdserverpb.Auth", Root, &["AuthEnable", "AuthDisable"]),

@@ -74,6 +74,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let boot_nonce = random()?;
     let recovered = recover(&args, &tls, &listeners, boot_nonce, &found, &mut interrupts).await?;
     let Some((opened, at_start)) = recovered else { return Ok(()) };
+    options.authenticator.scan_log(&opened.recovered.entries, at_start.index);
     let snapshots = found.snapshots;
     snapshots.tidy();
     let has_checkpoint = found.loaded.is_some();

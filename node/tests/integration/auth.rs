@@ -4,6 +4,7 @@
 mod backups;
 mod credentials;
 mod permissions;
+mod restarts;
 mod rpc;
 mod transactions;
 

@@ -5,9 +5,10 @@ use http::{Extensions, HeaderMap, HeaderName, header};
 use quorate_state::{AuthError, Caller, Overview};
 use ring::digest::{SHA256, digest};
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
-use crate::api::Api;
 use crate::api::request::status;
+use crate::api::{Api, ForLearner};
 use crate::auth::TokenRefusal;
 use crate::auth::rules::AccessRule;
 use crate::config::settings::PARTICIPANT_SECRET;
@@ -51,7 +52,7 @@ fn enforce(rule: AccessRule, overview: &Overview, caller: &Caller, request: &Par
         AccessRule::Open | AccessRule::InHandler => Ok(()),
         AccessRule::Identified if matches!(caller, Caller::Certificate { .. }) => Ok(()),
         AccessRule::Identified | AccessRule::User => overview.rights(caller).map(drop),
-        AccessRule::Root => overview.rights(caller).and_then(|rights| rights.root()),
+        AccessRule::Root | AccessRule::LocalRoot => overview.rights(caller).and_then(|rights| rights.root()),
         AccessRule::Participant => {
             return calling_cluster(overview, &request.headers, &request.extensions)
                 .map(drop)
@@ -87,6 +88,15 @@ impl Api {
         })
     }
 
+    /// Whether the local state is too weak a basis for admitting a call.
+    fn needs_quorum(&self, rule: AccessRule) -> bool {
+        match rule {
+            AccessRule::Root | AccessRule::Participant => true,
+            AccessRule::User | AccessRule::InHandler => self.has_outdated_users(),
+            AccessRule::Open | AccessRule::Identified | AccessRule::LocalRoot | AccessRule::AdminPort => false,
+        }
+    }
+
     /// The services as the request's caller, if the local state suffices to admit it. Otherwise use [`Api::admit_caller`].
     pub(super) fn admit_caller_now(&self, rule: AccessRule, request: &Parts) -> Option<Api> {
         if *self.caller() == Caller::System {
@@ -95,7 +105,7 @@ impl Api {
         if rule == AccessRule::Open {
             return Some(self.clone());
         }
-        if matches!(rule, AccessRule::Root | AccessRule::Participant) {
+        if rule == AccessRule::LocalRoot || self.needs_quorum(rule) {
             return None;
         }
         let overview = self.handle().overview();
@@ -113,8 +123,17 @@ impl Api {
         }
         let admit =
             |overview: &Overview, caller| enforce(rule, overview, &caller, request).map(|()| self.acting_as(caller));
-        let overview =
-            if rule == AccessRule::Root { self.overview_for_root().await } else { self.recent_overview().await };
+        let overview = if self.needs_quorum(rule) {
+            // A removed member, for example, must say so instead of waiting for a leader.
+            self.admit(&MetadataMap::from_headers(request.headers.clone()), ForLearner::Allowed)?;
+            let current = self.current_overview().await?;
+            let needs_latest = rule == AccessRule::Root && current.catalog().auth().is_in_use();
+            if needs_latest { self.latest_overview().await? } else { current }
+        } else if rule == AccessRule::LocalRoot {
+            self.overview_for_root().await
+        } else {
+            self.recent_overview().await
+        };
         if let Some(Ok(api)) = self.identify_caller(&overview, request).map(|caller| admit(&overview, caller)) {
             return Ok(api);
         }

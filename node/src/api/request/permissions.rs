@@ -1,6 +1,7 @@
 //! Permission checks for the caller of a request.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_state::auth::Rights;
 use quorate_state::{Applied, AuthError, Caller, Command, Overview, StateError, View};
@@ -20,8 +21,13 @@ impl Api {
         self.overview_after(self.handle().current_overview()).await
     }
 
-    /// Most administrative calls are not checked again in the log, so they need the latest state. They must also work without
-    /// a quorum.
+    /// Whether this member has restarted from a checkpoint that lacks changes of users or roles, and has not caught up yet.
+    pub(crate) fn has_outdated_users(&self) -> bool {
+        self.handle().shared.current_at_us.load(Ordering::Acquire) == 0
+            && self.handle().overview().applied_index() < self.options().authenticator.last_logged_change()
+    }
+
+    /// The latest state if there is a quorum, and otherwise the local one.
     pub(crate) async fn overview_for_root(&self) -> Arc<Overview> {
         if !self.handle().overview().catalog().auth().is_in_use() {
             return self.recent_overview().await;
@@ -50,7 +56,7 @@ impl Api {
     }
 
     pub(crate) async fn require_root(&self) -> Result<(), Status> {
-        self.authorize(&*self.overview_for_root().await, |rights| rights.root()).await
+        self.authorize(&*self.latest_overview().await?, |rights| rights.root()).await
     }
 
     /// The command with its caller, or `None` if it needs none. Commands that would be denied are kept out of the log.

@@ -14,6 +14,9 @@ impl Api {
     /// outdated password is invalid wherever the change has been applied.
     pub(super) async fn log_in(&self, name: &str, password: &str) -> Result<String, Status> {
         let latest = self.latest_overview().await.map(drop);
+        if self.has_outdated_users() {
+            latest.clone()?;
+        }
         let overview = self.handle().overview();
         if !overview.catalog().auth().is_enabled() {
             return Err(status::authentication_not_enabled());

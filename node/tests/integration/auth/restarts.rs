@@ -1,0 +1,75 @@
+//! Members whose state predates `AuthEnable` after a restart.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_testbed::Testbed;
+use serde_json::{Value, json};
+
+use super::rpc::{RpcCaller, b64, key};
+use super::{ANONYMOUS, PASSWORD, enable};
+use crate::common::until;
+
+async fn connect(url: &str) -> RpcCaller {
+    let caller = RpcCaller::to(url);
+    until("the member serves", || async { caller.call("Maintenance/Status", json!({})).await.ok() }).await;
+    caller
+}
+
+/// Repeats a call while it is unavailable. It must never succeed.
+async fn final_error(caller: &RpcCaller, name: &str, request: &Value) -> String {
+    until(name, || async {
+        Some(caller.error(name, request.clone()).await).filter(|error| !error.starts_with("Unavailable"))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_restart_without_a_quorum_does_not_disable_authentication() {
+    let mut bed = Testbed::start(3, &["--bcrypt-cost=4"]);
+    let at = bed.leader();
+    enable(&RpcCaller::to(&bed.members[at].admin_url)).await;
+    bed.members.iter_mut().for_each(|member| member.kill());
+    bed.members[at].start();
+    let anonymous = connect(&bed.members[at].client_url).await;
+    let read = json!({"key": b64("app/k"), "serializable": true});
+    let calls = [
+        anonymous.error("KV/Range", read.clone()),
+        anonymous.error("Watch/Watch", json!({"create_request": key("app/k")})),
+        anonymous.error("Auth/Authenticate", json!({"name": "app", "password": PASSWORD})),
+    ];
+    for error in join_all(calls).await {
+        assert_eq!(error, "Unavailable: etcdserver: no leader");
+    }
+    RpcCaller::to(&bed.members[at].admin_url).ok("KV/Range", read.clone()).await;
+
+    bed.members[(at + 1) % 3].start();
+    assert_eq!(final_error(&anonymous, "KV/Range", &read).await, ANONYMOUS);
+    anonymous.log_in("app").await.ok("KV/Range", read).await;
+}
+
+#[tokio::test]
+async fn administrative_calls_that_wait_for_a_leader_need_root() {
+    let mut bed = Testbed::start(3, &["--bcrypt-cost=4"]);
+    let leader = bed.leader();
+    let (absent, others) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
+    bed.members[absent].kill();
+    enable(&RpcCaller::to(&bed.members[leader].admin_url)).await;
+    others.iter().for_each(|at| bed.members[*at].freeze());
+    bed.members[absent].start();
+    let anonymous = connect(&bed.members[absent].client_url).await;
+    let calls = [
+        ("Archive/Snapshot", json!({})),
+        ("Archive/ReadLog", json!({})),
+        ("KV/Compact", json!({"revision": 1})),
+        ("Cluster/MemberRemove", json!({"ID": 1})),
+        ("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "CORRUPT"})),
+        ("Transactions/List", json!({})),
+    ];
+    let calling = join_all(calls.iter().map(|(name, request)| final_error(&anonymous, name, request)));
+    let (errors, ()) = tokio::join!(calling, async {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        others.iter().for_each(|at| bed.members[*at].resume());
+    });
+    assert_eq!(errors, [ANONYMOUS; 6]);
+}
