@@ -1,10 +1,10 @@
-//! `examples/inventory` on real processes: holders of a lock are frozen past their leases and woken. With the fence the stock is sold once,
+//! `examples/fencing.rs` on real processes: holders of a lock are frozen past their leases and woken. With the fence the stock is sold once,
 //! without it more than once.
 
 #[allow(dead_code, reason = "each file of tests uses some of what they share")]
 #[path = "integration/common/mod.rs"]
 mod common;
-#[path = "../examples/inventory/main.rs"]
+#[path = "../examples/fencing.rs"]
 mod inventory;
 
 use std::process::{Child, Command, Output, Stdio};

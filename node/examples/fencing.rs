@@ -1,8 +1,8 @@
 //! Many processes sell from one stock, under one lock, and some of them sleep at the worst moment.
 //!
 //! ```text
-//! cargo run -p quorate-node --example inventory -- --endpoint http://127.0.0.1:2379
-//! cargo run -p quorate-node --example inventory -- --endpoint http://127.0.0.1:2379 --without-fence
+//! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379
+//! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379 --without-fence
 //! ```
 //!
 //! Each seller takes the lock, reads how much is left, and writes one less with a receipt. Now and then one is frozen (`SIGSTOP`) in
