@@ -65,7 +65,7 @@ func (c *Client) Observe(ctx context.Context, name string) iter.Seq2[*mvccpb.Key
 			if err == nil {
 				continue
 			}
-			if failure := classify(err); ctx.Err() != nil || !(failure.isTransient() || failure.Is(ErrCompacted)) {
+			if failure := classify(err); ctx.Err() != nil || !(failure.isTransient() || failure.Is(ErrCompacted) || failure.Is(ErrRestored)) {
 				yield(nil, err)
 				return
 			}

@@ -23,10 +23,10 @@ pub fn suite(programs: &Programs) -> Result<()> {
     step("clients", "Go module zip", || suite.install_go_module())?;
     // The tests mostly wait, so they run while the Rust application compiles.
     std::thread::scope(|scope| {
-        let rust = scope.spawn(|| step("clients", "crates", || suite.install_crates()));
+        let rust = scope.spawn(|| suite.install_crates());
         let go = step("clients", "Go tests", || suite.run("go", "go test -count=1 -timeout=5m ."));
         let python = step("clients", "Python tests", || suite.pytest("tests"));
-        rust.join().expect("the build thread does not panic").and(go).and(python)
+        step("clients", "crates", || rust.join().expect("the build thread does not panic")).and(go).and(python)
     })?;
     step("clients", "inventory drill", || suite.pytest("tests/inventory_drill.py"))
 }

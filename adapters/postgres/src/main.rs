@@ -72,7 +72,7 @@ async fn main() -> ExitCode {
     let log = quorate_process::log();
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(log.clone()).init();
-    let result = run(cli).await.inspect_err(|error| log.last_word("quorate-postgres", &format!("{error:#}")));
+    let result = run(cli).await.inspect_err(|error| log.say(&format!("quorate-postgres: {error:#}")));
     log.finish();
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

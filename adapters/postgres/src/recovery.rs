@@ -84,6 +84,12 @@ impl OutcomeReports {
         }
         let inspected = timeout(CALL_TIMEOUT, client.inspect(pb::InspectRequest { id: id.to_string() })).await??;
         self.decisions.extend(inspected.get_ref().commit);
+        // A cluster that was restored under a new ID responds for its predecessor.
+        let coordinator =
+            pb::ClusterHistory { cluster_id: id.coordinator.cluster, incarnation: id.coordinator.incarnation };
+        if inspected.get_ref().predecessors.contains(&coordinator) {
+            self.fate.get_or_insert(Fate::Unknowable);
+        }
         Ok(())
     }
 }

@@ -108,8 +108,10 @@ def test_restore_invalidates_tokens_locks_and_watches(cluster, connect):
     with fails(Reason.RESTORED):
         reader.get("a", consistency="causal")
     assert reader.get("a", consistency="causal").value == b"1"
-    with fails(Reason.COMPACTED):
+    with fails(Reason.RESTORED):
         next(watch)
+    with fails(Reason.COMPACTED):
+        next(client.watch("a", start_revision=1))
     with fails(Reason.RESTORED):
         lock.put("a", "stale")
     assert lock.lost.is_set()

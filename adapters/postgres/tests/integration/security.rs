@@ -58,6 +58,7 @@ fn a_statement_can_require_a_role() {
     shop.restart_adapter();
     assert_contains(&shop.execute(sale("apple")).unwrap().message, "permission denied");
 
+    shop.set("participant-secret/stock", "a-secret-for-its-own-share");
     let mut auth = shop.runtime.block_on(AuthClient::connect(shop.cluster.members[0].admin_url.clone())).unwrap();
     let root = etcd::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
     let grant = |role: &str| etcd::AuthUserGrantRoleRequest { user: "root".into(), role: role.into() };
@@ -69,6 +70,6 @@ fn a_statement_can_require_a_role() {
 
     shop.call(auth.role_add(etcd::AuthRoleAddRequest { name: "cashier".into() })).unwrap();
     shop.call(auth.user_grant_role(grant("cashier"))).unwrap();
-    shop.execute(sale("pear")).unwrap();
+    assert_eq!(shop.execute(sale("pear")).unwrap().message, "");
     assert_eq!(shop.settled_sales(), ["pear"]);
 }

@@ -117,7 +117,7 @@ class Client(Keys):
                 with self.watch(prefix, prefix=True, start_revision=found.revision + 1) as changes:
                     next(changes, None)
             except QuorateError as error:
-                if error.reason not in TRANSIENT and error.reason is not Reason.COMPACTED:
+                if error.reason not in TRANSIENT | {Reason.COMPACTED, Reason.RESTORED}:
                     raise
 
     def _oldest(self, prefix: bytes, timeout: float | None) -> RangeResult:
