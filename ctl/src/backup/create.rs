@@ -49,25 +49,37 @@ impl CreateBackupArgs {
         // Abandoned uploads may occupy the space that this one needs.
         let cleaned = repository.prune(&inventory, history, RetentionPolicy::default(), false).await;
         let existing = inventory.named(name.as_str(), Some(history)).ok().filter(|backup| !backup.health.is_failed());
+        let mut warnings = Vec::new();
         let mut backup = match existing {
             Some(backup) => backup.clone(),
-            None => repository.upload(&file, manifest, progress("uploading")).await?,
+            None => {
+                repository
+                    .upload_making_room(&file, manifest, self.retention, &mut warnings, progress("uploading"))
+                    .await?
+            }
         };
         drop(scratch);
-        if let Some(verifier) = verifier {
+        if let Some(verifier) = &verifier {
             verifier.verify(&repository, &mut backup, progress("verifying")).await?;
         }
 
         let mut report = CommandReport::of_backup(&backup);
+        report.warnings.extend(warnings);
         report.warnings.extend(existing.map(|old| {
             format!("no new backup was stored, because this name exists since {:.0}", old.manifest.created_at)
         }));
         match repository.restore_points().await {
             Ok(points) => {
-                let mut pruned = repository.prune(&points.inventory, history, self.retention, false).await;
+                let mut pruned = repository.prune_after(&backup, &points.inventory, self.retention).await;
                 pruned.leftovers += cleaned.leftovers;
                 report.add_pruned(&pruned, "removed");
                 report.add_history(&points, history);
+                if let Some(verifier) = &verifier
+                    && let Err(error) = verifier.verify_archive(&repository, &points, history).await
+                {
+                    report.window = None;
+                    report.warnings.insert(0, error.message);
+                }
                 report.warnings.extend(
                     points.history(None).err().map(|error| format!("a restore cannot choose by itself: {error}")),
                 );

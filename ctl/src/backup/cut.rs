@@ -131,10 +131,9 @@ impl CutBackupArgs {
         for (CutCluster { name, .. }, backup) in clusters.into_iter().zip(&backups) {
             let (repository, mut own) = (root.child(&name), CommandReport::of_backup(backup));
             match repository.inventory().await {
-                Ok(inventory) => own.add_pruned(
-                    &repository.prune(&inventory, backup.manifest.history, self.retention, false).await,
-                    "removed",
-                ),
+                Ok(inventory) => {
+                    own.add_pruned(&repository.prune_after(backup, &inventory, self.retention).await, "removed")
+                }
                 Err(error) => own.warnings.push(format!("retention was not applied: {error}")),
             }
             own.text.lines().for_each(|line| report.add_line(&format!("{name}: {line}")));
@@ -204,12 +203,20 @@ impl CutBackupArgs {
                 root.child(&cluster.name).delete_backup(name.as_str(), Some(old.manifest.history), false).await;
             removed.context("an incomplete cut of this --name cannot be removed; choose another name")?;
         }
-        let mut backups = Vec::new();
-        for ((cluster, manifest), inventory) in clusters.iter().zip(manifests).zip(&inventories) {
+        for ((cluster, manifest), inventory) in clusters.iter().zip(&manifests).zip(&inventories) {
             let repository = root.child(&cluster.name);
-            // Abandoned uploads may occupy the space that this one needs.
+            // Abandoned uploads may occupy the space that this cut needs.
             repository.prune(inventory, manifest.history, RetentionPolicy::default(), false).await;
-            backups.push(repository.upload(&cluster.file, manifest, progress("uploading")).await?);
+            // An empty folder would otherwise look like that of a new cluster if the uploads are interrupted.
+            if inventory.backups.is_empty() {
+                repository.announce_cut(&cut).await?;
+            }
+        }
+        let mut backups = Vec::new();
+        for (cluster, manifest) in clusters.iter().zip(manifests) {
+            let (repository, progress) = (root.child(&cluster.name), progress("uploading"));
+            let upload = repository.upload_making_room(&cluster.file, manifest, self.retention, warnings, progress);
+            backups.push(upload.await?);
         }
         Ok(backups)
     }

@@ -111,7 +111,10 @@ async fn download(
         }
         RestorePoint::Archive(history, target) => {
             note("replaying the log archive");
-            let replayed = repository.replay(history, target, path).await?;
+            // A backup can have register writes from after its start, which a chosen target must exclude.
+            let is_latest = selector.to_revision.is_none() && selector.to_time.is_none();
+            let last_backup = points.inventory.newest(history).ok().filter(|_| is_latest).map(|last| &last.manifest);
+            let replayed = repository.replay(history, target, last_backup, path).await?;
             CommandReport {
                 text: "the log archive".to_owned(),
                 history: Some(history),

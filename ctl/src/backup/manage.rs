@@ -120,6 +120,9 @@ impl VerifyBackupArgs {
             points.inventory.named(&self.backup, self.history)?.clone()
         };
         verifier.verify(&repository, &mut backup, progress("verifying")).await?;
+        if self.backup == BackupName::LATEST {
+            verifier.verify_archive(&repository, &points, backup.manifest.history).await?;
+        }
         let mut report = CommandReport::of_backup(&backup);
         report.add_history(&repository.restore_points().await?, backup.manifest.history);
         Ok(report)

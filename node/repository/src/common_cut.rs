@@ -2,8 +2,89 @@
 
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound};
 use crate::error::Result;
-use crate::inventory::{Inventory, StoredBackup};
+use crate::inventory::{BackupHealth, Inventory, StoredBackup};
 use crate::manifest::HistoryId;
+use crate::store::Repository;
+
+/// The folder that names the clusters of a first cut.
+const PARTNERS: &str = "partners";
+const PARTNER_SUFFIX: &str = ".partner";
+
+impl Repository {
+    /// Call this for every cluster without backups before the first upload of a cut, which may be interrupted.
+    pub async fn announce_cut(&self, clusters: &[String]) -> Result<()> {
+        let known = self.partners().await?;
+        for cluster in clusters.iter().filter(|cluster| !known.contains(cluster)) {
+            self.put(&format!("{PARTNERS}/{cluster}{PARTNER_SUFFIX}"), bytes::Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
+    async fn partners(&self) -> Result<Vec<String>> {
+        let objects = self.list(PARTNERS).await?;
+        let names = objects.iter().filter_map(|object| object.path.rsplit('/').next()?.strip_suffix(PARTNER_SUFFIX));
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// A cluster must not start empty while a partner has its share of their transactions.
+    pub(crate) async fn ensure_no_partner_has_cut(&self) -> Result<()> {
+        for partner in self.partners().await? {
+            let theirs = self.sibling(&partner).inventory().await?;
+            if let Some(cut) = theirs.backups.iter().rfind(|backup| !backup.manifest.cut.is_empty()) {
+                return Err(BackupNotFound.error(format!(
+                    "this cluster has no backup, but its partner {partner} has the cut {}: to start empty, delete that cut or this cluster's folder",
+                    cut.manifest.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The clusters of the last cut in a history, with their backups.
+    pub(crate) async fn cut_members<'a>(
+        &self,
+        own: &'a Inventory,
+        history: HistoryId,
+    ) -> Result<Vec<(&'a str, Inventory)>> {
+        let last_cut = own.of_history(history).rfind(|backup| !backup.manifest.cut.is_empty());
+        let mut members = Vec::new();
+        for cluster in last_cut.map_or(&[][..], |backup| &backup.manifest.cut) {
+            members.push((cluster.as_str(), self.sibling(cluster).inventory().await?));
+        }
+        Ok(members)
+    }
+
+    /// Only the user can choose between whole transactions and the writes that were archived after a cut.
+    pub(crate) async fn ensure_cut_is_latest(&self, cut: &StoredBackup, members: &[(&str, Inventory)]) -> Result<()> {
+        for (cluster, theirs) in members {
+            let Some(StoredBackup { manifest, .. }) = counterpart(theirs, cut) else { continue };
+            let window = self.sibling(cluster).archive_windows(manifest.history).await?.pop();
+            if let Some(window) = window.filter(|window| window.to_revision > manifest.revision) {
+                return Err(AmbiguousHistory.error(format!(
+                    "the log archive of {cluster} continues after the cut {}, to revision {} at {:.0}: use --backup latest to restore the cut without those writes, or --to-revision, which can split transactions",
+                    manifest.name, window.to_revision, window.to_time
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The newest cut that each of its clusters has with an accepted status.
+/// A process that was killed between two uploads leaves a cut that only some of its clusters have.
+pub(crate) fn complete_cut<'a>(
+    own: &'a Inventory,
+    history: HistoryId,
+    members: &[(&str, Inventory)],
+    accepts: fn(BackupHealth) -> bool,
+) -> Option<&'a StoredBackup> {
+    own.of_history(history).rfind(|backup| {
+        let mut sharing = members.iter().filter(|(name, _)| backup.manifest.cut.iter().any(|member| member == name));
+        !backup.manifest.cut.is_empty()
+            && accepts(backup.health)
+            && sharing.all(|(_, theirs)| counterpart(theirs, backup).is_some_and(|same| accepts(same.health)))
+    })
+}
 
 /// The cut to restore, or `None` if the newest backup is not part of one. `members` are the clusters of the last cut.
 pub(crate) fn common_cut<'a>(
@@ -13,14 +94,7 @@ pub(crate) fn common_cut<'a>(
 ) -> Result<Option<&'a StoredBackup>> {
     let Ok(newest) = own.newest(history) else { return Ok(None) };
     let is_separate = newest.manifest.cut.is_empty();
-    let complete = own.of_history(history).rfind(|backup| {
-        let mut sharing = members.iter().filter(|(name, _)| backup.manifest.cut.iter().any(|member| member == name));
-        // A process that was killed between two uploads leaves a cut that only some of its clusters have.
-        !backup.manifest.cut.is_empty()
-            && !backup.health.is_failed()
-            && sharing.all(|(_, theirs)| counterpart(theirs, backup).is_some())
-    });
-    let Some(cut) = complete else {
+    let Some(cut) = complete_cut(own, history, members, |health| !health.is_failed()) else {
         let clusters = newest.manifest.cut.join(", ");
         let why = format!(
             "no cut is complete in the folders of {clusters}: give the cluster's folder as --prefix, or choose with --backup"
@@ -47,7 +121,7 @@ fn counterpart<'a>(theirs: &'a Inventory, StoredBackup { manifest, .. }: &Stored
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BackupHealth, BackupManifest};
+    use crate::BackupManifest;
 
     /// Digits are cuts, and letters are separate backups.
     fn inventory(names: &str) -> Inventory {

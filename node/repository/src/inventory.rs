@@ -142,6 +142,9 @@ impl Repository {
                 object.path
             ));
         }
+        if let Err(error) = self.ensure_no_partner_has_cut().await {
+            return error;
+        }
         // Any web page parses as an empty listing. S3 denies this read if listing is allowed only below a prefix.
         match self.find("absent").await {
             Err(error) if error.reason == StorageUnreachable => error,

@@ -1,11 +1,14 @@
 //! Removes backups.
 
+use std::path::Path;
+
 use jiff::Timestamp;
 
-use crate::error::FailureReason::{BackupNotFound, Corrupt, LastVerifiedBackup, StorageUnreachable};
+use crate::common_cut::complete_cut;
+use crate::error::FailureReason::{BackupNotFound, Corrupt, LastVerifiedBackup, StorageFull, StorageUnreachable};
 use crate::error::{RepositoryError, Result};
-use crate::inventory::Inventory;
-use crate::manifest::{HistoryId, MANIFEST};
+use crate::inventory::{BackupHealth, Inventory, StoredBackup};
+use crate::manifest::{BackupManifest, HistoryId, MANIFEST};
 use crate::retention::{RetentionPolicy, abandoned};
 use crate::store::Repository;
 
@@ -29,7 +32,7 @@ impl Repository {
     ) -> PruneOutcome {
         let (now, mut outcome) = (Timestamp::now(), PruneOutcome::default());
         let mut folders = Vec::new();
-        for backup in policy.expired(inventory, history, now) {
+        for backup in self.removable(inventory, history, policy, &mut outcome.failures).await {
             folders.push((&backup.manifest.data.folder, Some(&backup.manifest.name)));
         }
         folders.extend(abandoned(inventory, now).into_iter().map(|folder| (&folder.path, None)));
@@ -47,6 +50,72 @@ impl Repository {
             }
         }
         outcome
+    }
+
+    /// Applies the policy after `backup` was stored or reused. That backup stays, because the caller reports it.
+    pub async fn prune_after(
+        &self,
+        backup: &StoredBackup,
+        inventory: &Inventory,
+        policy: RetentionPolicy,
+    ) -> PruneOutcome {
+        let (history, mut inventory) = (backup.manifest.history, inventory.clone());
+        if policy.expired(&inventory, history, Timestamp::now()).iter().any(|old| old.manifest == backup.manifest) {
+            inventory.backups.retain(|other| other.manifest != backup.manifest);
+        }
+        self.prune(&inventory, history, policy, false).await
+    }
+
+    /// The expired backups, except for the last cuts that all their clusters can restore.
+    async fn removable<'a>(
+        &self,
+        inventory: &'a Inventory,
+        history: HistoryId,
+        policy: RetentionPolicy,
+        failures: &mut Vec<RepositoryError>,
+    ) -> Vec<&'a StoredBackup> {
+        let mut expired = policy.expired(inventory, history, Timestamp::now());
+        if expired.iter().all(|backup| backup.manifest.cut.is_empty()) {
+            return expired;
+        }
+        match self.cut_members(inventory, history).await {
+            Ok(members) => {
+                let usable = complete_cut(inventory, history, &members, |health| !health.is_failed());
+                let verified = complete_cut(inventory, history, &members, BackupHealth::is_verified);
+                expired.retain(|backup| ![usable, verified].contains(&Some(*backup)));
+            }
+            Err(error) => {
+                failures.push(error.about("cuts were kept, because the backups of a partner cannot be read"));
+                expired.retain(|backup| backup.manifest.cut.is_empty());
+            }
+        }
+        expired
+    }
+
+    /// Uploads a backup. If the storage is full and the backups that have already expired are at least as large as
+    /// the new one, this removes them and tries again.
+    pub async fn upload_making_room(
+        &self,
+        file: &Path,
+        manifest: BackupManifest,
+        policy: RetentionPolicy,
+        warnings: &mut Vec<String>,
+        mut progress: impl FnMut(u64, u64),
+    ) -> Result<StoredBackup> {
+        let full = match self.upload(file, manifest.clone(), &mut progress).await {
+            Err(error) if error.reason == StorageFull => error,
+            uploaded => return uploaded,
+        };
+        let inventory = self.inventory().await?;
+        let expired = self.removable(&inventory, manifest.history, policy, &mut Vec::new()).await;
+        let reclaimable: u64 = expired.iter().map(|backup| backup.manifest.data.bytes).sum();
+        if reclaimable < tokio::fs::metadata(file).await?.len() {
+            return Err(full);
+        }
+        let removed = self.prune(&inventory, manifest.history, policy, false).await.backups.len();
+        let notice = format!("removed {removed} expired backups to make room in the full storage");
+        warnings.push(notice.clone());
+        self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }
 
     /// Deletes a backup by name, and tells whether it existed.

@@ -9,7 +9,7 @@ use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, TargetOutsid
 use crate::error::Result;
 use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::{BackupName, HistoryId};
-use crate::selection::{HistoryEnd, newest_history};
+use crate::selection::{HistoryEnd, ensure_not_rolled_back, newest_history};
 use crate::store::Repository;
 
 #[derive(clap::Args, Clone, Default, Debug)]
@@ -78,15 +78,19 @@ impl RestoreSelector {
 }
 
 impl RestorePoints {
-    /// The chosen history, or else the newest. `None` if the repository has nothing to restore.
-    pub fn history(&self, chosen: Option<HistoryId>) -> Result<Option<HistoryId>> {
+    fn ends(&self) -> Vec<HistoryEnd> {
         let archived = self.windows.iter().map(|w| HistoryEnd {
             history: w.history,
             revision: w.to_revision,
             time: w.to_time,
             has_registers: false,
         });
-        let ends: Vec<_> = self.inventory.ends().into_iter().chain(archived).collect();
+        self.inventory.ends().into_iter().chain(archived).collect()
+    }
+
+    /// The chosen history, or else the newest. `None` if the repository has nothing to restore.
+    pub fn history(&self, chosen: Option<HistoryId>) -> Result<Option<HistoryId>> {
+        let ends = self.ends();
         match chosen {
             None => newest_history(&ends),
             Some(history) if ends.iter().any(|end| end.history == history) => Ok(chosen),
@@ -129,7 +133,7 @@ impl RestorePoints {
         cautions
     }
 
-    fn archived(&self, history: HistoryId) -> Option<HistoryWindow> {
+    pub(crate) fn archived(&self, history: HistoryId) -> Option<HistoryWindow> {
         self.windows.iter().rfind(|window| window.history == history).copied()
     }
 
@@ -150,6 +154,9 @@ impl RestorePoints {
             Some(window) => (RestorePoint::Archive(history, RestoreTarget::Latest), window.to_time),
             None => backup.map(|backup| (RestorePoint::Backup(backup), backup.manifest.created_at))?,
         };
+        if let RestorePoint::Backup(backup) = point {
+            ensure_not_rolled_back(backup, &self.ends())?;
+        }
         self.inventory.ensure_readable_since(time, selector.history)?;
         Ok(Some(point))
     }
@@ -178,13 +185,16 @@ impl Repository {
     pub async fn restore_points(&self) -> Result<RestorePoints> {
         let mut points = RestorePoints { inventory: self.inventory().await?, windows: Vec::new() };
         for history in self.histories().await? {
-            let objects = self.list(&history.log_prefix()).await?;
-            let listing = ArchiveListing::new(objects.iter().filter_map(|object| object.path.rsplit('/').next()));
-            points
-                .windows
-                .extend(listing.windows().into_iter().map(|window| HistoryWindow::of_archive(history, window)));
+            points.windows.extend(self.archive_windows(history).await?);
         }
         Ok(points)
+    }
+
+    /// Oldest first.
+    pub(crate) async fn archive_windows(&self, history: HistoryId) -> Result<Vec<HistoryWindow>> {
+        let objects = self.list(&history.log_prefix()).await?;
+        let listing = ArchiveListing::new(objects.iter().filter_map(|object| object.path.rsplit('/').next()));
+        Ok(listing.windows().into_iter().map(|window| HistoryWindow::of_archive(history, window)).collect())
     }
 
     /// A selector that names a backup, a history or a target never fails with `NoBackup`.
@@ -200,11 +210,11 @@ impl Repository {
             RestorePoint::Backup(backup) => backup.manifest.history,
             RestorePoint::Archive(history, _) => history,
         };
-        let last_cut = points.inventory.of_history(history).rfind(|backup| !backup.manifest.cut.is_empty());
-        let mut members = Vec::new();
-        for cluster in last_cut.map_or(&[][..], |backup| &backup.manifest.cut) {
-            members.push((cluster.as_str(), self.sibling(cluster).inventory().await?));
+        let members = self.cut_members(&points.inventory, history).await?;
+        let Some(cut) = common_cut(&points.inventory, history, &members)? else { return Ok(point) };
+        if selector.backup.is_none() {
+            self.ensure_cut_is_latest(cut, &members).await?;
         }
-        Ok(common_cut(&points.inventory, history, &members)?.map_or(point, RestorePoint::Backup))
+        Ok(RestorePoint::Backup(cut))
     }
 }

@@ -36,6 +36,11 @@ impl RetentionPolicy {
         let newest = |count, matches: fn(&StoredBackup) -> bool| {
             (0..backups.len()).rev().filter(move |index| matches(backups[*index])).take(count)
         };
+        // After volumes are rolled back, the latest backup does not have the highest revision.
+        let last_taken = |matches: fn(&StoredBackup) -> bool| {
+            let time = |index: &usize| backups[*index].manifest.created_at;
+            (0..backups.len()).filter(|index| matches(backups[*index]) && time(index) <= now).max_by_key(time)
+        };
         let count = self.keep.map_or(1, NonZeroUsize::get);
         // A worse backup never displaces a better one.
         let kept: Vec<_> = newest(count, |backup| backup.health.is_verified())
@@ -45,6 +50,8 @@ impl RetentionPolicy {
             .chain(newest(1, |backup| backup.health.is_verified() && !backup.manifest.cut.is_empty()))
             .chain(newest(1, |backup| backup.health.is_verified() && backup.manifest.registers > 0))
             .chain(newest(1, |_| true))
+            .chain(last_taken(|backup| backup.health.is_verified()))
+            .chain(last_taken(|backup| !backup.health.is_failed()))
             .collect();
         let is_recent = |backup: &StoredBackup| {
             let age = Duration::try_from(now.duration_since(backup.manifest.created_at)).unwrap_or_default();
@@ -122,6 +129,15 @@ mod tests {
         let mut inventory = hourly("vv");
         inventory.backups[0].manifest.created_at = hour(1_000);
         assert_eq!(expired(inventory, HISTORY, 1, None), [0]);
+    }
+
+    #[test]
+    fn the_latest_backup_of_a_rolled_back_cluster_is_kept() {
+        let mut inventory = hourly("vvv");
+        for (backup, revision) in inventory.backups.iter_mut().zip([50, 60, 20]) {
+            backup.manifest.revision = revision;
+        }
+        assert_eq!(expired(inventory, HISTORY, 1, None), [50]);
     }
 
     #[test]

@@ -1,11 +1,14 @@
 //! Chooses a history and a backup. If the choice is not certain, the user must make it.
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, VerificationFailed};
 use crate::error::Result;
 use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::HistoryId;
+
+/// Concurrent backups and small clock errors can put times and revisions out of order by this much.
+const ORDER_TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
 
 /// A point that a history is known to have reached, from a backup or the archived log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +43,21 @@ pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
             newest.history, newest.revision, newest.time, other.history, other.revision, other.time
         ))),
     }
+}
+
+/// After volumes are rolled back, the backup with the highest revision lacks the latest writes.
+pub(crate) fn ensure_not_rolled_back(StoredBackup { manifest, .. }: &StoredBackup, ends: &[HistoryEnd]) -> Result<()> {
+    let later = ends.iter().rfind(|end| {
+        end.history == manifest.history
+            && (2..manifest.revision).contains(&end.revision)
+            && end.time.duration_since(manifest.created_at) > ORDER_TOLERANCE
+    });
+    later.map_or(Ok(()), |end| {
+        Err(AmbiguousHistory.error(format!(
+            "backup {} has revision {}, but the cluster had revision {} later, at {:.0}; its volumes were rolled back or a clock was wrong: choose with --backup NAME or --to-time",
+            manifest.name, manifest.revision, end.revision, end.time
+        )))
+    })
 }
 
 impl Inventory {
@@ -112,6 +130,17 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lower_revision_at_a_later_time_needs_a_choice() {
+        let manifest = crate::BackupManifest { revision: 50, ..Default::default() };
+        let backup = StoredBackup { manifest, health: crate::BackupHealth::Unverified };
+        for (revision, second, is_certain) in [(40, 3_600, false), (40, 5, true), (50, 3_600, true), (1, 3_600, true)] {
+            let time = Timestamp::from_second(second).unwrap();
+            let end = HistoryEnd { history: HistoryId::default(), revision, time, has_registers: false };
+            assert_eq!(ensure_not_rolled_back(&backup, &[end]).is_ok(), is_certain, "{revision} {second}");
+        }
+    }
 
     #[test]
     fn a_backup_from_before_the_first_write_never_stands_in_for_one_with_data() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use quorate_archive::RestoreTarget;
 use quorate_backup::BackupFile;
 use quorate_state::RestoreRefusal;
 use quorate_state::auth::AuthImage;
@@ -19,7 +20,8 @@ use tokio::process::Command;
 use crate::error::FailureReason::{Corrupt, InvalidConfiguration, VerificationFailed};
 use crate::error::Result;
 use crate::inventory::{BackupHealth, StoredBackup};
-use crate::manifest::BackupManifest;
+use crate::manifest::{BackupManifest, HistoryId};
+use crate::restore_points::RestorePoints;
 use crate::scratch::Scratch;
 use crate::store::Repository;
 
@@ -71,6 +73,23 @@ impl Verifier {
         let recorded = repository.put(&format!("{}/{}", backup.manifest.data.folder, health.marker()), detail).await;
         checked.map_err(|error| VerificationFailed.error(error.message))?;
         recorded.map_err(|error| error.about("the backup passed verification, but the result cannot be recorded"))
+    }
+
+    /// Replays the log archive, if there is one, from its newest usable base to its end.
+    pub async fn verify_archive(
+        &self,
+        repository: &Repository,
+        points: &RestorePoints,
+        history: HistoryId,
+    ) -> Result<()> {
+        if points.archived(history).is_none() {
+            return Ok(());
+        }
+        let scratch = Scratch::create(&self.scratch_dir)?;
+        let replayed = repository.replay(history, RestoreTarget::Latest, None, &scratch.join("backup.db")).await;
+        replayed
+            .map(drop)
+            .map_err(|error| error.about("the backup is verified, but the log archive cannot be replayed"))
     }
 
     async fn check(

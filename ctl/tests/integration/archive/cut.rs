@@ -42,7 +42,7 @@ async fn transfer(clients: &[Client; 2], account: usize) -> quorate_client::Resu
     clients[account % 2].execute(transaction).await.map(drop)
 }
 
-fn cut_of(clusters: [&Testbed; 2]) -> String {
+pub(super) fn cut_of(clusters: [&Testbed; 2]) -> String {
     let [a, b] = clusters.map(|cluster| cluster.endpoints().join(","));
     format!("cut --source name=a,endpoints={a} --source name=b,endpoints={b}")
 }

@@ -5,6 +5,7 @@
 mod cut;
 mod faults;
 mod restore;
+mod with_backups;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

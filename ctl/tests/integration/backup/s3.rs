@@ -84,3 +84,19 @@ async fn failing_storage_and_killed_commands_lose_no_backup_and_block_no_write()
     assert_eq!(shell.names(), ["killed", "locked"]);
     shell.ok("verify --backup locked");
 }
+
+#[tokio::test]
+async fn a_full_bucket_gives_up_only_expired_backups() {
+    let (server, cluster) = (S3Server::start(), Testbed::start(1, &[]));
+    let shell = BackupShell::new().bucket(&server).cluster(&cluster);
+    put(&cluster, "k", "v").await;
+    shell.ok("create --name a");
+    for name in ["b", "c", "d"] {
+        shell.ok(&format!("create --name {name} --no-verify"));
+    }
+    server.set_quota(1 << 10);
+    shell.fails("create --keep 4", "StorageFull");
+    assert_eq!(shell.names(), ["a", "b", "c", "d"]);
+    assert!(shell.fails("create --keep 1", "StorageFull").contains("removed 2 expired backups"));
+    assert_eq!(shell.names(), ["a", "d"]);
+}

@@ -8,13 +8,16 @@ use quorate_archive::{
     RestoreTarget, backup_of, timestamp,
 };
 use quorate_backup::{Backup, Contents};
-use quorate_proto::quorate::v1::ReadRegistersResponse;
+use quorate_proto::quorate::v1::{ArchivedRegister, ReadRegistersResponse};
 
 use super::folder::ArchiveFolder;
 use crate::error::FailureReason::{Corrupt, Failed};
 use crate::error::Result;
-use crate::manifest::HistoryId;
+use crate::manifest::{BackupManifest, HistoryId};
 use crate::store::{CONCURRENCY, Repository};
+
+/// The default of `--registers-every`. Unchanged registers are not stored again, so an old copy is normally this current.
+const REGISTER_LAG_US: u64 = 60_000_000;
 
 #[derive(Debug)]
 pub struct ReplayedBackup {
@@ -25,7 +28,14 @@ pub struct ReplayedBackup {
 
 impl Repository {
     /// Replays the archive to `target` and writes an ordinary backup file. It holds the whole state in memory.
-    pub async fn replay(&self, history: HistoryId, target: RestoreTarget, path: &Path) -> Result<ReplayedBackup> {
+    /// The registers come from `last_backup` if it has a more recent copy of them.
+    pub async fn replay(
+        &self,
+        history: HistoryId,
+        target: RestoreTarget,
+        last_backup: Option<&BackupManifest>,
+        path: &Path,
+    ) -> Result<ReplayedBackup> {
         let folder = ArchiveFolder { repository: self.clone(), history };
         let listing = folder.list().await?;
         let mut warnings = Vec::new();
@@ -39,12 +49,39 @@ impl Repository {
             };
             let ReplayedState { view, time_us, warnings: of_replay } = folder.apply_segments(replay, plan).await?;
             warnings.extend(of_replay);
-            let (registers, path) = (folder.registers(listing, time_us, target).await?, path.to_owned());
+            let (mut registers, path) = (folder.registers(listing, time_us, target).await?, path.to_owned());
+            if let Some(backup) = last_backup.filter(|backup| has_later_registers(backup, &registers, time_us)) {
+                match self.registers_of(backup, &path).await {
+                    Err(error) if error.reason == Corrupt => {
+                        warnings.push(format!("the later registers of backup {} are unusable: {error}", backup.name));
+                    }
+                    read => registers = read?,
+                }
+            }
             let write = move || write_backup(&backup_of(&view, history.cluster_id, registers, warnings), &path);
             return Ok(ReplayedBackup { contents: crate::blocking(write).await?, time_us });
         }
         Err(Corrupt.error(warnings.join("; ")))
     }
+
+    async fn registers_of(&self, backup: &BackupManifest, scratch_file: &Path) -> Result<ReadRegistersResponse> {
+        let downloaded = self.download(backup, scratch_file, |_, _| ()).await;
+        tokio::fs::remove_file(scratch_file).await?;
+        let registers = downloaded?.extension().registers.clone();
+        Ok(ReadRegistersResponse {
+            registers: registers.into_iter().map(|(key, value)| ArchivedRegister { key, value }).collect(),
+            warnings: vec![format!("registers are not in the log: they have the values of backup {}", backup.name)],
+            ..Default::default()
+        })
+    }
+}
+
+/// A backup with warnings may have read its registers without a quorum.
+fn has_later_registers(backup: &BackupManifest, copy: &ReadRegistersResponse, time_us: u64) -> bool {
+    let copied_us = copy.time_us.max(time_us.saturating_sub(REGISTER_LAG_US));
+    backup.registers + copy.registers.len() > 0
+        && backup.warnings.is_empty()
+        && (timestamp(copied_us)..=timestamp(time_us)).contains(&backup.created_at)
 }
 
 pub(super) fn write_backup(backup: &Backup, path: &Path) -> Result<Contents> {

@@ -1,0 +1,68 @@
+//! Backups, cuts and the log archive in one repository.
+
+use std::fs;
+
+use quorate_testbed::Testbed;
+
+use super::cut::cut_of;
+use super::{ArchiveRig, connect, put};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partners_agree_after_interrupted_cuts_and_later_archived_writes() {
+    let (a, b, rig) = (Testbed::start(1, &[]), Testbed::start(1, &[]), ArchiveRig::new());
+    let cut = |name: &str| rig.succeed(&format!("{} --no-verify --name {name}", cut_of([&a, &b])));
+    let expect = |flags: &str, field: &str, value: &str| {
+        for cluster in ["a", "b"] {
+            let report = rig.run(&format!("fetch out.db --prefix {cluster} {flags}"));
+            assert_eq!(report.pointer(field).and_then(|found| found.as_str()), Some(value), "{cluster}: {report}");
+        }
+    };
+    let client = connect(&a).await;
+    put(&client, "before").await;
+
+    // Deleting the second backup leaves what a kill between the uploads does.
+    cut("first");
+    rig.succeed("delete --prefix b --backup first");
+    expect("--if-exists", "/reason", "BackupNotFound");
+    rig.succeed("delete --prefix a --backup first");
+    expect("", "/reason", "NoBackup");
+
+    for name in ["old", "complete", "partial"] {
+        cut(name);
+    }
+    rig.succeed("delete --prefix b --backup partial");
+    assert_eq!(rig.succeed("prune --prefix a --keep 1")["pruned"]["backups"], 1);
+    let archiver = rig.archive(&a.endpoints(), "--prefix a --max-lag 1s");
+    archiver.catch_up();
+    expect("", "/backup/name", "complete");
+
+    let revision = put(&client, "after").await;
+    archiver.catch_up();
+    expect("", "/reason", "AmbiguousHistory");
+    expect("--backup latest", "/backup/name", "complete");
+    assert_eq!(rig.fetch_keys(&format!("--prefix a --to-revision {revision}")).len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_supplies_later_registers_and_verifies_the_archive() {
+    let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
+    let create = |flags: &str| rig.succeed(&format!("create --endpoints {} {flags}", cluster.endpoints().join(",")));
+    let client = connect(&cluster).await;
+    let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s --registers-every 1h");
+    archiver.catch_up();
+    client.write_register("register", "saved").await.unwrap();
+    create("--name first --no-verify");
+    let revision = put(&client, "later").await;
+    archiver.catch_up();
+    drop(archiver);
+    assert_eq!(rig.fetch("").extension().registers[&b"register"[..]], "saved");
+    assert_eq!(rig.fetch_keys("").len(), 1);
+    assert_eq!(create("--name second")["window"]["toRevision"], revision);
+
+    rig.objects(".after-").iter().for_each(|segment| fs::write(segment, "damaged").unwrap());
+    assert_eq!(rig.run("verify")["reason"], "Corrupt");
+    let report = create("--name first --keep 1");
+    assert!(report["window"].is_null() && report["warnings"][0].as_str().unwrap().contains("log archive"), "{report}");
+    // Retention has kept the backup that the command reported.
+    rig.fetch("--backup first");
+}
