@@ -35,7 +35,7 @@ pub async fn failures(suite: &Cluster) -> Result<String> {
     killed(&site).await?;
     site.s3.resume();
     site.archived(SCHEDULE, &["put", "order/2", "after the outage"]).await?;
-    let writes = site.cluster.stop_writer("orders").await?.check()?;
+    let writes = site.cluster.stop_writer("orders-writer").await?.check()?;
     site.delete_namespace().await?;
 
     site.s3.freeze();

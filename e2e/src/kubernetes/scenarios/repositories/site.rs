@@ -104,16 +104,17 @@ impl BackupSite {
         enforce("restricted").await.map(drop)
     }
 
-    /// Waits for a cluster, and starts a continuous writer in a pod with the cluster's name.
+    /// Waits for a cluster, and starts a continuous writer in the pod `NAME-writer`.
     pub async fn connect(&self, name: &str) -> Result<()> {
         self.reason(&format!("consistentclusters/{name}"), "Ready", "True").await?;
         let (endpoint, secret) = (format!("https://{name}:2379"), format!("{name}-client-tls"));
-        self.admit(self.cluster.writer_pod(name, &endpoint, Some(&secret), &["--pause-ms=500"])).await
+        self.admit(self.cluster.writer_pod(&format!("{name}-writer"), &endpoint, Some(&secret), &["--pause-ms=500"]))
+            .await
     }
 
     pub async fn etcdctl(&self, name: &str, args: &[&str]) -> Result<String> {
-        let endpoints = format!("--endpoints=https://{name}:2379");
-        let command = [&["exec", name, "--", "/etcdctl", &endpoints], args].concat();
+        let (pod, endpoints) = (format!("{name}-writer"), format!("--endpoints=https://{name}:2379"));
+        let command = [&["exec", &pod, "--", "/etcdctl", &endpoints], args].concat();
         poll::until("etcdctl to succeed", LIMIT, POLL, async || self.cluster.mine(&command).await).await
     }
 
