@@ -4,8 +4,9 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::range_request::SortTarget;
+use quorate_proto::etcdserverpb::{HashKvRequest, MemberRemoveRequest, PutRequest, RangeRequest};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint};
 
 use crate::common::{Cluster, until};
@@ -67,4 +68,24 @@ async fn automatic_tls_never_replaces_requested_verification() {
         let cluster = Cluster::start(1, &["--peer-auto-tls", "--peer-tls-mode=required", flag]);
         until(flag, || async { cluster.log(0).contains("--peer-auto-tls cannot verify callers").then_some(()) }).await;
     }
+}
+
+#[tokio::test]
+async fn edge_cases_from_the_conformance_suites_match_etcd() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    until("the member serves", || async { member.get("a").await.ok() }).await;
+    let empty = member.maintenance().hash_kv(HashKvRequest::default()).await.unwrap().into_inner();
+    assert_ne!(empty.hash, 0);
+
+    let last = MemberRemoveRequest { id: empty.header.unwrap().member_id };
+    let refused = member.cluster().member_remove(last).await.unwrap_err();
+    assert!(refused.message().contains("not enough started members"), "{refused}");
+
+    member.put_surely("a", "2").await;
+    member.put_surely("b", "1").await;
+    let sort_target = SortTarget::Value.into();
+    let by_value = RangeRequest { key: "a".into(), range_end: "c".into(), sort_target, ..Default::default() };
+    let first = member.kv().range_stream(by_value).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert_eq!(first.range_response.unwrap().kvs[0].key, "b");
 }

@@ -113,7 +113,8 @@ impl Kv for Api {
         let (metadata, _, request) = request.into_parts();
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
-        if range.sort_order == SortOrder::Descend || range.sort_target != SortTarget::Key {
+        if !matches!((range.sort_order, range.sort_target), (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key))
+        {
             return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
         }
         let bounds =

@@ -5,6 +5,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_raft::RoleName;
 use quorate_raft::types::MemberId;
+use quorate_state::ClusterVersion;
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::backup;
@@ -13,6 +14,8 @@ use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner
 
 /// What even an empty store occupies, rounded up to a page. Above zero, because etcdctl divides by the size.
 const SIZE_BYTES_MIN: u64 = 4096;
+/// Any value but 0, which clients treat as a missing hash.
+const EMPTY_STORE_HASH: u32 = u32::MAX;
 
 impl Api {
     fn current_header(&self) -> Option<pb::ResponseHeader> {
@@ -96,13 +99,15 @@ impl Maintenance for Api {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let view = self.handle().view();
         let revision = request.get_ref().revision;
+        // Earlier members report 0, and all members must agree.
+        let empty_hash = if view.cluster_version() >= ClusterVersion::new(0, 3) { EMPTY_STORE_HASH } else { 0 };
         // Every version is looked at: off the threads that serve.
         let hashing = tokio::task::spawn_blocking(move || (view.hash_kv(revision), view.revision()));
         let (result, revision) = hashing.await.map_err(|e| Status::internal(format!("etcdserver: {e}")))?;
         let result = result.map_err(status::of_state)?;
         Ok(Response::new(pb::HashKvResponse {
             header: Some(self.header(revision)),
-            hash: result.hash,
+            hash: if result.hash == 0 { empty_hash } else { result.hash },
             compact_revision: result.compact_revision,
             hash_revision: result.hash_revision,
         }))
