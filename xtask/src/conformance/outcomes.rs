@@ -40,8 +40,11 @@ fn is_below(case: &str, parent: &str) -> bool {
 }
 
 /// The outcomes of `test` and its subtests. A parent is listed only if it failed and none of its subtests did.
-/// A test without a verdict crashed or timed out, and counts as failed.
+/// A run without a final verdict crashed or timed out, and fails as a whole, so that a retry includes the subtests that never began.
 pub(super) fn parse(test: &str, log: &str) -> CaseOutcomes {
+    if !log.lines().any(|line| matches!(line, "PASS" | "FAIL")) {
+        return CaseOutcomes::from([(test.to_owned(), CaseOutcome::Fail { output: log.to_owned() })]);
+    }
     let mut cases = BTreeMap::from([(test, (None, String::new()))]);
     let mut current = test;
     for line in log.lines() {
@@ -74,15 +77,16 @@ mod tests {
 
     #[test]
     fn only_the_innermost_cases_count() {
-        let log = "=== RUN T\n=== RUN T/a\n=== RUN T/ab\n--- FAIL: T (1s)\n  --- PASS: T/a (0s)\n  --- FAIL: T/ab (0s)";
+        let log =
+            "=== RUN T\n=== RUN T/a\n=== RUN T/ab\n--- FAIL: T (1s)\n  --- PASS: T/a (0s)\n  --- FAIL: T/ab (0s)\nFAIL";
         assert_eq!(words(log), ["T/a pass", "T/ab FAIL"]);
-        assert_eq!(words("--- PASS: T (1s)\n  --- SKIP: T/a (0s)"), ["T/a skip"]);
+        assert_eq!(words("--- PASS: T (1s)\n  --- SKIP: T/a (0s)\nPASS"), ["T/a skip"]);
     }
 
     #[test]
     fn crashes_and_failures_outside_subtests_are_not_lost() {
         assert_eq!(words(""), ["T FAIL"]);
-        assert_eq!(words("=== RUN T\n=== RUN T/a\npanic: timeout"), ["T/a FAIL"]);
-        assert_eq!(words("--- FAIL: T (1s)\n  --- PASS: T/a (0s)"), ["T FAIL", "T/a pass"]);
+        assert_eq!(words("=== RUN T\n=== RUN T/a\npanic: timeout"), ["T FAIL"]);
+        assert_eq!(words("--- FAIL: T (1s)\n  --- PASS: T/a (0s)\nFAIL"), ["T FAIL", "T/a pass"]);
     }
 }
