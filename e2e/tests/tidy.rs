@@ -90,7 +90,7 @@ fn pure_crates_hold_no_clock_no_randomness_no_async_and_no_hash_order() {
 }
 
 /// The modules of `node/src`, lowest first, each with the names that the crate root exports for it.
-const NODE_LAYERS: [&[&str]; 12] = [
+const NODE_LAYERS: &[&[&str]] = &[
     &["system", "hash", "random"],
     &["tls"],
     &["config", "Args"],
