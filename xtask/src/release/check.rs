@@ -30,11 +30,12 @@ pub fn chart() -> Result<()> {
         ensure!(rendered.contains("image: \"quorate:20261225\""), "{flag} image.tag=20261225 gives another image");
     }
     let expected = render(&chart)?.output()?;
+    let policy = render(&chart)?.args(["--show-only", "templates/crd-policy.yaml"]).output()?;
+    let protected: Vec<_> = policy.lines().filter_map(|line| line.trim().strip_prefix("- ")).collect();
     for crd in
         expected.lines().filter_map(|line| line.strip_prefix("  name: ")).filter(|name| name.ends_with(".quorate.dev"))
     {
-        let protected = expected.lines().any(|line| line.contains("resourceNames:") && line.contains(crd));
-        ensure!(protected, "add {crd} to resourceNames in templates/crd-policy.yaml");
+        ensure!(protected.contains(&crd), "templates/crd-policy.yaml does not protect {crd}; run `cargo xtask crds`");
     }
     let work = tempfile::tempdir()?;
     Run::new("cp", "copying the chart").arg("-RT").arg(&chart).arg(work.path()).run()?;
