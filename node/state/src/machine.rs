@@ -395,63 +395,47 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
     if command.grows() && !state.alarms.is_empty() {
         return (Err(StateError::NoSpace), Vec::new());
     }
-    match command {
-        Command::Compact { revision } => return (state.compact(*revision), Vec::new()),
-        Command::Restore(command) => return (state.restore(command), Vec::new()),
-        Command::BumpRevision { revision } => return (state.bump(*revision), Vec::new()),
+    let outcome = match command {
+        Command::Put(put) => return write_revision(state, |writer| writer.put_alone(put).map(Response::Put)),
+        Command::DeleteRange(delete) => {
+            return write_revision(state, |writer| writer.delete_alone(delete).map(Response::DeleteRange));
+        }
+        Command::Txn(txn) => return write_revision(state, |writer| writer.txn(txn).map(Response::Txn)),
+        Command::LeaseRevoke { id } => return write_revision(state, |writer| writer.end_lease(*id)),
+        Command::LeaseExpire { id, granted_at, term } => match state.check_expiry(*id, *granted_at, *term) {
+            Ok(()) => return write_revision(state, |writer| writer.end_lease(*id)),
+            Err(refused) => Err(refused),
+        },
+        Command::Transaction(command) => return state.transaction(command),
+        Command::DecideWrite(decision) => return state.decide_write(decision),
+        Command::Compact { revision } => state.compact(*revision),
+        Command::Restore(command) => state.restore(command),
+        Command::BumpRevision { revision } => state.bump(*revision),
         Command::ClusterVersion(version) => {
             state.cluster_version = state.cluster_version.max(*version);
-            return (Ok(Response::Nothing { revision: state.revision }), Vec::new());
+            Ok(Response::Nothing { revision: state.revision })
         }
-        Command::Alarm { member, is_raised } => return (state.set_alarm(*member, *is_raised), Vec::new()),
-        Command::CorruptAlarm { alarm, is_raised } => return (state.set_corrupt_alarm(*alarm, *is_raised), Vec::new()),
-        Command::Configure(changes) => return (state.configure(changes), Vec::new()),
-        Command::Transaction(command) => return state.transaction(command),
-        Command::RegisterEpoch { follows, epoch } => {
-            return (state.begin_register_epoch(*follows, epoch), Vec::new());
-        }
-        Command::KeepWrite(pending) => return (state.keep_write(pending), Vec::new()),
-        Command::DecideWrite(decision) => return state.decide_write(decision),
-        Command::Auth(command) => return (state.manage_auth(command), Vec::new()),
-        Command::Audit { round } => return (state.mark_audit(*round), Vec::new()),
-        Command::LeaseGrant { id, ttl } => return (state.grant(*id, *ttl), Vec::new()),
-        Command::LeaseRemainders(noted) => return (state.note_remainders(noted), Vec::new()),
-        Command::LeaseExpire { id, granted_at, term } => {
-            if let Err(refused) = state.check_expiry(*id, *granted_at, *term) {
-                return (Err(refused), Vec::new());
-            }
-        }
-        Command::Put(_)
-        | Command::DeleteRange(_)
-        | Command::Txn(_)
-        | Command::Guarded { .. }
-        | Command::As { .. }
-        | Command::LeaseRevoke { .. } => {}
-    }
-    let mut writer = RevisionWriter::new(state);
-    let outcome = match command {
-        Command::Put(put) => writer.put_alone(put).map(Response::Put),
-        Command::DeleteRange(delete) => writer.delete_alone(delete).map(Response::DeleteRange),
-        Command::Txn(txn) => writer.txn(txn).map(Response::Txn),
-        Command::LeaseRevoke { id } | Command::LeaseExpire { id, .. } => writer.end_lease(*id),
-        Command::Compact { .. }
-        | Command::BumpRevision { .. }
-        | Command::Restore(_)
-        | Command::ClusterVersion(_)
-        | Command::Alarm { .. }
-        | Command::CorruptAlarm { .. }
-        | Command::Configure(_)
-        | Command::Transaction(_)
-        | Command::RegisterEpoch { .. }
-        | Command::Guarded { .. }
-        | Command::KeepWrite(_)
-        | Command::DecideWrite(_)
-        | Command::Audit { .. }
-        | Command::LeaseRemainders(_)
-        | Command::Auth(_)
-        | Command::As { .. }
-        | Command::LeaseGrant { .. } => unreachable!("handled above"),
+        Command::Alarm { member, is_raised } => state.set_alarm(*member, *is_raised),
+        Command::CorruptAlarm { alarm, is_raised } => state.set_corrupt_alarm(*alarm, *is_raised),
+        Command::Configure(changes) => state.configure(changes),
+        Command::RegisterEpoch { follows, epoch } => state.begin_register_epoch(*follows, epoch),
+        Command::KeepWrite(pending) => state.keep_write(pending),
+        Command::Auth(command) => state.manage_auth(command),
+        Command::Audit { round } => state.mark_audit(*round),
+        Command::LeaseGrant { id, ttl } => state.grant(*id, *ttl),
+        Command::LeaseRemainders(noted) => state.note_remainders(noted),
+        Command::Guarded { .. } | Command::As { .. } => unreachable!("handled above"),
     };
+    (outcome, Vec::new())
+}
+
+/// Makes the changes of `write` one main revision.
+fn write_revision<S: Store>(
+    state: &mut State<S>,
+    write: impl FnOnce(&mut RevisionWriter<'_, S>) -> Result<Response, StateError>,
+) -> (Result<Response, StateError>, Vec<Event>) {
+    let mut writer = RevisionWriter::new(state);
+    let outcome = write(&mut writer);
     let events = writer.finish();
     assert!(outcome.is_ok() || events.is_empty(), "a refused command changes nothing");
     (outcome, events)
