@@ -128,5 +128,8 @@ async fn download(
         }
     };
     report.warnings.extend(points.inventory.warnings());
+    if let Some((0, revision @ 2..)) = report.keys.zip(report.revision) {
+        report.warnings.push(format!("the cluster had no keys at revision {revision}"));
+    }
     Ok(CommandReport { found: Some(true), ..report })
 }

@@ -37,7 +37,7 @@ pub struct Contents {
     pub revision: i64,
     pub registers: usize,
     pub key_hash: KeyHash,
-    /// Whether there is nothing to restore.
+    /// Whether there is nothing to restore, not even a revision to continue from.
     pub is_empty: bool,
     pub origin: Option<BackupOrigin>,
     checksum: u64,
@@ -67,7 +67,8 @@ impl Contents {
             checksum ^= u64::from_le_bytes(begin);
         }
         let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());
-        let (is_empty, origin) = (living.is_empty() && file.auth().is_empty(), file.extension().origin.clone());
+        let is_empty = revision == 1 && living.is_empty() && file.auth().is_empty();
+        let origin = file.extension().origin.clone();
         Ok(Contents {
             keys,
             revision,

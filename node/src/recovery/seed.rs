@@ -45,7 +45,12 @@ impl SeedState {
         }
         let file = BackupFile::open(&directory::resolve(path)?, false)?;
         let living = file.living()?;
-        ensure!(!living.is_empty() || !file.auth().is_empty(), "there is no key in the file: choose another backup");
+        // A cluster that held only locks has no keys at times, but its revisions must continue. Such a file must be named.
+        let has_history = living.revision() > 1 && !path.is_dir();
+        ensure!(
+            has_history || !living.is_empty() || !file.auth().is_empty(),
+            "there is no key in the file: choose another backup"
+        );
         SeedState::new(living.image()?, living.source(), file.term(), &file.extension().registers, file.warnings())
     }
 

@@ -3,8 +3,9 @@
 use std::fs::{self, File};
 use std::time::{Duration, SystemTime};
 
-use quorate_proto::etcdserverpb::LeaseGrantRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest};
 use quorate_testbed::{Testbed, program};
 
 use super::{BackupShell, KEY, get, put};
@@ -97,6 +98,24 @@ async fn histories_share_a_repository_without_displacing_each_other() {
     shell.fails("fetch out.db --if-exists", "AmbiguousHistory");
     shell.ok(&format!("restore --overwrite --history {}", history.as_str().unwrap()));
     assert_eq!(get(&original, "k").await, "original");
+}
+
+#[tokio::test]
+async fn a_cluster_whose_keys_are_all_deleted_continues_its_revisions_and_its_dataset() {
+    let original = Testbed::start(1, &[]);
+    let shell = BackupShell::new().cluster(&original);
+    let revision = put(&original, "lock", "held").await;
+    let mut kv = KvClient::connect(original.endpoints().remove(0)).await.unwrap();
+    kv.delete_range(DeleteRangeRequest { key: "lock".into(), ..Default::default() }).await.unwrap();
+    assert_eq!(shell.ok("create")["backup"]["status"], "verified");
+    let fetched = shell.ok("fetch out.db");
+    assert_eq!(fetched["empty"], false, "the operator would found an unrelated cluster");
+    assert!(fetched["warnings"].to_string().contains("no keys"), "{fetched}");
+
+    let restored = Testbed::start(1, &["--restore-from", shell.path("out.db").to_str().unwrap()]);
+    assert!(put(&restored, "lock", "held again").await > revision + 1);
+    shell.cluster(&restored).ok("create --name restored");
+    assert_eq!(shell.ok("fetch out.db")["backup"]["name"], "restored");
 }
 
 #[tokio::test]
