@@ -23,6 +23,7 @@ pub struct BackupOutput {
 #[serde(default, rename_all = "camelCase")]
 pub struct BackupOutputEntry {
     pub cluster: Option<String>,
+    pub name: Option<String>,
     pub history: String,
     pub revision: i64,
     pub keys: i64,

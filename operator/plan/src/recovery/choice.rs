@@ -54,6 +54,9 @@ pub(super) fn choose(ranked: &[CandidateCopy], are_copies: bool) -> Result<Chose
             file.trim_start_matches('/').clone_into(&mut source.path);
         }
         source.history.clone_from(&best.history);
+        if best.backup_name.is_some() && source.to_revision.is_none() && source.to_time.is_none() {
+            source.backup_name.clone_from(&best.backup_name);
+        }
         let newer = usable().find(|(_, c)| c.revision > revision);
         loss.extend(newer.map(|(member, c)| format!("the volume of {member} is newer (revision {})", c.revision)));
     } else {

@@ -124,16 +124,20 @@ pub struct CopyContents {
     /// The history that was selected from a repository.
     #[serde(skip)]
     pub history: Option<String>,
+    /// The backup that was selected from a repository. None for a point in the log archive.
+    #[serde(skip)]
+    pub backup_name: Option<String>,
 }
 
 impl CopyContents {
     pub(super) fn of_fetch(outcome: Result<Box<BackupOutput>, BackupProblem>) -> Result<CopyContents, String> {
-        let BackupOutput { history, revision, keys, warnings, empty, .. } =
+        let BackupOutput { backup, history, revision, keys, warnings, empty, .. } =
             *outcome.map_err(|problem| problem.to_string())?;
         if empty {
             return Err(format!("the cluster had no data at revision {revision}"));
         }
-        Ok(CopyContents { revision, keys, warnings, history, ..CopyContents::default() })
+        let backup_name = backup.and_then(|backup| backup.name);
+        Ok(CopyContents { revision, keys, warnings, history, backup_name, ..CopyContents::default() })
     }
 }
 
