@@ -16,7 +16,7 @@ use crate::store::{CONCURRENCY, Repository, StoredObject};
 pub struct Inventory {
     /// Grouped by history, oldest first within each.
     pub backups: Vec<StoredBackup>,
-    /// Backups whose manifest is damaged or too new.
+    /// Backups whose manifest is damaged, too new, or listed but not found.
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
     /// Folders without a manifest: uploads and deletions that are running or were killed.
     pub(crate) unfinished: Vec<BackupFolder>,
@@ -103,7 +103,7 @@ impl Repository {
         for history in self.histories().await? {
             let folders = folders(history, &self.list(&history.backups_prefix()).await?);
             let reads = stream::iter(folders).map(|(folder, has_manifest)| async move {
-                match if has_manifest { self.manifest(&folder).await } else { Ok(None) } {
+                match if has_manifest { self.manifest(&folder).await.map(Some) } else { Ok(None) } {
                     Err(error) if !matches!(error.reason, Corrupt | UnsupportedFormat) => Err(error),
                     manifest => Ok((folder, manifest)),
                 }
@@ -121,13 +121,14 @@ impl Repository {
         Ok(inventory)
     }
 
-    async fn manifest(&self, folder: &BackupFolder) -> Result<Option<BackupManifest>> {
-        let Some(bytes) = self.find(&format!("{}/{MANIFEST}", folder.path)).await? else { return Ok(None) };
+    /// A listed manifest that cannot be found is unreadable. As an unfinished upload, the backup would be removed.
+    async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
+        let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;
         let manifest = BackupManifest::decode(&bytes)?;
         if (&manifest.data.folder, manifest.history) != (&folder.path, folder.history) {
             return Err(Corrupt.error("the manifest describes another folder"));
         }
-        Ok(Some(manifest))
+        Ok(manifest)
     }
 
     /// Explains why nothing restorable was found. This is the only source of [`NoBackup`].
@@ -183,4 +184,29 @@ fn folders(history: HistoryId, objects: &[StoredObject]) -> Vec<(BackupFolder, b
         }
     }
     folders.into_values().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use object_store::memory::InMemory;
+
+    use super::*;
+    use crate::envelope::Keyring;
+
+    #[tokio::test]
+    async fn a_listed_manifest_that_is_not_found_is_neither_abandoned_nor_passed_over() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = dir.path().join(HistoryId::default().backups_prefix()).join("nightly/1");
+        std::fs::create_dir_all(&folder).unwrap();
+        std::fs::write(folder.join(MANIFEST), "").unwrap();
+        // Listings come from the directory, and reads from a store that has nothing.
+        let (store, listed) = (Arc::new(InMemory::new()), Some(dir.path().to_owned()));
+        let repository = Repository::new(store, listed, String::new(), Keyring::default(), Duration::from_secs(60));
+        let inventory = repository.inventory().await.unwrap();
+        assert!(inventory.unfinished.is_empty());
+        assert_eq!(inventory.ensure_readable_since(Timestamp::MIN, None).unwrap_err().reason, Corrupt);
+    }
 }
