@@ -38,7 +38,7 @@ impl CreateBackupArgs {
         quorate_process::lower_thread_priority();
         let repository = self.job.repository.open()?;
         let verifier = (!self.no_verify).then(|| Verifier::new(self.job.scratch_dir())).transpose()?;
-        let inventory = repository.inventory().await?;
+        let inventory = repository.inventory_for_upload().await?;
 
         // The snapshot goes to disk first, so that slow storage cannot make the member hold on to old state.
         let scratch = Scratch::create(&self.job.scratch_dir())?;

@@ -166,7 +166,7 @@ impl CutBackupArgs {
     ) -> Result<Vec<StoredBackup>> {
         let mut inventories = Vec::new();
         for cluster in clusters {
-            inventories.push(root.child(&cluster.name).inventory().await?);
+            inventories.push(root.child(&cluster.name).inventory_for_upload().await?);
         }
         let started = Timestamp::now();
         let name = self.name.clone().unwrap_or_else(|| BackupName::generate(started));

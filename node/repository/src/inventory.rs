@@ -121,6 +121,15 @@ impl Repository {
         Ok(inventory)
     }
 
+    /// The inventory before an upload. Without backups, only the log archive shows whether the key is the right one.
+    pub async fn inventory_for_upload(&self) -> Result<Inventory> {
+        let inventory = self.inventory().await?;
+        if inventory.backups.is_empty() {
+            self.check_archive_key().await?;
+        }
+        Ok(inventory)
+    }
+
     /// A listed manifest that cannot be found is unreadable. As an unfinished upload, the backup would be removed.
     async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
         let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;

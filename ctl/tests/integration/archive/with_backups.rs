@@ -66,3 +66,18 @@ async fn a_backup_supplies_later_registers_and_verifies_the_archive() {
     // Retention has kept the backup that the command reported.
     rig.fetch("--backup first");
 }
+
+#[test]
+fn the_first_backup_needs_the_key_of_the_archive() {
+    let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
+    for name in ["right", "wrong"] {
+        fs::write(rig.dir.path().join(name), name.repeat(8)).unwrap();
+    }
+    rig.archive(&cluster.endpoints(), "--max-lag 1s --encryption-key-file right").catch_up();
+    let create = format!("create --no-verify --endpoints {}", cluster.endpoints().join(","));
+    for flags in ["--encryption-key-file wrong", ""] {
+        assert_eq!(rig.run(&format!("{create} {flags}"))["reason"], "WrongKey");
+    }
+    assert!(rig.objects("/backups/").is_empty());
+    rig.succeed(&format!("{create} --encryption-key-file right"));
+}

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use quorate_archive::{ArchiveListing, ArchiveName, ArchiveObjectKind, RestoreTarget};
+use quorate_archive::{ArchiveListing, ArchiveName, RestoreTarget};
 use quorate_client::ClientConfig;
 use quorate_proto::quorate::v1::LogMark;
 use tokio::time::{sleep, timeout};
@@ -15,7 +15,7 @@ use super::locked;
 use super::shipping::TimelineWriter;
 use super::source::ArchiveSource;
 use super::status::{ArchiverActivity, ArchiverState, ArchiverStatus};
-use crate::error::FailureReason::{Corrupt, WrongKey};
+use crate::error::FailureReason::Corrupt;
 use crate::error::Result;
 use crate::manifest::HistoryId;
 use crate::store::Repository;
@@ -126,7 +126,9 @@ impl Archiver {
             (self.log)(&format!("history {history}: resuming after revision {}", mark.revision));
             (end.timeline, mark)
         } else {
-            self.check_key().await?;
+            // The inventory checks the key against the backups.
+            self.repository.inventory().await?;
+            self.repository.check_archive_key().await?;
             (self.log)(&format!("history {history}: beginning a new window at revision {}", now.revision));
             (listing.names.last().map_or(0, |name| name.timeline.saturating_add(1)).max(now.complete_us), now)
         };
@@ -134,22 +136,6 @@ impl Archiver {
         state.gaps += u64::from(resumed.is_none() && !listing.windows().is_empty());
         (state.history, state.listing, state.needs_base) = (Some(history), listing, resumed.is_none());
         Ok(TimelineWriter::new(self, folder, timeline, start))
-    }
-
-    /// Fails if the repository's backups or archives have another encryption key.
-    async fn check_key(&self) -> Result<()> {
-        self.repository.inventory().await?;
-        for history in self.repository.histories().await? {
-            let folder = ArchiveFolder { repository: self.repository.clone(), history };
-            if let Some(base) =
-                folder.list().await?.names.into_iter().rfind(|name| name.kind == ArchiveObjectKind::Base)
-                && let Err(error) = folder.base(base).await
-                && error.reason == WrongKey
-            {
-                return Err(error);
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, ArchiverState> {

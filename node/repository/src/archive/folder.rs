@@ -1,9 +1,11 @@
 //! Typed access to the archived objects of one history.
 
 use prost::Message;
-use quorate_archive::{ArchiveListing, ArchiveName, BaseManifest, LogSegment, decode_object, encode_object};
+use quorate_archive::{
+    ArchiveListing, ArchiveName, ArchiveObjectKind, BaseManifest, LogSegment, decode_object, encode_object,
+};
 
-use crate::error::FailureReason::Corrupt;
+use crate::error::FailureReason::{Corrupt, WrongKey};
 use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
 use crate::store::Repository;
@@ -12,6 +14,23 @@ use crate::store::Repository;
 pub(super) struct ArchiveFolder {
     pub repository: Repository,
     pub history: HistoryId,
+}
+
+impl Repository {
+    /// Fails if the newest base of any history has another encryption key.
+    pub(crate) async fn check_archive_key(&self) -> Result<()> {
+        for history in self.histories().await? {
+            let folder = ArchiveFolder { repository: self.clone(), history };
+            if let Some(base) =
+                folder.list().await?.names.into_iter().rfind(|name| name.kind == ArchiveObjectKind::Base)
+                && let Err(error) = folder.base(base).await
+                && error.reason == WrongKey
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
 }
 
 impl ArchiveFolder {
