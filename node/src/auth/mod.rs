@@ -3,6 +3,7 @@
 mod cache;
 mod jwt;
 mod passwords;
+mod queue;
 pub(crate) mod rules;
 mod simple;
 

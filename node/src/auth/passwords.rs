@@ -1,9 +1,10 @@
 //! Hashes and checks passwords on a few low-priority threads, so that logins do not delay other requests.
 
 use std::collections::HashMap;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use base64::Engine;
@@ -15,9 +16,9 @@ use ring::rand::SystemRandom;
 use tokio::sync::oneshot;
 use tonic::Status;
 
+use super::queue::{JobLane, PasswordQueue};
 use crate::system::threads;
 
-const QUEUE_MAX: usize = 1_024;
 const THREADS_MAX: usize = 4;
 /// About a tenth of a contended core. At the lowest priority, logins would time out on a busy machine.
 const NICENESS: i32 = 10;
@@ -32,7 +33,10 @@ const REMEMBERED_PAUSE: Duration = Duration::from_millis(5);
 type PasswordJob = Box<dyn FnOnce(&mut PasswordChecker) + Send>;
 
 pub(crate) struct PasswordPool {
-    jobs: SyncSender<PasswordJob>,
+    queue: Arc<Mutex<PasswordQueue<PasswordJob>>>,
+    /// One message for each queued job. The threads end when it is dropped.
+    wake: Sender<()>,
+    names: RandomState,
     cost: u32,
 }
 
@@ -47,21 +51,33 @@ pub(crate) struct PasswordChecker {
 
 impl PasswordPool {
     pub(super) fn start(cost: u32) -> Result<PasswordPool> {
-        let (jobs, queue) = sync_channel(QUEUE_MAX);
-        let queue = Arc::new(Mutex::new(queue));
+        let (wake, woken) = channel();
+        let woken = Arc::new(Mutex::new(woken));
+        let pool = PasswordPool { queue: Arc::default(), wake, names: RandomState::new(), cost };
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
             .map_err(|_| anyhow!("cannot generate a key for password checks"))?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         for _ in 0..(cores / 4).clamp(1, THREADS_MAX) {
-            let (checker, queue) = (PasswordChecker { cost, key: key.clone(), matched: HashMap::new() }, queue.clone());
-            threads::spawn("passwords", move || checker.serve(&queue))?;
+            let checker = PasswordChecker { cost, key: key.clone(), matched: HashMap::new() };
+            let (queue, woken) = (pool.queue.clone(), woken.clone());
+            threads::spawn("passwords", move || checker.serve(&queue, &woken))?;
         }
-        Ok(PasswordPool { jobs, cost })
+        Ok(pool)
+    }
+
+    /// Queues `work` behind the other logins that presented `name`.
+    pub(crate) async fn run_login<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&mut PasswordChecker) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        self.run(JobLane::Login(self.names.hash_one(name)), work).await
     }
 
     /// Queues `work`. It is skipped if the caller gives up first.
-    pub(crate) async fn run<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
+        lane: JobLane,
         work: impl FnOnce(&mut PasswordChecker) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let (sender, result) = oneshot::channel();
@@ -70,7 +86,11 @@ impl PasswordPool {
                 let _ = sender.send(work(checker));
             }
         };
-        self.jobs.try_send(Box::new(job)).map_err(|_| Status::resource_exhausted("etcdserver: too many requests"))?;
+        let is_queued = self.queue.lock().unwrap_or_else(PoisonError::into_inner).push(lane, Box::new(job));
+        if !is_queued {
+            return Err(Status::resource_exhausted("etcdserver: too many requests"));
+        }
+        self.wake.send(()).map_err(|_| Status::unavailable("etcdserver: server stopped"))?;
         result.await.map_err(|_| Status::unavailable("etcdserver: server stopped"))?
     }
 
@@ -82,7 +102,7 @@ impl PasswordPool {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Status::invalid_argument("bcrypt: password length exceeds 72 bytes"));
         }
-        let hashing = self.run(move |checker| {
+        let hashing = self.run(JobLane::NewPassword, move |checker| {
             bcrypt::hash(password, checker.cost).map_err(|error| Status::internal(format!("bcrypt: {error}")))
         });
         Ok(PasswordHash(hashing.await?.into()))
@@ -106,14 +126,17 @@ fn import(hashed: &str, cost_max: u32) -> Result<PasswordHash, Status> {
 }
 
 impl PasswordChecker {
-    fn serve(mut self, queue: &Mutex<Receiver<PasswordJob>>) {
+    fn serve(mut self, queue: &Mutex<PasswordQueue<PasswordJob>>, woken: &Mutex<Receiver<()>>) {
         // On Linux this affects only the calling thread.
         if let Err(error) = rustix::process::nice(NICENESS) {
             tracing::warn!("password checks run at normal priority: {error}");
         }
         loop {
-            let Ok(job) = queue.lock().unwrap_or_else(PoisonError::into_inner).recv() else { return };
-            job(&mut self);
+            let Ok(()) = woken.lock().unwrap_or_else(PoisonError::into_inner).recv() else { return };
+            let next = queue.lock().unwrap_or_else(PoisonError::into_inner).pop(Instant::now());
+            if let Some(job) = next {
+                job(&mut self);
+            }
         }
     }
 
@@ -143,20 +166,26 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+    use crate::auth::queue::QUEUE_MAX;
 
     #[tokio::test]
-    async fn a_full_queue_refuses_work() {
-        let (jobs, _queue) = sync_channel(1);
-        let pool = PasswordPool { jobs, cost: 4 };
-        assert!(pool.hash("a".into(), "").now_or_never().is_none());
-        assert_eq!(pool.hash("b".into(), "").await.unwrap_err().code(), tonic::Code::ResourceExhausted);
+    async fn a_queue_that_one_name_has_filled_refuses_only_that_name() {
+        let (wake, _woken) = channel();
+        let pool = PasswordPool { queue: Arc::default(), wake, names: RandomState::new(), cost: 4 };
+        for _ in 0..QUEUE_MAX {
+            assert!(pool.run_login("revoked", |_| Ok(())).now_or_never().is_none());
+        }
+        let refused = pool.run_login("revoked", |_| Ok(())).await.unwrap_err();
+        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
+        assert!(pool.run_login("valid", |_| Ok(())).now_or_never().is_none());
+        assert!(pool.hash("new".into(), "").now_or_never().is_none());
     }
 
     #[tokio::test]
     async fn only_the_pool_has_a_lower_priority() {
         let priority = || rustix::process::getpriority_process(None).unwrap();
         let before = priority();
-        let in_pool = PasswordPool::start(4).unwrap().run(move |_| Ok(priority())).await.unwrap();
+        let in_pool = PasswordPool::start(4).unwrap().run_login("a", move |_| Ok(priority())).await.unwrap();
         assert_eq!((priority(), in_pool), (before, (before + NICENESS).min(19)));
     }
 
@@ -168,7 +197,8 @@ mod tests {
         }
         let hash = pool.hash(String::new(), &STANDARD.encode(text)).await.unwrap();
         let tries = ["wrong", "right", "right", "wrong", ""];
-        let found = pool.run(move |checker| Ok(tries.map(|one| checker.matches(one.as_bytes(), Some(&hash))))).await;
+        let found =
+            pool.run_login("a", move |checker| Ok(tries.map(|one| checker.matches(one.as_bytes(), Some(&hash))))).await;
         assert_eq!(found.unwrap(), [false, true, true, false, false]);
     }
 }

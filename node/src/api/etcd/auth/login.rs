@@ -36,7 +36,7 @@ impl Api {
         // An unknown name is neither kept nor logged: it may be a password in the wrong field.
         let user = if hash.is_some() { name.to_owned() } else { String::new() };
         let (authenticator, password) = (self.options().authenticator.clone(), significant_part(password));
-        let checking = self.options().authenticator.passwords.run(move |checker| {
+        let checking = self.options().authenticator.passwords.run_login(name, move |checker| {
             if !checker.matches(&password, hash.as_ref()) {
                 tracing::info!(?user, "login failed");
                 return Err(status::of_auth(AuthError::LoginFailed));

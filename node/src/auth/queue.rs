@@ -1,0 +1,112 @@
+//! The order in which password jobs run.
+//!
+//! A failed login costs a whole bcrypt run, and clients with revoked credentials repeat it. User names therefore take turns, and
+//! new passwords go first, so that such clients can delay neither other users nor the replacement of credentials.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// With this many logins waiting, only short lanes accept more, up to twice the number.
+pub(super) const QUEUE_MAX: usize = 1_024;
+const SHORT_LANE: usize = 16;
+/// Turns are measured in time, because a remembered password or an abandoned login costs much less than a failure.
+const TURN: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum JobLane {
+    NewPassword,
+    /// With a hash of the name that was presented, whether or not it is a user.
+    Login(u64),
+}
+
+pub(super) struct PasswordQueue<T> {
+    new_passwords: VecDeque<T>,
+    /// No lane is empty. The first one has the turn.
+    logins: VecDeque<(u64, VecDeque<T>)>,
+    login_count: usize,
+    turn_ends: Option<Instant>,
+}
+
+impl<T> Default for PasswordQueue<T> {
+    fn default() -> Self {
+        PasswordQueue { new_passwords: VecDeque::new(), logins: VecDeque::new(), login_count: 0, turn_ends: None }
+    }
+}
+
+impl<T> PasswordQueue<T> {
+    /// Returns false if there is no room.
+    pub fn push(&mut self, lane: JobLane, job: T) -> bool {
+        let JobLane::Login(name) = lane else {
+            let has_room = self.new_passwords.len() < QUEUE_MAX;
+            if has_room {
+                self.new_passwords.push_back(job);
+            }
+            return has_room;
+        };
+        let position = self.logins.iter().position(|(known, _)| *known == name);
+        let is_short = position.is_none_or(|at| self.logins[at].1.len() < SHORT_LANE);
+        let limit = if is_short { 2 * QUEUE_MAX } else { QUEUE_MAX };
+        if self.login_count >= limit {
+            return false;
+        }
+        match position {
+            Some(at) => self.logins[at].1.push_back(job),
+            None => self.logins.push_back((name, VecDeque::from([job]))),
+        }
+        self.login_count += 1;
+        true
+    }
+
+    pub fn pop(&mut self, now: Instant) -> Option<T> {
+        if let Some(job) = self.new_passwords.pop_front() {
+            return Some(job);
+        }
+        if self.turn_ends.take_if(|end| now >= *end).is_some() {
+            self.logins.rotate_left(1);
+        }
+        let (_, jobs) = self.logins.front_mut()?;
+        let job = jobs.pop_front()?;
+        if jobs.is_empty() {
+            self.logins.pop_front();
+            self.turn_ends = None;
+        } else if self.turn_ends.is_none() {
+            self.turn_ends = Some(now + TURN);
+        }
+        self.login_count -= 1;
+        Some(job)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failing_logins_delay_others_by_one_turn() {
+        let mut queue = PasswordQueue::default();
+        for _ in 0..QUEUE_MAX {
+            assert!(queue.push(JobLane::Login(1), "failing"));
+        }
+        assert!(!queue.push(JobLane::Login(1), "failing"));
+        for _ in 0..3 {
+            assert!(queue.push(JobLane::Login(2), "valid"));
+        }
+        assert!(queue.push(JobLane::NewPassword, "new"));
+        let (mut now, mut order) = (Instant::now(), Vec::new());
+        while let Some(job) = queue.pop(now) {
+            now += if job == "valid" { TURN / 20 } else { TURN };
+            order.push(job);
+        }
+        assert_eq!(order[..6], ["new", "failing", "valid", "valid", "valid", "failing"]);
+        assert_eq!((order.len(), queue.login_count), (QUEUE_MAX + 4, 0));
+    }
+
+    #[test]
+    fn logins_under_many_names_are_bounded_and_leave_room_for_new_passwords() {
+        let mut queue = PasswordQueue::default();
+        let accepted = (0..3 * QUEUE_MAX as u64).filter(|name| queue.push(JobLane::Login(*name), "login")).count();
+        assert_eq!(accepted, 2 * QUEUE_MAX);
+        assert!(queue.push(JobLane::NewPassword, "new"));
+        assert_eq!(queue.pop(Instant::now()), Some("new"));
+    }
+}
