@@ -50,9 +50,16 @@ impl AuthAdministrator {
         let mut client = self.0.clone();
         let mut catalog = UserCatalog { namespace_uid, ..UserCatalog::default() };
         let users = call(client.user_list(pb::AuthUserListRequest {})).await?.users;
-        for name in users.into_iter().filter(|name| user_of(name).is_some()) {
-            let roles = call(client.user_get(pb::AuthUserGetRequest { name: name.clone() })).await?.roles;
-            catalog.logins.insert(name, roles.into_iter().collect());
+        for name in users {
+            let roles = match call(client.user_get(pb::AuthUserGetRequest { name: name.clone() })).await {
+                Err(status) if status.message() == "etcdserver: user name not found" => continue,
+                response => response?.roles,
+            };
+            if user_of(&name).is_some() {
+                catalog.logins.insert(name, roles.into_iter().collect());
+            } else {
+                catalog.held_by_others.extend(roles);
+            }
         }
         let roles = call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;
         for role in roles.into_iter().filter(|role| UserCatalog::is_managed_role(role)) {

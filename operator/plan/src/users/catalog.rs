@@ -24,6 +24,8 @@ pub struct UserCatalog {
     /// The roles of each login.
     pub logins: BTreeMap<String, BTreeSet<String>>,
     pub roles: BTreeMap<String, RoleGrants>,
+    /// The roles of the users that are not logins.
+    pub held_by_others: BTreeSet<String>,
 }
 
 /// One call of the Auth service.
@@ -148,6 +150,9 @@ impl UserCatalog {
 
     /// Revokes users whose resource was deleted. Also returns the inherited logins without a resource. Those stay, because their
     /// resources may not have been restored yet.
+    ///
+    /// A role can have the prefix by chance, for example in a snapshot of etcd. It stays if another user holds it, or if the cluster
+    /// has no marker and therefore no role of the operator's. Markers are deleted last, so that an interrupted pass is completed.
     pub fn prune(&self, declared: &BTreeSet<String>) -> (Vec<CatalogChange>, Vec<String>) {
         let orphans = self.logins.keys().filter(|login| user_of(login).is_some_and(|user| !declared.contains(user)));
         let (inherited, deleted): (Vec<String>, Vec<String>) =
@@ -155,9 +160,17 @@ impl UserCatalog {
         let kept = self.logins.iter().filter(|(login, _)| !deleted.contains(login));
         let mut used: BTreeSet<String> = kept.flat_map(|(_, roles)| roles.clone()).collect();
         used.extend(declared.iter().flat_map(|user| [role_name(user), self.marker()]));
-        let unused = self.roles.keys().filter(|role| !role.contains('@') && !used.contains(*role));
+        used.extend(self.held_by_others.iter().cloned());
+        let has_marker = self.roles.keys().any(|role| role.starts_with(MARKER));
+        let mut unused: Vec<String> = self
+            .roles
+            .keys()
+            .filter(|role| has_marker && !role.contains('@') && !used.contains(*role))
+            .cloned()
+            .collect();
+        unused.sort_by_key(|role| role.starts_with(MARKER));
         let logins = deleted.into_iter().map(CatalogChange::DeleteLogin);
-        (logins.chain(unused.cloned().map(CatalogChange::DeleteRole)).collect(), inherited)
+        (logins.chain(unused.into_iter().map(CatalogChange::DeleteRole)).collect(), inherited)
     }
 
     /// Maintains the roles `CALLER@PARTICIPANT`, by which members authorize transactions of other clusters.

@@ -145,6 +145,27 @@ fn other_users_and_roles_are_not_managed() {
 }
 
 #[test]
+fn a_role_that_has_the_prefix_by_chance_is_kept() {
+    let (nobody, role) = (BTreeSet::new(), "k8s_apiserver".to_owned());
+    let mut imported = applied(&UserCatalog::default(), &[AddRole(role.clone())]);
+    assert_eq!(imported.prune(&nobody).0, [], "the cluster has never had a ConsistentUser");
+    imported.held_by_others.insert(role);
+    let declared = applied(&imported, &creation(&imported, &user(json!({}))));
+    assert_eq!(declared.prune(&["shop".to_owned()].into()).0, []);
+    assert_eq!(applied(&declared, &declared.prune(&nobody).0), imported);
+}
+
+#[test]
+fn an_interrupted_deletion_is_completed() {
+    let (nobody, catalog) = (BTreeSet::new(), created(&user(json!({}))));
+    let changes = catalog.prune(&nobody).0;
+    for done in 0..=changes.len() {
+        let partial = applied(&catalog, &changes[..done]);
+        assert_eq!(applied(&partial, &partial.prune(&nobody).0), UserCatalog::default());
+    }
+}
+
+#[test]
 fn participant_grants_follow_the_spec() {
     let with = |catalog: &UserCatalog, participants: Value| {
         let spec = serde_json::from_value(json!({"enabled": true, "participants": participants})).unwrap();
