@@ -103,6 +103,11 @@ pub(crate) fn only_stricter(text: &str) -> Result<bool, String> {
     }
 }
 
+/// Whether the settings forbid clients to weaken the cluster's policy.
+pub(crate) fn is_enforced(catalog: &Catalog) -> bool {
+    read(catalog, OVERRIDES, only_stricter) == Some(true)
+}
+
 /// What the settings demand. One that cannot be read is as if it were not set: it may come from a later release.
 pub(crate) fn demand(catalog: &Catalog) -> ReplicationDemand {
     ReplicationDemand {
@@ -124,8 +129,7 @@ pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
 impl OwnTerms {
     /// Describes how the request weakens the cluster's policy, if the settings forbid that.
     pub(crate) fn forbidden_override(&self, catalog: &Catalog) -> Option<String> {
-        if (self.policy.is_none() && self.on_timeout.is_none()) || read(catalog, OVERRIDES, only_stricter) != Some(true)
-        {
+        if (self.policy.is_none() && self.on_timeout.is_none()) || !is_enforced(catalog) {
             return None;
         }
         let required = demand(catalog).policy;

@@ -96,7 +96,7 @@ impl Election for Api {
     async fn resign(&self, request: Request<pb::ResignRequest>) -> Result<Response<pb::ResignResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::LeaderKey { key, rev, .. } = leader_key(request.into_inner().leader)?;
-        let resigned = self.propose(&lock_queue::deletion(&key, rev)).await?;
+        let resigned = self.change_contender(&key, lock_queue::deletion(&key, rev)).await?;
         Ok(Response::new(pb::ResignResponse { header: Some(self.header(resigned.revision())) }))
     }
 }

@@ -21,8 +21,9 @@ impl Lock for Api {
     /// Whoever waited next has the lock then. A key that is not there is no error, as in etcd.
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let range = KeyRange::one(request.into_inner().key);
-        let unlocked = self.propose(&Command::DeleteRange(DeleteRange { range, prev_kv: false })).await?;
+        let key = request.into_inner().key;
+        let delete = DeleteRange { range: KeyRange::one(key.clone()), prev_kv: false };
+        let unlocked = self.change_contender(&key, Command::DeleteRange(delete)).await?;
         Ok(Response::new(UnlockResponse { header: Some(self.header(unlocked.revision())) }))
     }
 }

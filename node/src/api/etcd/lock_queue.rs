@@ -16,6 +16,7 @@ use tonic::Status;
 
 use crate::api::Api;
 use crate::api::request::status;
+use crate::config::synchronous::{self, OwnTerms};
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
 use crate::replica::handle::CallError;
 
@@ -50,6 +51,11 @@ fn prefix_of(name: &[u8]) -> Bytes {
 /// The range of all of them.
 pub(crate) fn line_of(name: &[u8]) -> KeyRange {
     KeyRange::prefix(prefix_of(name))
+}
+
+/// Whether the key is named after the lease that it is attached to, as every key in a line is.
+fn is_contender(kv: &KeyValue) -> bool {
+    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
 }
 
 /// Holds while the key is the one that was created at `revision`; 0: while there is none.
@@ -174,9 +180,23 @@ impl Api {
         self.put_if(compares, put).await
     }
 
+    /// Proposes a change of a key in line, which needs only a majority. The client can name any key, so an enforced replication
+    /// policy applies if it names one that holds data.
+    pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
+        let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
+        if is_enforced {
+            let found = self.handle().linearizable_view().await.map_err(status::of_call)?.get(key);
+            if found.is_some_and(|kv| !is_contender(&kv)) {
+                return Ok(self.write(command, None, OwnTerms::default()).await?.answer);
+            }
+        }
+        self.propose(&command).await
+    }
+
     async fn put_if(&self, compares: Vec<Compare>, put: Put) -> Result<Option<i64>, Status> {
+        let key = put.key.clone();
         let txn = Txn { compares, success: vec![TxnOp::Put(put)], failure: Vec::new() };
-        match self.propose(&txn.into()).await? {
+        match self.change_contender(&key, txn.into()).await? {
             Response::Txn(result) => Ok(result.succeeded.then_some(result.revision)),
             _ => Err(crate::api::etcd::kv::mismatch()),
         }

@@ -161,3 +161,34 @@ async fn clients_can_be_forbidden_to_weaken_replication() {
     assert_eq!(app.error("KV/Put", key("ro/k")).await, DENIED);
     assert_eq!(app.ok("KV/Range", key("app/k")).await["kvs"][0]["version"], "6");
 }
+
+#[tokio::test]
+async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
+    let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
+    let created = app.ok("KV/Put", key("app/k")).await["header"]["revision"].clone();
+    let before = app.ok("KV/Range", key("app/k")).await["kvs"].clone();
+    let follower = (bed.leader() + 1) % 3;
+    bed.members[follower].kill();
+    admin.set("synchronous", "ALL").await;
+    admin.set("synchronous-timeout", "200ms").await;
+    admin.set("on-timeout", "rollback").await;
+    admin.set("replication-overrides", "stricter").await;
+    let data = json!({"key": b64("app/k"), "rev": created});
+    for (name, request) in [
+        ("Election/Proclaim", json!({"leader": data, "value": b64("changed")})),
+        ("Election/Resign", json!({"leader": data})),
+        ("Lock/Unlock", key("app/k")),
+    ] {
+        app.error(name, request).await;
+        assert_eq!(app.ok("KV/Range", key("app/k")).await["kvs"], before, "{name}");
+    }
+
+    let leader = app.ok("Election/Campaign", json!({"name": b64("app/election")})).await["leader"].clone();
+    app.ok("Election/Proclaim", json!({"leader": leader, "value": b64("changed")})).await;
+    app.ok("Election/Resign", json!({"leader": leader})).await;
+    let held = app.ok("Lock/Lock", json!({"name": b64("app/lock")})).await;
+    // The second call finds no key.
+    for _ in 0..2 {
+        app.ok("Lock/Unlock", json!({"key": held["key"]})).await;
+    }
+}
