@@ -58,7 +58,7 @@ impl HistoryWindow {
         HistoryWindow { history, from_revision, from_time: timestamp(from_us), to_revision, to_time: timestamp(to_us) }
     }
 
-    fn of_backup(StoredBackup { manifest, .. }: &StoredBackup) -> HistoryWindow {
+    pub(crate) fn of_backup(StoredBackup { manifest, .. }: &StoredBackup) -> HistoryWindow {
         let (history, revision, time) = (manifest.history, manifest.revision, manifest.created_at);
         HistoryWindow { history, from_revision: revision, from_time: time, to_revision: revision, to_time: time }
     }
@@ -149,15 +149,15 @@ impl RestorePoints {
                     && (window.to_revision, window.to_time) > (manifest.revision, manifest.created_at)
             })
         };
-        let (point, time) = match self.archived(history).filter(|window| selector.backup.is_none() && is_better(window))
-        {
-            Some(window) => (RestorePoint::Archive(history, RestoreTarget::Latest), window.to_time),
-            None => backup.map(|backup| (RestorePoint::Backup(backup), backup.manifest.created_at))?,
+        let archived = self.archived(history).filter(|window| selector.backup.is_none() && is_better(window));
+        let (point, source, window) = if let Some(window) = archived {
+            (RestorePoint::Archive(history, RestoreTarget::Latest), "the log archive".to_owned(), window)
+        } else {
+            let backup = backup?;
+            (RestorePoint::Backup(backup), format!("backup {}", backup.manifest.name), HistoryWindow::of_backup(backup))
         };
-        if let RestorePoint::Backup(backup) = point {
-            ensure_not_rolled_back(backup, &self.ends())?;
-        }
-        self.inventory.ensure_readable_since(time, selector.history)?;
+        ensure_not_rolled_back(&source, window, &self.ends())?;
+        self.inventory.ensure_readable_since(window.to_time, selector.history)?;
         Ok(Some(point))
     }
 
@@ -216,5 +216,26 @@ impl Repository {
             self.ensure_cut_is_latest(cut, &members).await?;
         }
         Ok(RestorePoint::Backup(cut))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{BackupHealth, BackupManifest};
+
+    #[test]
+    fn an_archive_that_ended_before_a_rollback_is_not_the_default() {
+        let history = HistoryId { dataset_id: 7, incarnation: 1, cluster_id: 1 };
+        let window = ArchiveWindow { from_revision: 1, to_revision: 50, from_us: 0, to_us: 3_600_000_000 };
+        for (second, expected) in [(60, Ok(true)), (7_200, Err(AmbiguousHistory))] {
+            let created_at = Timestamp::from_second(second).unwrap();
+            let manifest = BackupManifest { history, revision: 20, created_at, ..BackupManifest::default() };
+            let mut points = RestorePoints::default();
+            points.inventory.backups.push(StoredBackup { manifest, health: BackupHealth::Unverified });
+            points.windows.push(HistoryWindow::of_archive(history, window));
+            let chosen = points.newest(&RestoreSelector::default()).map_err(|error| error.reason);
+            assert_eq!(chosen.map(|point| matches!(point, Some(RestorePoint::Archive(..)))), expected, "{second}");
+        }
     }
 }

@@ -6,6 +6,7 @@ use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, Verification
 use crate::error::Result;
 use crate::inventory::{Inventory, StoredBackup};
 use crate::manifest::HistoryId;
+use crate::restore_points::HistoryWindow;
 
 /// Concurrent backups and small clock errors can put times and revisions out of order by this much.
 const ORDER_TOLERANCE: SignedDuration = SignedDuration::from_mins(5);
@@ -45,17 +46,17 @@ pub(crate) fn newest_history(ends: &[HistoryEnd]) -> Result<Option<HistoryId>> {
     }
 }
 
-/// After volumes are rolled back, the backup with the highest revision lacks the latest writes.
-pub(crate) fn ensure_not_rolled_back(StoredBackup { manifest, .. }: &StoredBackup, ends: &[HistoryEnd]) -> Result<()> {
+/// After volumes are rolled back, the state with the highest revision lacks the latest writes.
+pub(crate) fn ensure_not_rolled_back(source: &str, chosen: HistoryWindow, ends: &[HistoryEnd]) -> Result<()> {
     let later = ends.iter().rfind(|end| {
-        end.history == manifest.history
-            && (2..manifest.revision).contains(&end.revision)
-            && end.time.duration_since(manifest.created_at) > ORDER_TOLERANCE
+        end.history == chosen.history
+            && (2..chosen.to_revision).contains(&end.revision)
+            && end.time.duration_since(chosen.to_time) > ORDER_TOLERANCE
     });
     later.map_or(Ok(()), |end| {
         Err(AmbiguousHistory.error(format!(
-            "backup {} has revision {}, but the cluster had revision {} later, at {:.0}; its volumes were rolled back or a clock was wrong: choose with --backup NAME or --to-time",
-            manifest.name, manifest.revision, end.revision, end.time
+            "{source} has revision {}, but the cluster had revision {} later, at {:.0}; its volumes were rolled back or a clock was wrong: choose with --backup NAME or --to-time",
+            chosen.to_revision, end.revision, end.time
         )))
     })
 }
@@ -138,7 +139,8 @@ mod tests {
         for (revision, second, is_certain) in [(40, 3_600, false), (40, 5, true), (50, 3_600, true), (1, 3_600, true)] {
             let time = Timestamp::from_second(second).unwrap();
             let end = HistoryEnd { history: HistoryId::default(), revision, time, has_registers: false };
-            assert_eq!(ensure_not_rolled_back(&backup, &[end]).is_ok(), is_certain, "{revision} {second}");
+            let checked = ensure_not_rolled_back("the backup", HistoryWindow::of_backup(&backup), &[end]);
+            assert_eq!(checked.is_ok(), is_certain, "{revision} {second}");
         }
     }
 
