@@ -9,7 +9,7 @@ use quorate_backup::{Contents, SnapshotRefused, save_with_progress};
 use quorate_client::{Connection, Reason};
 use quorate_process::note;
 use quorate_repository::FailureReason::{self, AccessDenied, ClusterUnavailable, InvalidConfiguration};
-use quorate_repository::{BackupManifest, BackupName, RetentionPolicy, Scratch, Verifier};
+use quorate_repository::{BackupManifest, BackupName, RestoreSelector, RetentionPolicy, Scratch, Verifier};
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
@@ -80,9 +80,8 @@ impl CreateBackupArgs {
                     report.window = None;
                     report.warnings.insert(0, error.message);
                 }
-                report.warnings.extend(
-                    points.history(None).err().map(|error| format!("a restore cannot choose by itself: {error}")),
-                );
+                let refusal = repository.select(&points, &RestoreSelector::default()).await.err();
+                report.warnings.extend(refusal.map(|error| format!("a restore cannot choose by itself: {error}")));
             }
             Err(error) => report.warnings.push(format!("retention was not applied: {error}")),
         }

@@ -131,5 +131,11 @@ async fn download(
     if let Some((0, revision @ 2..)) = report.keys.zip(report.revision) {
         report.warnings.push(format!("the cluster had no keys at revision {revision}"));
     }
+    if selector.to_revision.is_none()
+        && selector.to_time.is_none()
+        && let Some((history, revision)) = report.history.zip(report.revision)
+    {
+        report.warnings.extend(points.stranded_writes(history, revision));
+    }
     Ok(CommandReport { found: Some(true), ..report })
 }

@@ -126,6 +126,12 @@ impl ArchiveListing {
         Some(chain.plan_from(chain.links.iter().copied().rfind(is_base)?))
     }
 
+    /// The revision of the latest base or segment, whether or not a window contains it.
+    pub fn last_revision(&self) -> Option<i64> {
+        let links = self.names.iter().filter(|name| first_index(name).is_some());
+        links.max_by_key(|name| (name.time_us, name.revision)).map(|name| name.revision)
+    }
+
     /// The last base or segment in the timeline of `name`.
     fn last_of(&self, name: ArchiveName) -> ArchiveName {
         let later = self.names.range(name..).take_while(|other| other.timeline == name.timeline);

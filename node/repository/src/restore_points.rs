@@ -1,14 +1,16 @@
 //! Everything that can be restored, from backups or the log archive, and the choice among it.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
-use quorate_archive::{ArchiveListing, ArchiveWindow, RestoreTarget, timestamp};
+use quorate_archive::{ArchiveError, ArchiveListing, ArchiveWindow, RestoreTarget, timestamp};
 use serde::Serialize;
 
 use crate::common_cut::common_cut;
-use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, TargetOutsideWindow};
+use crate::error::FailureReason::{AmbiguousHistory, BackupNotFound, LogGap, TargetOutsideWindow};
 use crate::error::Result;
 use crate::inventory::{Inventory, StoredBackup};
-use crate::manifest::{BackupName, HistoryId};
+use crate::manifest::{BackupManifest, BackupName, HistoryId};
 use crate::selection::{HistoryEnd, ensure_not_rolled_back, newest_history};
 use crate::store::Repository;
 
@@ -50,6 +52,7 @@ pub struct RestorePoints {
     pub inventory: Inventory,
     /// The ranges of the log archive, oldest first within each history.
     pub windows: Vec<HistoryWindow>,
+    listings: BTreeMap<HistoryId, ArchiveListing>,
 }
 
 impl HistoryWindow {
@@ -133,6 +136,27 @@ impl RestorePoints {
         cautions
     }
 
+    /// A warning if the log archive has writes after `revision` that no window contains.
+    pub fn stranded_writes(&self, history: HistoryId, revision: i64) -> Option<String> {
+        let reachable = self.archived(history).map_or(revision, |window| window.to_revision.max(revision));
+        let last = self.listings.get(&history)?.last_revision().filter(|last| *last > reachable)?;
+        Some(format!(
+            "the archived writes after revision {reachable}, up to revision {last}, cannot be restored, because a base or a segment is missing"
+        ))
+    }
+
+    /// A backup after a gap must not hide that the archive has lost later writes.
+    fn ensure_no_gap_hides_writes(&self, manifest: &BackupManifest) -> Result<()> {
+        let has_gap =
+            |listing: &ArchiveListing| matches!(listing.plans(RestoreTarget::Latest), Err(ArchiveError::Gap { .. }));
+        match self.stranded_writes(manifest.history, manifest.revision) {
+            Some(why) if self.listings.get(&manifest.history).is_some_and(has_gap) => {
+                Err(LogGap.error(format!("{why}: use --backup latest to do without them")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn archived(&self, history: HistoryId) -> Option<HistoryWindow> {
         self.windows.iter().rfind(|window| window.history == history).copied()
     }
@@ -154,6 +178,9 @@ impl RestorePoints {
             (RestorePoint::Archive(history, RestoreTarget::Latest), "the log archive".to_owned(), window)
         } else {
             let backup = backup?;
+            if selector.backup.is_none() {
+                self.ensure_no_gap_hides_writes(&backup.manifest)?;
+            }
             (RestorePoint::Backup(backup), format!("backup {}", backup.manifest.name), HistoryWindow::of_backup(backup))
         };
         ensure_not_rolled_back(&source, window, &self.ends())?;
@@ -181,20 +208,29 @@ impl RestorePoints {
     }
 }
 
+fn windows_of(history: HistoryId, listing: &ArchiveListing) -> Vec<HistoryWindow> {
+    listing.windows().into_iter().map(|window| HistoryWindow::of_archive(history, window)).collect()
+}
+
 impl Repository {
     pub async fn restore_points(&self) -> Result<RestorePoints> {
-        let mut points = RestorePoints { inventory: self.inventory().await?, windows: Vec::new() };
+        let mut points = RestorePoints { inventory: self.inventory().await?, ..RestorePoints::default() };
         for history in self.histories().await? {
-            points.windows.extend(self.archive_windows(history).await?);
+            let listing = self.archive_listing(history).await?;
+            points.windows.extend(windows_of(history, &listing));
+            points.listings.insert(history, listing);
         }
         Ok(points)
     }
 
     /// Oldest first.
     pub(crate) async fn archive_windows(&self, history: HistoryId) -> Result<Vec<HistoryWindow>> {
+        Ok(windows_of(history, &self.archive_listing(history).await?))
+    }
+
+    pub(crate) async fn archive_listing(&self, history: HistoryId) -> Result<ArchiveListing> {
         let objects = self.list(&history.log_prefix()).await?;
-        let listing = ArchiveListing::new(objects.iter().filter_map(|object| object.path.rsplit('/').next()));
-        Ok(listing.windows().into_iter().map(|window| HistoryWindow::of_archive(history, window)).collect())
+        Ok(ArchiveListing::new(objects.iter().map(|object| object.path.as_str())))
     }
 
     /// A selector that names a backup, a history or a target never fails with `NoBackup`.
@@ -222,7 +258,7 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BackupHealth, BackupManifest};
+    use crate::BackupHealth;
 
     #[test]
     fn an_archive_that_ended_before_a_rollback_is_not_the_default() {

@@ -81,3 +81,29 @@ fn the_first_backup_needs_the_key_of_the_archive() {
     assert!(rig.objects("/backups/").is_empty());
     rig.succeed(&format!("{create} --encryption-key-file right"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_after_a_gap_does_not_hide_later_writes() {
+    let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
+    let create = format!("create --no-verify --name only --endpoints {}", cluster.endpoints().join(","));
+    let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
+    for key in ["a", "b"] {
+        archiver.catch_up();
+        put(&client, key).await;
+    }
+    rig.succeed(&create);
+    put(&client, "c").await;
+    archiver.terminate();
+    rig.objects("-2.after-").iter().for_each(|segment| fs::remove_file(segment).unwrap());
+    assert_eq!(rig.run("fetch never.db --if-exists")["reason"], "LogGap");
+    assert!(rig.succeed(&create)["warnings"].to_string().contains("cannot choose by itself"));
+
+    let warns = |flags: &str| {
+        let report = rig.succeed(&format!("fetch fetched.db {flags}"));
+        assert!(report["keys"] == 2 && report["warnings"].to_string().contains("up to revision 4"), "{report}");
+    };
+    warns("--backup latest");
+    // As if the archiver had not finished its first base.
+    rig.objects(".base").iter().for_each(|base| fs::remove_file(base).unwrap());
+    warns("");
+}

@@ -39,8 +39,7 @@ impl ArchiveFolder {
     }
 
     pub async fn list(&self) -> Result<ArchiveListing> {
-        let objects = self.repository.list(&self.history.log_prefix()).await?;
-        Ok(ArchiveListing::new(objects.iter().map(|object| object.path.as_str())))
+        self.repository.archive_listing(self.history).await
     }
 
     pub async fn put(&self, name: ArchiveName, message: &impl Message) -> Result<()> {
