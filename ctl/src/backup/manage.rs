@@ -69,7 +69,7 @@ impl ListBackupsArgs {
         let is_listed = |history| self.history.is_none_or(|chosen| chosen == history);
         let backups: Vec<_> =
             points.inventory.backups.iter().map(ReportedBackup::from).filter(|b| is_listed(b.history)).collect();
-        let windows: Vec<_> = points.windows.into_iter().filter(|window| is_listed(window.history)).collect();
+        let windows: Vec<_> = points.intact_windows().into_iter().filter(|window| is_listed(window.history)).collect();
         report.text = if backups.is_empty() { "no backups".to_owned() } else { table(&backups) };
         for HistoryWindow { history, from_revision, from_time, to_revision, to_time } in &windows {
             report.add_line(&format!(

@@ -30,6 +30,11 @@ impl ReplayPlan {
         self.end.time_us.saturating_sub(self.base.time_us) >= interval_us
             || self.end.index - self.base.index >= ENTRIES_PER_BASE_MAX
     }
+
+    /// The name under which a failure of this replay is recorded.
+    pub fn failure(&self) -> ArchiveName {
+        ArchiveName { kind: ArchiveObjectKind::Failure { base: self.base.index }, ..self.end }
+    }
 }
 
 /// A base and the bases and segments that follow it without a gap, ordered by their first index.
@@ -55,11 +60,24 @@ fn is_base(name: &ArchiveName) -> bool {
     name.kind == ArchiveObjectKind::Base
 }
 
+fn is_failure(name: &ArchiveName) -> bool {
+    matches!(name.kind, ArchiveObjectKind::Failure { .. })
+}
+
+/// Whether `name` is a base or a segment of the replay that `failure` records.
+fn is_suspect(name: &ArchiveName, failure: &ArchiveName) -> bool {
+    let ArchiveObjectKind::Failure { base } = failure.kind else { return false };
+    first_index(name).is_some()
+        && name.timeline == failure.timeline
+        && (name.index > base || (name.index == base && is_base(name)))
+        && (name.index, name.time_us) <= (failure.index, failure.time_us)
+}
+
 fn first_index(name: &ArchiveName) -> Option<u64> {
     match name.kind {
         ArchiveObjectKind::Base => Some(name.index),
         ArchiveObjectKind::Segment { after } => Some(after),
-        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers => None,
+        ArchiveObjectKind::Part(_) | ArchiveObjectKind::Registers | ArchiveObjectKind::Failure { .. } => None,
     }
 }
 
@@ -67,6 +85,20 @@ impl ArchiveListing {
     /// Ignores names that the archive did not write.
     pub fn new<'a>(names: impl IntoIterator<Item = &'a str>) -> ArchiveListing {
         ArchiveListing { names: names.into_iter().filter_map(ArchiveName::parse).collect() }
+    }
+
+    /// The listing without what a failed replay has read. It decides which windows are reported, and when a base is
+    /// needed. Restores and retention use the whole listing, because points before the damage remain restorable.
+    #[must_use]
+    pub fn intact(&self) -> ArchiveListing {
+        let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
+        let is_intact = |name: &ArchiveName| !failures.iter().any(|failure| is_suspect(name, failure));
+        ArchiveListing { names: self.names.iter().copied().filter(is_intact).collect() }
+    }
+
+    /// Whether a replay that ended at or after `time_us` has failed.
+    pub fn has_failed_since(&self, time_us: u64) -> bool {
+        self.names.iter().any(|name| is_failure(name) && name.time_us >= time_us)
     }
 
     /// Oldest first. Concurrent archivers can write separate timelines, so the one that ends last is the newest.
@@ -184,9 +216,10 @@ impl ArchiveListing {
                 is_abandoned(name)
             }
             ArchiveObjectKind::Segment { .. } if !has_base(name) => is_abandoned(name),
-            ArchiveObjectKind::Base | ArchiveObjectKind::Part(_) | ArchiveObjectKind::Segment { .. } => {
-                !is_needed(name)
-            }
+            ArchiveObjectKind::Base
+            | ArchiveObjectKind::Part(_)
+            | ArchiveObjectKind::Segment { .. }
+            | ArchiveObjectKind::Failure { .. } => !is_needed(name),
         };
         let mut expired: Vec<_> = self.names.iter().copied().filter(is_expired).collect();
         expired.sort_by_key(|name| !is_base(name));

@@ -15,6 +15,10 @@ pub enum ArchiveObjectKind {
     },
     /// A copy of the registers. Its index and revision are 0.
     Registers,
+    /// Records that a replay from the base at this index to the position in the name has failed.
+    Failure {
+        base: u64,
+    },
 }
 
 /// `TIMELINE-INDEX-TIME-REVISION.KIND`, where index, time and revision describe the end of the object.
@@ -58,6 +62,7 @@ impl ArchiveName {
             ["part", number] => ArchiveObjectKind::Part(number.parse().ok()?),
             ["after", index] => ArchiveObjectKind::Segment { after: index.parse().ok()? },
             ["registers"] => ArchiveObjectKind::Registers,
+            ["failed", index] => ArchiveObjectKind::Failure { base: index.parse().ok()? },
             _ => return None,
         };
         let (timeline, index) = (timeline.parse().ok()?, index.parse().ok()?);
@@ -76,6 +81,7 @@ impl fmt::Display for ArchiveName {
             ArchiveObjectKind::Part(number) => write!(f, "part-{number}"),
             ArchiveObjectKind::Segment { after } => write!(f, "after-{after}"),
             ArchiveObjectKind::Registers => write!(f, "registers"),
+            ArchiveObjectKind::Failure { base } => write!(f, "failed-{base}"),
         }
     }
 }

@@ -51,7 +51,7 @@ pub struct HistoryWindow {
 pub struct RestorePoints {
     pub inventory: Inventory,
     /// The ranges of the log archive, oldest first within each history.
-    pub windows: Vec<HistoryWindow>,
+    windows: Vec<HistoryWindow>,
     listings: BTreeMap<HistoryId, ArchiveListing>,
 }
 
@@ -103,9 +103,15 @@ impl RestorePoints {
         }
     }
 
-    /// The newest range of the log archive. Without an archive, it is the single point of the newest backup.
+    /// The ranges of the log archive in which no damage is known, oldest first within each history.
+    pub fn intact_windows(&self) -> Vec<HistoryWindow> {
+        self.listings.iter().flat_map(|(history, listing)| windows_of(*history, &listing.intact())).collect()
+    }
+
+    /// The newest intact range of the log archive. Without one, it is the single point of the newest backup.
     pub fn window(&self, history: HistoryId) -> Option<HistoryWindow> {
-        self.archived(history).or_else(|| self.inventory.newest(history).ok().map(HistoryWindow::of_backup))
+        let intact = self.intact_windows().into_iter().rfind(|window| window.history == history);
+        intact.or_else(|| self.inventory.newest(history).ok().map(HistoryWindow::of_backup))
     }
 
     /// Warnings for a restore of `backup`: it is not verified, or newer data was passed over.

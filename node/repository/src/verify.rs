@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use quorate_archive::RestoreTarget;
 use quorate_backup::BackupFile;
 use quorate_state::RestoreRefusal;
 use quorate_state::auth::AuthImage;
@@ -86,10 +85,8 @@ impl Verifier {
             return Ok(());
         }
         let scratch = Scratch::create(&self.scratch_dir)?;
-        let replayed = repository.replay(history, RestoreTarget::Latest, None, &scratch.join("backup.db")).await;
-        replayed
-            .map(drop)
-            .map_err(|error| error.about("the backup is verified, but the log archive cannot be replayed"))
+        let replayed = repository.check_replay(history, &scratch.join("backup.db")).await;
+        replayed.map_err(|error| error.about("the backup is verified, but the log archive cannot be replayed"))
     }
 
     async fn check(

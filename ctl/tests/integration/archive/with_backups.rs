@@ -107,3 +107,25 @@ async fn a_backup_after_a_gap_does_not_hide_later_writes() {
     rig.objects(".base").iter().for_each(|base| fs::remove_file(base).unwrap());
     warns("");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_verification_finds_ends_the_window_and_brings_a_new_base() {
+    let (cluster, rig) = (Testbed::start(1, &[]), ArchiveRig::new());
+    let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
+    for key in ["a", "b", "c"] {
+        archiver.catch_up();
+        put(&client, key).await;
+    }
+    archiver.terminate();
+    fs::write(&rig.objects("-3.after-")[0], "damaged").unwrap();
+    rig.succeed(&format!("create --endpoints {}", cluster.endpoints().join(",")));
+    assert_eq!(rig.succeed("list")["windows"], serde_json::json!([]));
+    assert_eq!(rig.fetch_keys("--to-revision 2").len(), 1);
+
+    let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s");
+    let status = archiver.catch_up();
+    assert!(status["gaps"] == 1 && status["window"]["fromRevision"] == 4, "{status}");
+    put(&client, "d").await;
+    archiver.terminate();
+    assert_eq!(rig.fetch_keys("").len(), 4);
+}

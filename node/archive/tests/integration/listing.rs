@@ -53,6 +53,22 @@ fn a_gap_ends_the_window_until_the_next_base() {
 }
 
 #[test]
+fn a_failed_replay_is_left_out_of_the_reported_windows_until_it_expires() {
+    let whole = [base(2), segment(2, 5), base(5), segment(5, 7), segment(7, 9)];
+    let failure = listing(&whole).current_plan(1).unwrap().failure();
+    let mut listing = listing(&[&whole[..], &[failure, segment(9, 12)][..]].concat());
+    let reported = |listing: &ArchiveListing| {
+        Vec::from_iter(listing.intact().windows().iter().map(|w| (w.from_revision, w.to_revision)))
+    };
+    assert_eq!(reported(&listing), [(2, 5)]);
+    assert_eq!(bases(&listing, Revision(6)), Ok(vec![5, 2]));
+    assert!(listing.has_failed_since(9 * HOUR) && !listing.has_failed_since(10 * HOUR));
+    listing.names.insert(base(11));
+    assert_eq!(reported(&listing), [(2, 5), (11, 12)]);
+    assert_eq!([2, 1].map(|hours| listing.expired(hours * HOUR).contains(&failure)), [false, true]);
+}
+
+#[test]
 fn retention_keeps_every_point_in_the_period_even_if_interrupted() {
     let mut names: Vec<_> = (1..10).map(|step| segment(3 * step, 3 * step + 3)).collect();
     names.extend([3, 10, 21].into_iter().flat_map(|index| [base(index), base(index).part(0)]));

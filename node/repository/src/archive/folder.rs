@@ -34,7 +34,7 @@ impl Repository {
 }
 
 impl ArchiveFolder {
-    fn path(&self, name: ArchiveName) -> String {
+    pub fn path(&self, name: ArchiveName) -> String {
         format!("{}/{name}", self.history.log_prefix())
     }
 

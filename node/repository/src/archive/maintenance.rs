@@ -63,7 +63,7 @@ impl TimelineWriter<'_> {
         let is_stored = previous.as_ref().is_some_and(|(name, stored)| {
             (&stored.registers, &stored.warnings) == (&copy.registers, &copy.warnings)
                 && copy.time_us.saturating_sub(name.time_us) < micros(self.archiver.options.base_every)
-                && self.archiver.state().listing.names.contains(name)
+                && self.is_intact(name)
         });
         if !is_stored {
             let name = ArchiveName::registers(self.timeline, copy.time_us);
@@ -74,16 +74,24 @@ impl TimelineWriter<'_> {
         Ok(())
     }
 
+    /// A failed replay may have failed because of this copy of the registers.
+    fn is_intact(&self, copy: &ArchiveName) -> bool {
+        let state = self.archiver.state();
+        state.listing.names.contains(copy) && !state.listing.has_failed_since(copy.time_us)
+    }
+
     async fn ensure_base(&self) -> Result<()> {
         let known = self.archiver.state().listing.names.clone();
         let mut listing = self.folder.list().await?;
         let is_due = {
             let mut state = self.archiver.state();
             listing.names.extend(state.listing.names.difference(&known));
-            let current =
-                listing.current_plan(self.timeline).filter(|plan| plan.end.index >= self.shipped.borrow().index);
+            let current = listing
+                .intact()
+                .current_plan(self.timeline)
+                .filter(|plan| plan.end.index >= self.shipped.borrow().index);
             if current.is_none() && !state.needs_base {
-                (self.archiver.log)("objects are missing from the archive: beginning a new window");
+                (self.archiver.log)("objects of the archive are missing or damaged: beginning a new window");
                 (state.gaps, state.archived_at) = (state.gaps + 1, None);
             }
             (state.listing, state.needs_base) = (listing, current.is_none());

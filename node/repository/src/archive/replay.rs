@@ -64,6 +64,20 @@ impl Repository {
         Err(Corrupt.error(warnings.join("; ")))
     }
 
+    /// Replays the archive to its end. Damage is recorded, so that the archiver begins a new window.
+    pub(crate) async fn check_replay(&self, history: HistoryId, path: &Path) -> Result<()> {
+        let folder = ArchiveFolder { repository: self.clone(), history };
+        let listing = folder.list().await?;
+        let failure = listing.plans(RestoreTarget::Latest)?.next().map(|plan| plan.failure());
+        let Err(error) = self.replay(history, RestoreTarget::Latest, None, path).await else { return Ok(()) };
+        if let Some(name) = failure.filter(|_| error.reason == Corrupt)
+            && let Err(unrecorded) = self.put(&folder.path(name), error.message.clone().into()).await
+        {
+            return Err(Corrupt.error(format!("{error}; the failure cannot be recorded: {unrecorded}")));
+        }
+        Err(error)
+    }
+
     async fn registers_of(&self, backup: &BackupManifest, scratch_file: &Path) -> Result<ReadRegistersResponse> {
         let downloaded = self.download(backup, scratch_file, |_, _| ()).await;
         tokio::fs::remove_file(scratch_file).await?;

@@ -52,8 +52,10 @@ pub struct ArchiverStatus {
 
 impl ArchiverState {
     pub fn status(&self, uptime: Duration, max_lag: Duration) -> ArchiverStatus {
-        let window =
-            self.history.zip(self.listing.windows().pop()).map(|(id, window)| HistoryWindow::of_archive(id, window));
+        let window = self
+            .history
+            .zip(self.listing.intact().windows().pop())
+            .map(|(id, window)| HistoryWindow::of_archive(id, window));
         let age_of_window = || Timestamp::now().duration_since(window?.to_time).try_into().ok();
         let lag = self.archived_at.map(|at| at.elapsed()).or_else(age_of_window).unwrap_or(uptime);
         let overdue = (lag.min(uptime) > max_lag && !self.needs_base).then(|| {

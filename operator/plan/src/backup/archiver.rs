@@ -20,7 +20,7 @@ const RELOAD_AFTER_MS: u64 = 300_000;
 pub struct ArchiverReport {
     pub window: Option<PointInTimeWindow>,
     pub lag_seconds: Option<f64>,
-    /// How often this process found that the members had discarded entries that it needed.
+    /// How often this process had to begin a new window, because entries were missing or damaged.
     #[serde(default)]
     pub gaps: u64,
     pub error: Option<BackupProblem>,
@@ -103,9 +103,10 @@ fn health(report: ArchiverReport) -> Result<(&'static str, String), BackupProble
         ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > LAG_SECONDS_MAX => {
             Err(BackupProblem::new("Lagging", format!("writes after {} are not archived", window.to_time)))
         }
-        ArchiverReport { gaps: 1.., .. } => {
-            Ok(("ResumedAfterGap", "status.window can be restored, but a period before it was not archived".to_owned()))
-        }
+        ArchiverReport { gaps: 1.., .. } => Ok((
+            "ResumedAfterGap",
+            "status.window can be restored, but a period before it is missing or damaged".to_owned(),
+        )),
         ArchiverReport { .. } => Ok(("UpToDate", "any revision or time in status.window can be restored".to_owned())),
     }
 }
