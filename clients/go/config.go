@@ -19,7 +19,7 @@ import (
 // Config says how to reach a cluster. Fields that are set override the Secret.
 // If neither Endpoints nor SecretDir is set, they default to $QUORATE_ENDPOINTS and $QUORATE_SECRET_DIR.
 type Config struct {
-	// Endpoints are URLs or HOST:PORT pairs. The latter use TLS if there is a CA or client certificate.
+	// Endpoints are URLs or HOST:PORT pairs. The latter use TLS if any TLS file or ServerName is set.
 	Endpoints []string
 	// SecretDir may contain the files endpoints, ca.crt, tls.crt, tls.key, username and password.
 	SecretDir string
@@ -99,7 +99,7 @@ func (c *Config) load(current *settings) (*settings, error) {
 func (s secret) validate(serverName string) (*settings, error) {
 	result := &settings{secret: s, tls: &tls.Config{ServerName: serverName}}
 	for _, text := range strings.Fields(strings.ReplaceAll(s.endpoints, ",", " ")) {
-		member, err := parseEndpoint(text, s.ca != "" || s.cert != "")
+		member, err := parseEndpoint(text, s.ca != "" || s.cert != "" || serverName != "")
 		if err != nil {
 			return nil, err
 		}

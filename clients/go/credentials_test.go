@@ -55,6 +55,11 @@ func TestBadConfigurationsAreNamed(t *testing.T) {
 	}
 }
 
+func TestServerNameImpliesTLS(t *testing.T) {
+	plain := strings.TrimPrefix(startMember(t).url, "http://")
+	fails(t, errorOf(Connect(t.Context(), Config{Endpoints: []string{plain}, ServerName: "orders"})), ErrUnavailable, NotApplied)
+}
+
 func TestUnreachableEndpointsAreSkipped(t *testing.T) {
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))
 	defer silent.Close()

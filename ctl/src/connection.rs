@@ -85,12 +85,6 @@ impl ConnectionArgs {
         if endpoints.is_empty() && secret_dir.is_none() {
             endpoints.push(DEFAULT_ENDPOINT.to_owned());
         }
-        if self.insecure_transport == Some(false) {
-            endpoints
-                .iter_mut()
-                .filter(|url| !url.contains("://"))
-                .for_each(|url| *url = format!("https://{}", url.trim()));
-        }
         let (username, password) = match (given(&self.user), given(&self.password)) {
             (Some(ref user), None) if let Some((name, password)) = user.split_once(':') => {
                 (Some(name.into()), Some(password.into()))
@@ -109,6 +103,7 @@ impl ConnectionArgs {
             password,
             server_name: given(&self.tls_server_name),
             insecure_skip_verify: self.insecure_skip_tls_verify == Some(true),
+            default_to_tls: self.insecure_transport == Some(false),
             dial_timeout: duration("dial-timeout", &self.dial_timeout)?.unwrap_or(defaults.dial_timeout),
             keepalive_time: duration("keepalive-time", &self.keepalive_time)?.unwrap_or(defaults.keepalive_time),
             // Longer than the library's default, because a ping can queue behind a backup.
@@ -149,5 +144,17 @@ impl ConnectionArgs {
 impl std::fmt::Debug for ConnectionArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ConnectionArgs").field("endpoints", &self.endpoints).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secure_transport_covers_every_endpoint_of_a_list() {
+        let endpoints = vec!["a:1,https://b:2, c:3".to_owned()];
+        let args = ConnectionArgs { endpoints, insecure_transport: Some(false), ..ConnectionArgs::default() };
+        assert_eq!(args.config().unwrap().urls().unwrap(), ["https://a:1", "https://b:2", "https://c:3"]);
     }
 }

@@ -53,6 +53,11 @@ def test_unreachable_endpoints(cluster, monkeypatch):
                 client.get("a")
 
 
+def test_a_server_name_implies_tls(cluster):
+    with fails(Reason.UNAVAILABLE, match="check the scheme"):
+        Client(cluster()[0].url.removeprefix("http://"), server_name="orders")
+
+
 def test_bad_certificates_are_named(secure, tmp_path):
     stranger, stranger_key = issue(tmp_path, "stranger", is_ca=True)
     for options, reason, cause in [

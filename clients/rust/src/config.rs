@@ -24,6 +24,8 @@ pub struct ClientConfig {
     pub server_name: Option<String>,
     /// Accepts any server certificate, which allows the connection to be intercepted.
     pub insecure_skip_verify: bool,
+    /// Makes `HOST:PORT` mean `https` even if no other TLS option is set.
+    pub default_to_tls: bool,
     pub username: Option<String>,
     pub password: Option<String>,
     pub dial_timeout: Duration,
@@ -50,6 +52,7 @@ impl Default for ClientConfig {
             key: None,
             server_name: None,
             insecure_skip_verify: false,
+            default_to_tls: false,
             username: None,
             password: None,
             dial_timeout: Duration::from_secs(5),
@@ -130,7 +133,7 @@ impl ClientConfig {
         };
         let list = text(Some(self.endpoints.join(",")).filter(|list| !list.is_empty()), "endpoints")?;
         let uses_tls = ca.is_some() || identity.is_some() || self.insecure_skip_verify || self.server_name.is_some();
-        let endpoints = parse_endpoints(&list.unwrap_or_default(), uses_tls)?;
+        let endpoints = parse_endpoints(&list.unwrap_or_default(), uses_tls || self.default_to_tls)?;
         Ok(LoadedConfig { endpoints, ca, identity, login })
     }
 

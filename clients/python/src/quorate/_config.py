@@ -85,7 +85,7 @@ class Config:
         ca, cert = _pem(self._text("ca.crt", self.ca_file)), _pem(self._text("tls.crt", self.cert_file))
         endpoints = (self.endpoints or self._text("endpoints")).replace(",", " ").split()
         return Settings(
-            endpoints=tuple(_endpoint(text, secure=bool(ca or cert)) for text in endpoints),
+            endpoints=tuple(_endpoint(text, secure=bool(ca or cert or self.server_name)) for text in endpoints),
             server_name=self.server_name,
             ca=ca,
             cert=cert,

@@ -44,6 +44,11 @@ fn invalid_input_is_named_and_changes_nothing() {
         ("quoratectl put k v --lease xyz", 2, "hexadecimal"),
         ("quoratectl put k v --command-timeout 5", 1, "--command-timeout"),
         ("quoratectl put k v --endpoints localhost", 1, "no port"),
+        (
+            "echo ${ETCDCTL_ENDPOINTS#*//} > endpoints; ETCDCTL_ENDPOINTS= quoratectl put k v --secret-dir . --insecure-transport=false",
+            1,
+            "use http://",
+        ),
         ("ETCDCTL_CACERT=absent.pem quoratectl put k v", 1, "absent.pem"),
         ("quoratectl put k v --user alice", 1, "without a password"),
         ("head -c 9000000 /dev/zero | quoratectl put k", 1, "larger than max"),
