@@ -134,6 +134,10 @@ var fallbacks = []struct {
 	{codes.Unavailable, "", ErrUnavailable, Unknown},
 	{codes.DeadlineExceeded, "", ErrUnavailable, Unknown},
 	{codes.Canceled, "", ErrUnavailable, Unknown},
+	// A proxy reset the stream, for example because it was idle.
+	{codes.Internal, "RST_STREAM", ErrUnavailable, Unknown},
+	{codes.Internal, "without sending trailers", ErrUnavailable, Unknown},
+	{codes.ResourceExhausted, "larger than max", ErrInvalidArgument, NotApplied},
 	{codes.ResourceExhausted, "too many requests", ErrOverloaded, NotApplied},
 	{codes.ResourceExhausted, "database space exceeded", ErrNoSpace, NotApplied},
 	{codes.ResourceExhausted, "too many sessions", ErrTooManySessions, NotApplied},

@@ -87,6 +87,20 @@ func TestLostResponses(t *testing.T) {
 	}
 }
 
+func TestWatchSurvivesAStreamReset(t *testing.T) {
+	m := startMember(t)
+	relay := startRelay(t, m)
+	next := pull(t, must(connect(t, relay.Addr().String()).Watch(t.Context(), "a")))
+	relay.resetStreams()
+	must(connect(t, m.url).Put(t.Context(), "a", "1"))
+	equal(t, must(next()).Kv.Version, 1)
+}
+
+func TestOversizedWriteIsNotApplied(t *testing.T) {
+	client := connect(t, startMember(t).url)
+	fails(t, errorOf(client.Put(t.Context(), "a", strings.Repeat("x", 9<<20))), ErrInvalidArgument, NotApplied)
+}
+
 func TestFailoverNeitherLosesNorRepeats(t *testing.T) {
 	const writers, writes = 2 * window, 4
 	for _, fault := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {

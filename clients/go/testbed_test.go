@@ -168,6 +168,7 @@ type lossyRelay struct {
 	net.Listener
 	armed   atomic.Bool
 	holding sync.Mutex
+	newest  atomic.Pointer[net.Conn] // The client's side.
 }
 
 func startRelay(t *testing.T, m *member) *lossyRelay {
@@ -183,6 +184,7 @@ func startRelay(t *testing.T, m *member) *lossyRelay {
 				client.Close()
 				continue
 			}
+			relay.newest.Store(&client)
 			var muted atomic.Bool
 			go pump(client, server, func(data []byte) bool {
 				if bytes.Contains(data, []byte("lossy")) && relay.armed.Swap(false) {
@@ -199,6 +201,13 @@ func startRelay(t *testing.T, m *member) *lossyRelay {
 		}
 	}()
 	return relay
+}
+
+// resetStreams sends RST_STREAM for the first streams of the newest connection, as a proxy does for idle ones.
+func (r *lossyRelay) resetStreams() {
+	for id := byte(1); id < 64; id += 2 {
+		_, _ = (*r.newest.Load()).Write([]byte{0, 0, 4, 3, 0, 0, 0, 0, id, 0, 0, 0, 0})
+	}
 }
 
 func (r *lossyRelay) wait() {

@@ -135,9 +135,14 @@ class LossyRelay:
         """The connection breaks when `meanwhile` returns."""
         self._meanwhile.append(meanwhile)
 
+    def reset_streams(self):
+        """Send RST_STREAM for the first streams of the newest connection, as a proxy does for idle ones."""
+        self._newest.sendall(b"".join(bytes([0, 0, 4, 3, 0, 0, 0, 0, id, 0, 0, 0, 0]) for id in range(1, 64, 2)))
+
     def _accept(self):
         while True:
             client, _ = self._listener.accept()
+            self._newest = client
             with self._holding:
                 threading.Thread(target=self._forward, args=[client], daemon=True).start()
 

@@ -74,6 +74,20 @@ def test_lost_responses(cluster, connect):
     assert [kv.version for kv in direct.get_prefix("").kvs] == [1] * 4
 
 
+def test_a_watch_survives_a_stream_reset(cluster, connect):
+    (member,) = cluster()
+    relay = LossyRelay(member)
+    watch = connect(relay).watch("a")
+    relay.reset_streams()
+    connect(member).put("a", "1")
+    assert next(watch).kv.version == 1
+
+
+def test_an_oversized_write_is_not_applied(cluster, connect):
+    with fails(Reason.INVALID_ARGUMENT, match="larger than max"):
+        connect(*cluster()).put("a", bytes(9 << 20))
+
+
 @pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
 def test_failover_neither_loses_nor_repeats(cluster, connect, fault):
     members = cluster(3)

@@ -93,6 +93,10 @@ _FALLBACKS = [
     (Code.UNAVAILABLE, "", Reason.UNAVAILABLE, Outcome.UNKNOWN),
     (Code.DEADLINE_EXCEEDED, "", Reason.UNAVAILABLE, Outcome.UNKNOWN),
     (Code.CANCELLED, "", Reason.UNAVAILABLE, Outcome.UNKNOWN),
+    # A proxy reset the stream, for example because it was idle.
+    (Code.INTERNAL, "RST_STREAM", Reason.UNAVAILABLE, Outcome.UNKNOWN),
+    (Code.UNKNOWN, "Stream removed", Reason.UNAVAILABLE, Outcome.UNKNOWN),
+    (Code.RESOURCE_EXHAUSTED, "larger than max", Reason.INVALID_ARGUMENT, Outcome.NOT_APPLIED),
     (Code.RESOURCE_EXHAUSTED, "too many requests", Reason.OVERLOADED, Outcome.NOT_APPLIED),
     (Code.RESOURCE_EXHAUSTED, "database space exceeded", Reason.NO_SPACE, Outcome.NOT_APPLIED),
     (Code.RESOURCE_EXHAUSTED, "too many sessions", Reason.TOO_MANY_SESSIONS, Outcome.NOT_APPLIED),
