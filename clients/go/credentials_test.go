@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"cmp"
+	"context"
 	"net"
 	"os"
 	"strings"
@@ -11,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-const signedByCA = "-CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+const signedByCA = "-CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1,DNS:members.test -addext basicConstraints=CA:FALSE"
 
 func issue(t *testing.T, name, flags string) {
 	request := strings.Fields("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes " + flags)
@@ -44,7 +45,7 @@ func TestBadConfigurationsAreNamed(t *testing.T) {
 		"not a usable pair":                    {KeyFile: "stranger.key"},
 		"both username and password":           {Username: "app"},
 		"unknown authority":                    {CAFile: "stranger.crt"},
-		"wanted to match other":                {ServerName: "other"},
+		"members.test, not other":              {ServerName: "other"},
 		"client certificate":                   {CertFile: "stranger.crt", KeyFile: "stranger.key"},
 	} {
 		// Retrying until this timeout would hang the test.
@@ -65,6 +66,23 @@ func TestUnreachableEndpointsAreSkipped(t *testing.T) {
 	defer silent.Close()
 	t.Setenv("QUORATE_ENDPOINTS", freeAddress()+","+silent.Addr().String()+","+startMember(t).url)
 	equal(t, stored(t, connect(t), "a"), nil)
+}
+
+func TestEveryAddressOfANameIsTried(t *testing.T) {
+	_, port, _ := strings.Cut(startSecure(t).url, "127.0.0.1")
+	silent, err := net.Listen("tcp", "127.0.0.2"+port)
+	if err != nil {
+		t.Skip("needs a second loopback address: ", err)
+	}
+	defer silent.Close()
+	original := lookupHost
+	t.Cleanup(func() { lookupHost = original })
+	lookupHost = func(context.Context, string) ([]string, error) { return []string{"127.0.0.2", "127.0.0.1"}, nil }
+	for range 8 { // The first address is chosen at random.
+		equal(t, stored(t, connectWith(t, Config{SecretDir: ".", Endpoints: []string{"members.test" + port}}), "a"), nil)
+	}
+	_, err = Connect(t.Context(), Config{SecretDir: ".", Endpoints: []string{"other.test" + port}})
+	equal(t, strings.Contains(err.Error(), "not other.test"), true)
 }
 
 func TestWatchNoticesAReplacedCluster(t *testing.T) {

@@ -2,8 +2,12 @@ package quorate
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
+	"math/rand/v2"
+	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -18,9 +22,12 @@ import (
 
 const (
 	dialTimeout = 5 * time.Second
-	// dialStagger is how long one endpoint may be silent before the next is tried as well.
+	// dialStagger is how long one endpoint or address may be silent before the next is tried as well.
 	dialStagger = 250 * time.Millisecond
 )
+
+// lookupHost is replaced in tests.
+var lookupHost = net.DefaultResolver.LookupHost
 
 // link is a connection to one member.
 type link struct {
@@ -44,13 +51,30 @@ func (l *link) ping(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-func dialMember(ctx context.Context, s *settings, index int) (*link, error) {
+// dialEndpoint tries every address, because a headless Service resolves to all members, including frozen ones.
+func dialEndpoint(ctx context.Context, s *settings, index int) (*link, error) {
+	host, port, _ := net.SplitHostPort(s.members[index].address) // parseEndpoint has joined them.
+	resolving, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	addresses, err := lookupHost(resolving, host)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", s.members[index].address, err)
+	}
+	return firstToRespond(ctx, len(addresses), rand.N(max(len(addresses), 1)), func(ctx context.Context, i int) (*link, error) {
+		return dialAddress(ctx, s, index, net.JoinHostPort(addresses[i], port))
+	})
+}
+
+func dialAddress(ctx context.Context, s *settings, index int, address string) (*link, error) {
 	member := s.members[index]
 	security, hint := insecure.NewCredentials(), "if the member requires TLS, use https://"
 	if member.secure {
 		security, hint = credentials.NewTLS(s.tls), "check the scheme, the CA and the client certificate"
 	}
 	conn, err := grpc.NewClient("passthrough:///"+member.address, grpc.WithTransportCredentials(security),
+		grpc.WithNoProxy(), grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", address)
+		}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", member.address, err)
@@ -69,11 +93,22 @@ func dialMember(ctx context.Context, s *settings, index int) (*link, error) {
 
 // dialAny connects to the first member that responds, beginning with the one at index first.
 func dialAny(ctx context.Context, s *settings, first int) (*link, *Error) {
+	result, err := firstToRespond(ctx, len(s.members), first, func(ctx context.Context, index int) (*link, error) {
+		return dialEndpoint(ctx, s, index)
+	})
+	if err != nil {
+		return nil, notApplied(ErrUnavailable, "cannot connect: %v", err)
+	}
+	return result, nil
+}
+
+// firstToRespond starts count attempts in turn. Each starts when the previous one fails or stays silent.
+func firstToRespond(ctx context.Context, count, first int, dial func(context.Context, int) (*link, error)) (*link, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	links, failures := make(chan *link), make(chan error, len(s.members))
+	links, failures := make(chan *link), make(chan error, count)
 	try := func(index int) {
-		candidate, err := dialMember(ctx, s, index)
+		candidate, err := dial(ctx, index)
 		if err != nil {
 			failures <- err
 			return
@@ -86,9 +121,9 @@ func dialAny(ctx context.Context, s *settings, first int) (*link, *Error) {
 		}
 	}
 	var causes []string
-	for started := 0; len(causes) < len(s.members); started++ {
-		if started < len(s.members) {
-			go try((first + started) % len(s.members))
+	for started := 0; len(causes) < count; started++ {
+		if started < count {
+			go try((first + started) % count)
 		}
 		select {
 		case winner := <-links:
@@ -98,5 +133,5 @@ func dialAny(ctx context.Context, s *settings, first int) (*link, *Error) {
 		case <-time.After(dialStagger):
 		}
 	}
-	return nil, notApplied(ErrUnavailable, "cannot connect: %s", strings.Join(causes, "; "))
+	return nil, errors.New(strings.Join(slices.Compact(causes), "; "))
 }

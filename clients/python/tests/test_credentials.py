@@ -2,9 +2,10 @@
 
 import os
 import socket
+import sys
 
 import pytest
-from conftest import fails, run
+from conftest import fails, free_address, run
 from quorate import Client, Reason
 
 
@@ -12,7 +13,7 @@ def issue(directory, name, *, is_ca=False):
     request = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name}".split()
     if not is_ca:
         request += ["-CA", directory / "ca.crt", "-CAkey", directory / "ca.key"]
-        request += ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+        request += ["-addext", "subjectAltName=IP:127.0.0.1,DNS:members.test", "-addext", "basicConstraints=CA:FALSE"]
     cert, key = directory / f"{name}.crt", directory / f"{name}.key"
     run(*request, "-out", cert, "-keyout", key)
     return cert, key
@@ -51,6 +52,29 @@ def test_unreachable_endpoints(cluster, monkeypatch):
             with monkeypatch.context() as forked, fails(Reason.CONFIGURATION, match="fork"):
                 forked.setattr(os, "getpid", lambda: 0)
                 client.get("a")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
+def test_every_address_of_a_name_is_tried(secure, tmp_path, monkeypatch):
+    port, resolve = int(secure.url.rsplit(":", 1)[1]), socket.getaddrinfo
+
+    def headless(host, *args, **options):
+        if host == "missing.test":
+            raise socket.gaierror("no such host")
+        return [found for ip in ("127.0.0.2", "127.0.0.1") for found in resolve(ip, *args, **options)]
+
+    with socket.create_server(("127.0.0.2", port)):
+        monkeypatch.setattr(socket, "getaddrinfo", headless)
+        for _ in range(8):  # The first address is chosen at random.
+            Client(f"missing.test:{port},members.test:{port}", secret_dir=tmp_path).close()
+    with fails(Reason.UNAVAILABLE, match=r"(?is)no such host.*other\.test.*name"):
+        Client(f"missing.test:{port},other.test:{port}", secret_dir=tmp_path)
+
+
+def test_proxy_variables_are_ignored(cluster, connect, monkeypatch):
+    (member,) = cluster()
+    monkeypatch.setenv("http_proxy", f"http://{free_address()}")
+    assert connect(member).get("a") is None
 
 
 def test_a_server_name_implies_tls(cluster):

@@ -1,10 +1,14 @@
 """A gRPC channel to one member."""
 
 import queue
+import random
+import socket
+import threading
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
-from typing import Any
+from contextlib import contextmanager
+from typing import Any, NamedTuple
 
 import grpc
 from google.protobuf.message import Message
@@ -15,7 +19,7 @@ from ._errors import NotAppliedError, Reason
 Headers = Sequence[tuple[str, str]]
 
 DIAL_TIMEOUT = 5.0
-# How long one endpoint may be silent before the next is tried as well.
+# How long one endpoint or address may be silent before the next is tried as well.
 DIAL_STAGGER = 0.25
 _SILENT = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 
@@ -23,7 +27,7 @@ _SILENT = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.
 class Link:
     """Requests are messages, and responses are bytes."""
 
-    def __init__(self, settings: Settings, index: int) -> None:
+    def __init__(self, settings: Settings, index: int, target: str) -> None:
         self.settings = settings
         self.index = index
         self.opened = time.monotonic()
@@ -33,10 +37,12 @@ class Link:
         options: list[tuple[str, Any]] = [
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.max_receive_message_length", -1),
+            ("grpc.enable_http_proxy", 0),
         ]
         if settings.server_name:
             options.append(("grpc.ssl_target_name_override", settings.server_name))
-        target = f"dns:///{self._endpoint.address}"
+        else:  # The certificate must have the endpoint's name, not the address in `target`.
+            options.append(("grpc.default_authority", self._endpoint.address))
         if self._endpoint.secure:
             tls = grpc.ssl_channel_credentials(settings.ca or None, settings.key or None, settings.cert or None)
             self._channel = grpc.secure_channel(target, tls, options)
@@ -75,31 +81,70 @@ class Link:
         if ping.code() not in _SILENT or ping.details().startswith("etcdserver"):
             return None
         cause = "no response" if ping.code() is grpc.StatusCode.DEADLINE_EXCEEDED else ping.details()
-        if not any(text in cause for text in ("no response", "refused", "resolv")):
+        if not any(text in cause for text in ("no response", "refused")):
             secure = self._endpoint.secure
             cause += " (check the scheme, the CA and the client certificate)" if secure else " (for TLS, use https://)"
         return f"{self._endpoint.address}: {cause}"
 
 
+class _Resolved(NamedTuple):
+    endpoint: int
+    targets: list[str]
+    failure: str = ""
+
+
+def _resolve(settings: Settings, index: int, finished: queue.SimpleQueue[Any]) -> None:
+    """List every address, because a headless Service resolves to all members, including frozen ones."""
+    address = settings.endpoints[index].address
+    host, _, port = address.rpartition(":")
+    try:
+        found = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        finished.put(_Resolved(index, [], f"{address}: cannot resolve the name: {error}"))
+        return
+    ips = {str(ip) for *_, (ip, *_) in found}
+    targets = [f"ipv6:[{ip}]:{port}" if ":" in ip else f"ipv4:{ip}:{port}" for ip in ips]
+    finished.put(_Resolved(index, random.sample(targets, len(targets))))
+
+
 def dial(settings: Settings, first: int) -> Link:
-    """Connect to the first member that responds, beginning with the one at index `first`."""
+    """Connect to the first member that responds, beginning with the endpoint at index `first`."""
     count = len(settings.endpoints)
+    # An empty target stands for a name that is not resolved yet.
+    untried = deque(((first + offset) % count, "") for offset in range(count))
     finished: queue.SimpleQueue[Any] = queue.SimpleQueue()
+    resolving: set[int] = set()
     links: dict[Any, Link] = {}
     causes: list[str] = []
     try:
-        while len(causes) < count:
-            if len(links) < count:
-                link = Link(settings, (first + len(links)) % count)
-                ping = link.ping(DIAL_TIMEOUT)
-                links[ping] = link
-                ping.add_done_callback(finished.put)
-            with suppress(queue.Empty):
-                ping = finished.get(timeout=DIAL_STAGGER)
-                if (cause := links[ping].failure(ping)) is None:
-                    return links.pop(ping)
+        while untried or resolving or links:
+            if untried:
+                index, target = untried.popleft()
+                if target:
+                    link = Link(settings, index, target)
+                    ping = link.ping(DIAL_TIMEOUT)
+                    links[ping] = link
+                    ping.add_done_callback(finished.put)
+                else:
+                    resolving.add(index)
+                    threading.Thread(target=_resolve, args=[settings, index, finished], daemon=True).start()
+            try:
+                event = finished.get(timeout=DIAL_STAGGER if untried else DIAL_TIMEOUT)
+            except queue.Empty:
+                if not untried and not links:
+                    causes += (f"{settings.endpoints[index].address}: no response from DNS" for index in resolving)
+                    break
+                continue
+            if isinstance(event, _Resolved):
+                resolving.remove(event.endpoint)
+                untried.extendleft((event.endpoint, target) for target in event.targets)
+                causes += filter(None, [event.failure])
+            elif (cause := links[event].failure(event)) is None:
+                return links.pop(event)
+            else:
                 causes.append(cause)
+                links.pop(event).close()
     finally:
         for link in links.values():
             link.close()
-    raise NotAppliedError(Reason.UNAVAILABLE, f"cannot connect: {'; '.join(causes)}")
+    raise NotAppliedError(Reason.UNAVAILABLE, f"cannot connect: {'; '.join(dict.fromkeys(causes))}")

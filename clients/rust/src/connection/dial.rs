@@ -1,5 +1,6 @@
 //! Opens an HTTP/2 connection to the first member that responds.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use tonic::body::Body;
 use crate::config::{LoadedConfig, url};
 use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
-/// How long an endpoint may be silent before the next one is tried in parallel.
+/// How long an endpoint or address may be silent before the next one is tried in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
 /// Each unread watch occupies up to one stream window. The connection window is large so that other calls proceed.
 const STREAM_WINDOW: u32 = 2 << 20;
@@ -94,14 +95,63 @@ fn is_https(endpoint: &Uri) -> bool {
     endpoint.scheme_str() == Some("https")
 }
 
+fn host(endpoint: &Uri) -> &str {
+    endpoint.host().unwrap_or_default().trim_matches(['[', ']'])
+}
+
 async fn one(
     options: &ClientConfig,
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     round: usize,
 ) -> Result<http2::SendRequest<Body>> {
+    let resolved = lookup_host((host(endpoint), endpoint.port_u16().unwrap_or_default())).await;
+    let mut addresses: Vec<SocketAddr> = resolved.map_err(unavailable)?.collect();
+    let first = round % addresses.len().max(1);
+    addresses.rotate_left(first);
+    any_address(options, endpoint, tls, addresses).await
+}
+
+/// A headless Service resolves to all members, including frozen and unreachable ones.
+async fn any_address(
+    options: &ClientConfig,
+    endpoint: &Uri,
+    tls: Option<&TlsConnector>,
+    addresses: Vec<SocketAddr>,
+) -> Result<http2::SendRequest<Body>> {
+    let mut untried = addresses.into_iter();
+    let (mut attempts, mut causes, mut reason) = (FuturesUnordered::new(), Vec::<String>::new(), Reason::Unavailable);
+    loop {
+        if let Some(address) = untried.next() {
+            attempts.push(one_address(options, endpoint, tls, address));
+        }
+        let has_more = !untried.as_slice().is_empty();
+        tokio::select! {
+            finished = attempts.next() => match finished {
+                Some(Ok(sender)) => return Ok(sender),
+                Some(Err(error)) => {
+                    if !error.is_transient() {
+                        reason = error.reason();
+                    }
+                    causes.push(error.message().to_owned());
+                }
+                None => break,
+            },
+            () = sleep(STAGGER), if has_more => {}
+        }
+    }
+    causes.dedup();
+    Err(Error::new(reason, causes.join("; ")))
+}
+
+async fn one_address(
+    options: &ClientConfig,
+    endpoint: &Uri,
+    tls: Option<&TlsConnector>,
+    address: SocketAddr,
+) -> Result<http2::SendRequest<Body>> {
     let tls = tls.filter(|_| is_https(endpoint));
-    let socket = open_socket(options, endpoint, tls, round).await?;
+    let socket = open_socket(options, endpoint, tls, address).await?;
     let cause = match handshake(options, endpoint, socket).await {
         Ok(sender) => return Ok(sender),
         Err(error) => root_cause(&*error),
@@ -113,7 +163,7 @@ async fn one(
     }
     // With TLS 1.3, a rejected client certificate is reported after the handshake, and a failed write can hide the alert.
     // Connect again and only read.
-    let mut socket = BufReader::new(open_socket(options, endpoint, tls, round).await?);
+    let mut socket = BufReader::new(open_socket(options, endpoint, tls, address).await?);
     match timeout(Duration::from_secs(1), socket.fill_buf()).await {
         Ok(Err(error)) => Err(tls_failure(&error)),
         _ => Err(unavailable(format!("no gRPC response ({cause}); check the port and the client certificate"))),
@@ -124,18 +174,12 @@ async fn open_socket(
     options: &ClientConfig,
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
-    round: usize,
+    address: SocketAddr,
 ) -> Result<Box<dyn Socket>> {
-    let host = endpoint.host().unwrap_or_default().trim_matches(['[', ']']);
-    let resolved = lookup_host((host, endpoint.port_u16().unwrap_or_default())).await;
-    let mut addresses: Vec<_> = resolved.map_err(unavailable)?.collect();
-    // A headless Service resolves to all members.
-    let first = round % addresses.len().max(1);
-    addresses.rotate_left(first);
-    let socket = TcpStream::connect(&addresses[..]).await.map_err(unavailable)?;
+    let socket = TcpStream::connect(address).await.map_err(unavailable)?;
     socket.set_nodelay(true).map_err(unavailable)?;
     let Some(tls) = tls else { return Ok(Box::new(socket)) };
-    let name = options.server_name.as_deref().unwrap_or(host);
+    let name = options.server_name.as_deref().unwrap_or_else(|| host(endpoint));
     let name = ServerName::try_from(name.to_owned())
         .map_err(|_| Error::configuration(format!("TLS server name {name:?} is not a host name or IP address")))?;
     let mut socket = tls.connect(name, socket).await.map_err(|error| tls_failure(&error))?;
@@ -186,4 +230,25 @@ fn unavailable(cause: impl ToString) -> Error {
 
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hide_the_others() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = vec![silent.local_addr().unwrap(), other.local_addr().unwrap()];
+        let options = ClientConfig { keepalive_timeout: Duration::from_secs(600), ..ClientConfig::default() };
+        let endpoint = Uri::from_static("http://members:2379");
+        let is_reached = tokio::select! {
+            _ = any_address(&options, &endpoint, None, addresses) => false,
+            accepted = timeout(Duration::from_secs(60), other.accept()) => accepted.is_ok(),
+        };
+        assert!(is_reached);
+    }
 }
