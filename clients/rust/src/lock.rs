@@ -1,12 +1,15 @@
 //! Fenced locks and elections.
 
 use std::ops::Deref;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey};
+use tokio::task::JoinHandle;
 use tonic::Response;
 use tonic::metadata::MetadataMap;
 
@@ -23,6 +26,38 @@ pub struct Lock {
     client: Client,
     lease: Lease,
     holder: LeaderKey,
+    monitor: KeyMonitor,
+}
+
+/// Notices a lock that was broken by deleting its key, which leaves the lease alive.
+#[derive(Debug)]
+struct KeyMonitor {
+    is_deleted: Arc<AtomicBool>,
+    task: JoinHandle<()>,
+}
+
+impl KeyMonitor {
+    fn start(client: Client, holder: &LeaderKey, ttl: Duration) -> KeyMonitor {
+        let is_deleted = Arc::new(AtomicBool::new(false));
+        let (flag, key, token) = (is_deleted.clone(), holder.key.clone(), holder.rev);
+        let task = tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(ttl.max(Duration::from_secs(1)) / 3).await;
+                let read = client.get(key.clone()).await;
+                if read.is_ok_and(|found| found.is_none_or(|kv| kv.create_revision != token)) {
+                    break;
+                }
+            }
+            flag.store(true, Ordering::Relaxed);
+        });
+        KeyMonitor { is_deleted, task }
+    }
+}
+
+impl Drop for KeyMonitor {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
 }
 
 /// A won election: a [`Lock`] with a published value.
@@ -90,7 +125,8 @@ impl Client {
             let message = "the server issued no fence; connect to Quorate, and use a lock name shorter than 1 KiB";
             return Err(Error::new(Reason::Unsupported, message));
         };
-        Ok(Lock { client: self.with_fence(fence), lease, holder })
+        let monitor = KeyMonitor::start(self.clone(), &holder, ttl);
+        Ok(Lock { client: self.with_fence(fence), lease, holder, monitor })
     }
 
     async fn wait_in_queue(&self, request: &CampaignRequest) -> Result<Response<CampaignResponse>> {
@@ -140,9 +176,9 @@ impl Lock {
         self.lease.id()
     }
 
-    /// Whether the lock's lease [is lost](Lease::is_lost).
+    /// Whether the lock's lease [is lost](Lease::is_lost) or its key is deleted. The key is checked three times per TTL.
     pub fn is_lost(&self) -> bool {
-        self.lease.is_lost()
+        self.lease.is_lost() || self.monitor.is_deleted.load(Ordering::Relaxed)
     }
 
     /// Completes when the lease is lost or the lock's key is deleted. Stop all work that the fence does not protect.
@@ -152,6 +188,7 @@ impl Lock {
             while self.key_deleted().await.is_err() {
                 delay.wait().await;
             }
+            self.monitor.is_deleted.store(true, Ordering::Relaxed);
         };
         tokio::select! {
             () = self.lease.lost() => {}

@@ -52,6 +52,7 @@ async fn a_lost_lock_rejects_writes_and_a_waiter_queues_again() {
     };
     let second = soon(async { tokio::join!(client.lock("l", TTL), first.lost(), revoke).0 }).await.unwrap();
     assert!(second.token() > first.token());
+    assert!(first.is_lost());
     assert_fails(first.put("k", "").await, Reason::LockLost, Outcome::NotApplied);
     assert_fails(first.write_register("r", "").await, Reason::InvalidArgument, Outcome::NotApplied);
     first.release().await.unwrap();
@@ -59,6 +60,14 @@ async fn a_lost_lock_rejects_writes_and_a_waiter_queues_again() {
     revoke_all_leases(&client).await;
     assert_fails(second.delete("k").await, Reason::LockLost, Outcome::NotApplied);
     second.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_holder_that_polls_notices_a_deleted_key() {
+    let (_cluster, client) = single().await;
+    let lock = client.lock("l", Duration::from_secs(5)).await.unwrap();
+    client.delete(lock.key()).await.unwrap();
+    until(async || lock.is_lost()).await;
 }
 
 #[tokio::test]
