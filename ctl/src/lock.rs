@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use quorate_client::Lock;
 use quorate_process::note;
@@ -39,7 +39,7 @@ struct HoldArgs {
     #[arg(long, default_value = "10s", value_parser = ttl)]
     ttl: Duration,
     /// Give up after waiting this long [default: no limit]
-    #[arg(long, value_name = "DURATION", value_parser = quorate_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = wait_limit)]
     wait: Option<Duration>,
     /// The command to run, with its arguments
     #[arg(trailing_var_arg = true)]
@@ -66,6 +66,12 @@ pub(crate) struct ElectArgs {
     listen: bool,
     #[command(flatten)]
     hold: HoldArgs,
+}
+
+fn wait_limit(text: &str) -> Result<Duration> {
+    let limit = quorate_duration::parse(text)?;
+    ensure!(!limit.is_zero(), "even a free lock takes time to acquire: use a positive duration, such as 1s");
+    Ok(limit)
 }
 
 impl LockArgs {
@@ -165,18 +171,39 @@ async fn supervise(mut command: Command, lock: &Lock, signals: &mut StopSignals)
     Ok(EXIT_UNKNOWN.into())
 }
 
-struct StopSignals([unix::Signal; 2]);
+struct StopSignals {
+    interrupt: unix::Signal,
+    terminate: unix::Signal,
+    /// `None` under `nohup`, so that the command inherits the ignored signal.
+    hangup: Option<unix::Signal>,
+}
 
 impl StopSignals {
     fn listen() -> Result<StopSignals> {
-        Ok(StopSignals([unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?]))
+        let hangup = if hangup_is_ignored() == Some(false) { Some(unix::signal(SignalKind::hangup())?) } else { None };
+        let (interrupt, terminate) = (unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?);
+        Ok(StopSignals { interrupt, terminate, hangup })
     }
 
     async fn next(&mut self) -> Signal {
-        let [interrupt, terminate] = &mut self.0;
+        let StopSignals { interrupt, terminate, hangup } = self;
+        let hung_up = async {
+            match hangup {
+                Some(hangup) => hangup.recv().await,
+                None => std::future::pending().await,
+            }
+        };
         tokio::select! {
             _ = interrupt.recv() => Signal::INT,
             _ = terminate.recv() => Signal::TERM,
+            _ = hung_up => Signal::HUP,
         }
     }
+}
+
+/// `None` on systems without procfs. The lowest bit of the mask is SIGHUP.
+fn hangup_is_ignored() -> Option<bool> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u128::from_str_radix(mask.trim(), 16).ok().map(|mask| (mask & 1) == 1)
 }

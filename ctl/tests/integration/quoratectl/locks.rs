@@ -15,6 +15,7 @@ fn a_lock_is_released_however_its_command_ends() {
             0,
             "http",
         ),
+        ("quoratectl lock l --wait 0 -- true", 2, "use a positive duration"),
         ("quoratectl lock l -- quoratectl put k v", 0, "OK\n"),
         ("QUORATE_FENCE=$(quoratectl lock l printenv QUORATE_FENCE) quoratectl del k", 1, "the lock is lost"),
         ("quoratectl lock l -- quoratectl lock l --wait 200ms -- true", 1, "timed out while waiting for l"),
@@ -33,4 +34,19 @@ fn a_command_and_its_children_stop_when_the_lock_is_lost() {
     // `cat` ends only when no process holds the pipe.
     let script = "quoratectl lock l -- sh -c 'trap \"\" TERM; quoratectl del $ETCD_LOCK_KEY; sleep 150; true' | cat";
     check(&Testbed::start(1, &[]), &[(script, 3, "the lock was lost")]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_hangup_reaches_the_command_unless_it_is_ignored() {
+    let steps = [
+        (
+            "env --default-signal=HUP quoratectl lock l --ttl 600 -- sh -c 'kill -HUP $PPID; exec sleep 150' | cat",
+            129,
+            "",
+        ),
+        ("quoratectl get l/ --prefix", 0, ""),
+        ("env --ignore-signal=HUP quoratectl lock l -- sh -c 'kill -HUP $PPID $$; sleep 0.2'", 0, ""),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
 }
