@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_client::ClientConfig;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use tokio_postgres::config::SslMode;
@@ -85,6 +86,16 @@ pub struct ClusterAccess {
     #[serde(default)]
     pub endpoints: Vec<String>,
     pub secret_dir: Option<PathBuf>,
+}
+
+impl ClusterAccess {
+    pub fn client_config(&self) -> ClientConfig {
+        ClientConfig {
+            endpoints: self.endpoints.clone(),
+            secret_dir: self.secret_dir.clone(),
+            ..ClientConfig::default()
+        }
+    }
 }
 
 #[derive(Deserialize, Debug)]

@@ -43,7 +43,7 @@ struct Cli {
 enum Command {
     /// Serve coordinators (the default)
     Serve,
-    /// Check the configuration, certificates, database settings and statements
+    /// Check the configuration, certificates, database settings, statements and the connections to clusters
     Check,
     /// List the prepared transactions and their ages
     List,
@@ -85,6 +85,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Check => {
             config.tls.as_ref().map(tls::acceptor).transpose()?;
             ledger.check_statements().await?;
+            recovery::check_clusters(&config).await?;
             let names: Vec<&str> = config.statements.keys().map(String::as_str).collect();
             quorate_process::print(&format!("the configuration is valid; statements: {}\n", names.join(", ")))?;
         }

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::join_all;
-use quorate_client::{ClientConfig, Connection, Reason};
+use quorate_client::{Connection, Reason};
 use quorate_patterns::TransactionId;
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::fate_response::Fate;
@@ -94,12 +94,20 @@ impl OutcomeReports {
     }
 }
 
+/// Recovery connects only when a transaction is overdue, which is too late to learn of a wrong endpoint or certificate.
+pub async fn check_clusters(config: &AdapterConfig) -> Result<()> {
+    for (index, cluster) in config.clusters.iter().enumerate() {
+        Connection::open(cluster.client_config()).await.with_context(|| format!("clusters[{index}]"))?;
+    }
+    Ok(())
+}
+
 async fn connect_clusters(config: &AdapterConfig) -> Vec<ClusterConnection> {
     let open = async |cluster: &ClusterAccess| {
-        let (mut endpoints, secret_dir) = (cluster.endpoints.clone(), cluster.secret_dir.clone());
+        let mut client = cluster.client_config();
         // A partitioned member must not be the one that every round asks.
-        fastrand::shuffle(&mut endpoints);
-        let opened = Connection::open(ClientConfig { endpoints, secret_dir, ..ClientConfig::default() }).await;
+        fastrand::shuffle(&mut client.endpoints);
+        let opened = Connection::open(client).await;
         opened.inspect_err(|error| tracing::warn!("cannot ask a cluster for outcomes: {error}"))
     };
     join_all(config.clusters.iter().map(open)).await

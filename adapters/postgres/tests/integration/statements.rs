@@ -38,6 +38,19 @@ fn a_failed_statement_aborts_both_sides_and_names_the_cause() {
 }
 
 #[test]
+fn check_names_a_cluster_that_recovery_could_not_ask() {
+    let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
+    for (cluster, cause) in [
+        (json!({"endpoints": ["127.0.0.1"]}), "clusters[0]: endpoint 127.0.0.1: it has no port"),
+        (json!({"secretDir": "missing"}), "missing cannot be read"),
+        (json!({"endpoints": [shop.address]}), "refused"),
+    ] {
+        shop.config["clusters"][0] = cluster;
+        assert_contains(&shop.run(&["check"]).unwrap_err(), cause);
+    }
+}
+
+#[test]
 fn values_round_trip_and_bad_statements_prevent_startup() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     let sql = "SELECT $1::numeric a, $2::text[] b, $3::json c, $4::date d, $5::bool e, $6::int f, $7::int[] g,
