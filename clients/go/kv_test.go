@@ -2,8 +2,10 @@ package quorate
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"iter"
+	"net"
 	"strings"
 	"sync"
 	"syscall"
@@ -193,6 +195,15 @@ func TestTransactionsAcrossClusters(t *testing.T) {
 	charge := stored(t, connect(t, billing.url), "charge#0")
 	equal(t, string(charge.Value), `["alice",1.5,"\\xff",null]`)
 	equal(t, charge.Version, 1)
+}
+
+func TestByteSlicesAreNeverSentAsBase64(t *testing.T) {
+	type digest []byte
+	data := []byte{255}
+	share := On("billing").Call("store", [][]byte{data, nil, {}}, &data, digest(data), []any{data, 1},
+		json.RawMessage(`{"a":1}`), net.IPv4(10, 0, 0, 1), (*[]byte)(nil))
+	equal(t, string(share.ops[0].ValueBytes()), `[["\\xff",null,"\\x"],"\\xff","\\xff",["\\xff",1],{"a":1},"10.0.0.1",null]`)
+	equal(t, string(On("billing").Call("none").ops[0].ValueBytes()), "[]")
 }
 
 func TestRowsOfAllCalls(t *testing.T) {

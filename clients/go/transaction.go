@@ -3,8 +3,10 @@ package quorate
 import (
 	"cmp"
 	"context"
+	"encoding"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -40,17 +42,34 @@ func (s Share) Then(ops ...clientv3.Op) Share {
 	return s
 }
 
-// Call runs a named statement of a PostgreSQL participant. A []byte is sent as bytea, and other parameters as JSON.
+// Call runs a named statement of a PostgreSQL participant. Byte slices are sent as bytea, also in slices and behind
+// pointers. Other parameters are sent as JSON.
 func (s Share) Call(statement string, parameters ...any) Share {
-	values := append([]any{}, parameters...)
-	for i, value := range values {
-		if data, ok := value.([]byte); ok && data != nil {
-			values[i] = fmt.Sprintf(`\x%x`, data)
-		}
-	}
-	encoded, err := json.Marshal(values)
+	encoded, err := json.Marshal(withBytea(append([]any{}, parameters...)))
 	s.err = cmp.Or(s.err, err)
 	return s.Then(clientv3.OpPut(fmt.Sprintf("%s#%d", statement, len(s.ops)), string(encoded)))
+}
+
+// withBytea replaces the byte slices that json.Marshal would encode as Base64. PostgreSQL would store that text.
+func withBytea(value any) any {
+	switch value.(type) {
+	case json.Marshaler, encoding.TextMarshaler:
+		return value
+	}
+	v := reflect.ValueOf(value)
+	switch {
+	case v.Kind() == reflect.Pointer && !v.IsNil() && v.Elem().Kind() != reflect.Struct:
+		return withBytea(v.Elem().Interface())
+	case v.Kind() != reflect.Slice || v.IsNil():
+		return value
+	case v.Type().Elem().Kind() == reflect.Uint8:
+		return fmt.Sprintf(`\x%x`, v.Bytes())
+	}
+	items := make([]any, v.Len())
+	for i := range items {
+		items[i] = withBytea(v.Index(i).Addr().Interface()) // A pointer has the methods of both receiver kinds.
+	}
+	return items
 }
 
 // shareEncoder captures the request that etcd's client builds, whose encoding of an Op is not exported.
