@@ -133,6 +133,22 @@ func TestFailoverNeitherLosesNorRepeats(t *testing.T) {
 	}
 }
 
+func TestLeasesOfABurstAreGivenUp(t *testing.T) {
+	ctx, client := t.Context(), connect(t, startMember(t).url)
+	for range window + 1 {
+		_, _, _ = client.reserveID(ctx)
+	}
+	first, surplus := client.pool.sessions[0], client.pool.sessions[1]
+	first.busy[1].Store(false)
+	first.busy[2].Store(false)
+	surplus.used = surplus.used.Add(-sessionTTL)
+	must(client.Put(ctx, "a", ""))
+	equal(t, surplus.ctx.Err(), nil) // It has an unfinished write.
+	surplus.busy[1].Store(false)
+	must(client.Put(ctx, "a", ""))
+	equal(t, surplus.ctx.Err(), context.Canceled)
+}
+
 func TestReplicationPolicies(t *testing.T) {
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	var receipt Receipt

@@ -19,7 +19,20 @@ const (
 type writeSession struct {
 	*keptLease
 	last uint64
+	used time.Time
 	busy [window]atomic.Bool
+}
+
+func (s *writeSession) isIdle(now time.Time) bool {
+	if now.Sub(s.used) < sessionTTL {
+		return false
+	}
+	for i := range s.busy {
+		if s.busy[i].Load() {
+			return false
+		}
+	}
+	return true
 }
 
 type sessionPool struct {
@@ -31,9 +44,15 @@ type sessionPool struct {
 func (p *sessionPool) take() (*writeSession, uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	now := time.Now()
+	// Let the leases that a burst left behind expire, because a cluster has a limited number of sessions.
+	if last := len(p.sessions) - 1; last > 0 && p.sessions[last].isIdle(now) {
+		p.sessions[last].end(nil)
+		p.sessions = p.sessions[:last]
+	}
 	for _, s := range p.sessions {
 		if s.ctx.Err() == nil && s.busy[(s.last+1)%window].CompareAndSwap(false, true) {
-			s.last++
+			s.last, s.used = s.last+1, now
 			return s, s.last
 		}
 	}
@@ -44,7 +63,7 @@ func (p *sessionPool) add(lease *keptLease) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.sessions = slices.DeleteFunc(p.sessions, func(s *writeSession) bool { return s.ctx.Err() != nil })
-	p.sessions = append(p.sessions, &writeSession{keptLease: lease})
+	p.sessions = append(p.sessions, &writeSession{keptLease: lease, used: time.Now()})
 }
 
 func (c *Client) reserveID(ctx context.Context) (*writeSession, uint64, *Error) {

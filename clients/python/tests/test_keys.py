@@ -102,6 +102,19 @@ def test_failover_neither_loses_nor_repeats(cluster, connect, fault):
         assert next(watch).type == Event.DELETE
 
 
+def test_the_leases_of_a_burst_are_given_up(cluster, connect):
+    client = connect(*cluster())
+    session = client._session
+    (first, _), *_, (surplus, _) = [session._grant_and_take(session.deadline(None)) for _ in range(33)]
+    first.unfinished.clear()
+    surplus.used -= 60
+    client.put("a", "")
+    assert not surplus.lease.lost.is_set()  # It has an unfinished write.
+    surplus.unfinished.clear()
+    client.put("a", "")
+    assert surplus.lease.lost.is_set()
+
+
 def test_replication_policies(cluster, connect):
     client = connect(*cluster())
     assert "m0" in client.put("all", "", replication=Replication("ALL")).acked

@@ -3,6 +3,7 @@
 import os
 import re
 import threading
+import time
 from dataclasses import dataclass, field
 
 from ._connection import Connection
@@ -23,6 +24,7 @@ class _Numbering:
     lease: Lease
     last: int = 0
     unfinished: set[int] = field(default_factory=set)
+    used: float = field(default_factory=time.monotonic)
 
 
 def _parse_token(token: str) -> tuple[int, int, int]:
@@ -122,10 +124,15 @@ class Session:
 
     def _take_number(self) -> tuple[_Numbering, int] | None:
         with self._mutex:
+            # Let the leases that a burst left behind expire, because a cluster has a limited number of sessions.
+            for surplus in self._numberings[1:]:
+                if not surplus.unfinished and time.monotonic() - surplus.used >= SESSION_TTL:
+                    surplus.lease.lost.set()
             self._numberings = [one for one in self._numberings if not one.lease.lost.is_set()]
             for numbering in self._numberings:
                 if numbering.last + 1 - WINDOW not in numbering.unfinished:
                     numbering.last += 1
+                    numbering.used = time.monotonic()
                     numbering.unfinished.add(numbering.last)
                     return numbering, numbering.last
         return None
