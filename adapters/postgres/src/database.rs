@@ -95,6 +95,12 @@ impl DatabaseSession {
         session.identity.cluster_id = initialize(&session.client).await?;
         Ok(session)
     }
+
+    /// Discards the settings and advisory locks that statements have left, which would otherwise reach the next caller.
+    pub async fn reset(&self) -> Result<(), tokio_postgres::Error> {
+        let reset = format!("RESET ROLE; RESET ALL; SELECT pg_advisory_unlock_all(); {SESSION_SETTINGS}");
+        self.client.batch_execute(&reset).await
+    }
 }
 
 /// Creates the adapter's tables if they are missing, and returns the participant ID.

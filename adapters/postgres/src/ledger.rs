@@ -91,6 +91,9 @@ impl Ledger {
                 // A schema change may have altered parameter types.
                 session.parsed.clear();
             }
+            if !matches!(vote, Err(Unavailable(_))) {
+                session.reset().await.map_err(retry)?;
+            }
             vote
         };
         self.work.run(vote).await

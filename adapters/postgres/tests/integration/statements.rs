@@ -84,3 +84,17 @@ fn values_round_trip_and_bad_statements_prevent_startup() {
     shop.postgres.crash();
     assert_contains(&shop.run(&["serve"]).unwrap_err(), "max_prepared_transactions is 0");
 }
+
+#[test]
+fn settings_and_session_locks_do_not_reach_the_next_caller() {
+    let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
+    shop.config["database"]["connections"] = 1.into();
+    let sql = "SELECT set_config('search_path', 'elsewhere', false), pg_advisory_lock(7)::text";
+    shop.config["statements"]["leak"] = json!({"sql": sql});
+    shop.restart_adapter();
+    let request = pb::ExecuteRequest { shares: vec![share("billing", &[("leak", "[]")])], ..Default::default() };
+    assert_eq!(shop.execute(request).unwrap().participants[0].kvs.len(), 1);
+    shop.execute(sale("apple")).unwrap();
+    assert_eq!(shop.settled_sales(), ["apple"]);
+    assert_eq!(shop.postgres.sql("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 7"), "0");
+}
