@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quorate_member::decode_proposal;
 use quorate_raft::types::{Entry, Index, Payload};
@@ -19,7 +19,7 @@ use quorate_state::auth::AuthStore;
 use quorate_state::{AuthCommand, Caller, Command, Overview};
 use tonic::Status;
 
-use crate::config::auth::{AuthArgs, TokenType};
+use crate::config::auth::{AuthArgs, AuthSettings, TokenType};
 use cache::TokenCache;
 use jwt::JwtKeys;
 pub(crate) use passwords::{PasswordPool, significant_part};
@@ -53,6 +53,7 @@ pub struct Authenticator {
     scheme: TokenScheme,
     ttl_ms: u64,
     cache: TokenCache,
+    flag_error: Option<String>,
     last_logged_change: AtomicU64,
 }
 
@@ -71,19 +72,43 @@ impl fmt::Debug for Authenticator {
 }
 
 impl Authenticator {
+    /// Invalid flags do not fail this call, because a member of release 0.1 started with them. See [`Authenticator::check_flags`].
     pub(crate) fn open(args: &AuthArgs) -> Result<Authenticator> {
+        match args.settings().map_err(anyhow::Error::msg).and_then(|settings| Authenticator::new(&settings)) {
+            Ok(authenticator) => Ok(authenticator),
+            Err(error) => Ok(Authenticator {
+                flag_error: Some(format!("{error:#}")),
+                ..Authenticator::new(&AuthSettings::default())?
+            }),
+        }
+    }
+
+    fn new(settings: &AuthSettings) -> Result<Authenticator> {
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let (scheme, ttl_ms) = match &args.auth_token {
-            TokenType::Simple => {
-                (TokenScheme::Simple(Box::new(SimpleSigner::generate()?)), millis(args.auth_token_ttl))
-            }
+        let (scheme, ttl_ms) = match &settings.token {
+            TokenType::Simple => (TokenScheme::Simple(Box::new(SimpleSigner::generate()?)), millis(settings.token_ttl)),
             TokenType::Jwt(options) => {
                 (TokenScheme::Jwt(Box::new(JwtKeys::load(options).context("--auth-token")?)), millis(options.ttl))
             }
         };
         let cache = TokenCache::new(if matches!(scheme, TokenScheme::Simple(_)) { ttl_ms } else { 0 });
-        let passwords = PasswordPool::start(args.bcrypt_cost)?;
-        Ok(Authenticator { passwords, scheme, ttl_ms, cache, last_logged_change: AtomicU64::new(0) })
+        let passwords = PasswordPool::start(settings.bcrypt_cost)?;
+        Ok(Authenticator { passwords, scheme, ttl_ms, cache, flag_error: None, last_logged_change: AtomicU64::new(0) })
+    }
+
+    /// Call at startup, after [`Authenticator::scan_log`]. Invalid flags stop a member that has users, so that a rolling update
+    /// does not spread them.
+    pub(crate) fn check_flags(&self, store: &AuthStore) -> Result<()> {
+        let Some(error) = &self.flag_error else { return Ok(()) };
+        ensure!(!store.is_in_use() && self.last_logged_change() == 0, "{error}");
+        tracing::warn!("this member refuses logins and changes of users until its flags are corrected: {error}");
+        Ok(())
+    }
+
+    pub(crate) fn require_valid_flags(&self) -> Result<(), Status> {
+        self.flag_error.as_ref().map_or(Ok(()), |error| {
+            Err(Status::failed_precondition(format!("auth: restart this member with valid flags: {error}")))
+        })
     }
 
     /// Call at startup. The entries after the checkpoint are not applied again until the member has a leader.

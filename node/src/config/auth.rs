@@ -13,18 +13,46 @@ const COST_DEFAULT: u32 = 10;
 const JWT_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
 const SIGN_METHODS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512";
 
+// Release 0.1 ignored these flags, so an invalid value is not a usage error. See `AuthArgs::settings`.
 #[derive(clap::Args, Debug, Clone)]
 #[command(next_help_heading = "Authentication")]
 pub struct AuthArgs {
     /// Token type, the same on all members: `simple`, or `jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m`
-    #[arg(long, default_value = "simple", value_parser = token_type)]
-    pub auth_token: TokenType,
+    #[arg(long, default_value = "simple")]
+    auth_token: String,
     /// Seconds without use after which a simple token expires
-    #[arg(long, default_value = "300", value_parser = ttl)]
-    pub auth_token_ttl: Duration,
+    #[arg(long, default_value = "300")]
+    auth_token_ttl: String,
     /// bcrypt cost of new password hashes, from 4 to 31. Each step doubles the time of a login
-    #[arg(long, default_value_t = COST_DEFAULT, value_parser = cost)]
+    #[arg(long, default_value = "10")]
+    bcrypt_cost: String,
+}
+
+#[derive(Debug)]
+pub struct AuthSettings {
+    pub token: TokenType,
+    pub token_ttl: Duration,
     pub bcrypt_cost: u32,
+}
+
+impl Default for AuthSettings {
+    fn default() -> AuthSettings {
+        AuthSettings { token: TokenType::Simple, token_ttl: TTL_DEFAULT, bcrypt_cost: COST_DEFAULT }
+    }
+}
+
+impl AuthArgs {
+    /// The error names the flag, its value and the remedy.
+    pub fn settings(&self) -> Result<AuthSettings, String> {
+        fn parse<T>(flag: &str, text: &str, parser: fn(&str) -> Result<T, String>) -> Result<T, String> {
+            parser(text).map_err(|why| format!("--{flag} {text:?}: {why}"))
+        }
+        Ok(AuthSettings {
+            token: parse("auth-token", &self.auth_token, token_type)?,
+            token_ttl: parse("auth-token-ttl", &self.auth_token_ttl, ttl)?,
+            bcrypt_cost: parse("bcrypt-cost", &self.bcrypt_cost, cost)?,
+        })
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -79,6 +79,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     snapshots.tidy();
     let has_checkpoint = found.loaded.is_some();
     let state = StateWriter::new(found.loaded.map_or_else(Machine::new, |(_, machine)| machine));
+    options.authenticator.check_flags(state.reader().overview().catalog().auth())?;
 
     let origin = Origin { args: &args, opened: &opened, boot_nonce };
     let memory = Memory::open(&args.data_dir, args.quota_backend_bytes);

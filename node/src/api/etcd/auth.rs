@@ -30,6 +30,7 @@ impl Api {
     }
 
     async fn change_auth(&self, command: AuthCommand) -> Result<Option<pb::ResponseHeader>, Status> {
+        self.options().authenticator.require_valid_flags()?;
         let overview = self.await_feature(Feature::Authentication).await?;
         if overview.require(Feature::Authentication).is_err() {
             return Err(status::not_all_members_can(

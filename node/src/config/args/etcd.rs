@@ -147,7 +147,7 @@ pub(super) const FLAGS: &[Flag] = &[
     refused("host-whitelist", "*", "the Host header is not checked: require client certificates"),
     same("tls-min-version", "between members it is always TLS1.3"),
     same("tls-max-version", ""),
-    same("auth-token", "ES512 is not supported, and EC keys must be PKCS #8"),
+    same("auth-token", "ES512 is not supported"),
     same("bcrypt-cost", ""),
     same("auth-token-ttl", ""),
     switch(moot("enable-pprof", "false", "there is no profiler inside: use perf")),

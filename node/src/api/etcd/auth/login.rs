@@ -21,6 +21,7 @@ impl Api {
         if !overview.catalog().auth().is_enabled() {
             return Err(status::authentication_not_enabled());
         }
+        self.options().authenticator.require_valid_flags()?;
         if let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth()) {
             latest.clone()?;
             self.propose(&Command::Auth(AuthCommand::AddTokenKey { public_key })).await?;
