@@ -267,7 +267,8 @@ pub async fn convergence(cluster: &Cluster) -> Result<String> {
     fixture.create(spec.clone()).await?;
     fixture.declare("admin", json!({"superuser": true})).await?;
     fixture.declare("reader", json!({"permissions": [{"key": "a", "access": "Read"}]})).await?;
-    for user in ["admin", "reader"] {
+    fixture.declare("replaced", json!({"permissions": [{"key": "a", "access": "Read"}]})).await?;
+    for user in ["admin", "reader", "replaced"] {
         fixture.reaches(user, "Reconciled").await?;
     }
     let (admin, reader) = (fixture.login("admin").await?, fixture.login("reader").await?);
@@ -276,9 +277,13 @@ pub async fn convergence(cluster: &Cluster) -> Result<String> {
     fixture.expect(WRITER, &format!("{admin} auth disable"), "Disabled").await?;
     fixture.expect(WRITER, &format!("{reader} put a 1"), DENIED).await?;
 
+    let replaced = fixture.login("replaced").await?;
     operator_replicas(cluster, 0).await?;
-    cluster.mine(&["delete", "consistentuser", "reader", "--timeout=60s"]).await?;
+    cluster.mine(&["delete", "consistentuser", "reader", "replaced", "--timeout=60s"]).await?;
+    fixture.declare("replaced", json!({"superuser": true, "secretName": "drifted-admin-tls"})).await?;
     operator_replicas(cluster, 1).await?;
+    fixture.reaches("replaced", "SecretConflict").await?;
+    fixture.expect(WRITER, &format!("{replaced} get a"), REVOKED).await?;
     fixture.expect(WRITER, &format!("{reader} get a"), REVOKED).await?;
     fixture.expect(WRITER, &format!("{admin} user list"), "manual").await?;
 

@@ -88,6 +88,11 @@ impl UserCatalog {
         self.logins.keys().filter(move |login| user_of(login) == Some(user))
     }
 
+    /// The logins that were created for a resource of this name in this namespace.
+    pub fn own_logins_of<'a>(&'a self, user: &'a str) -> impl Iterator<Item = &'a String> {
+        self.logins_of(user).filter(|login| !self.is_inherited(login))
+    }
+
     /// Whether the login came with restored data from another namespace, or from one that was rebuilt since.
     pub fn is_inherited(&self, login: &str) -> bool {
         self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
@@ -125,8 +130,7 @@ impl UserCatalog {
     pub fn authorize(&self, user: &ValidatedUser) -> Vec<CatalogChange> {
         let mut changes = self.set_role(&self.marker(), &RoleGrants::new());
         changes.extend(self.set_role(&role_name(&user.name), &user.grants));
-        let own = self.logins_of(&user.name).filter(|login| !self.is_inherited(login));
-        changes.extend(own.flat_map(|login| self.set_login_roles(user, login)));
+        changes.extend(self.own_logins_of(&user.name).flat_map(|login| self.set_login_roles(user, login)));
         changes
     }
 

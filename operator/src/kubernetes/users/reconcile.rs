@@ -60,7 +60,7 @@ impl UserController {
             return Ok(());
         }
         // The catalog is read first, so that the resource of each of its logins is in the list unless it was deleted.
-        let session = self.open(target).await;
+        let mut session = self.open(target).await;
         let (users, declared) = self.list(key).await?;
         let maintained = match &session {
             Ok(session) => self.maintain(target, session, declared.as_ref()).await,
@@ -74,7 +74,14 @@ impl UserController {
         let entries = ConnectionEntries::read(&self.client, &target.cluster, target.uses_tls, self.lifetimes).await;
         let is_enforced = target.authentication.as_ref().is_ok_and(|report| report.enabled);
         for user in &users {
-            let outcome = self.reconcile_user(user, &session, &entries).await;
+            let revoked = match &mut session {
+                Ok(session) => self.revoke_predecessor(user, session).await,
+                Err(_) => Ok(()),
+            };
+            let outcome = match revoked {
+                Ok(()) => self.reconcile_user(user, &session, &entries).await,
+                Err(problem) => Err(problem),
+            };
             self.write_status(user, &outcome, is_enforced).await;
         }
         maintained
@@ -138,6 +145,34 @@ impl UserController {
             Some(spec) => session.apply(session.catalog.authorize_participants(spec), None).await,
             None => Ok(()),
         }
+    }
+
+    /// A resource that was deleted and created again between two passes finds its predecessor's logins. They must neither get the new
+    /// permissions nor stay valid while the new resource is stuck.
+    async fn revoke_predecessor(
+        &self,
+        resource: &ConsistentUser,
+        session: &mut CatalogSession,
+    ) -> Result<(), UserProblem> {
+        let logins: Vec<String> = session.catalog.own_logins_of(&resource.name_any()).cloned().collect();
+        if logins.is_empty() || resource.status.as_ref().is_some_and(|status| status.username.is_some()) {
+            return Ok(());
+        }
+        if let Ok(user) = ValidatedUser::of(resource) {
+            match UserSecret::read(&self.client, resource, &user).await {
+                // Only the status is missing.
+                Ok((_, Some(_))) => return Ok(()),
+                Ok((_, None)) | Err(UserProblem::SecretConflict(_)) => {}
+                Err(unreadable) => return Err(unreadable),
+            }
+        }
+        for login in logins {
+            session.apply(vec![CatalogChange::DeleteLogin(login.clone())], None).await?;
+            session.catalog.logins.remove(&login);
+            let note = format!("{login} is revoked because it is not in the Secret of this new ConsistentUser");
+            self.event(&resource.object_ref(&()), EventType::Normal, "UserRevoked", note).await;
+        }
+        Ok(())
     }
 
     /// The order keeps the Secret valid wherever the pass is interrupted: add the login, write the Secret, delete old logins.
