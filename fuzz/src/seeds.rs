@@ -10,6 +10,7 @@ use quorate_raft::types::{
     ConfigId, Entry, HardState, LogPosition, MemberId, MemberInfo, Membership, Payload, Record, SnapshotMeta,
 };
 use quorate_raft::wire::{self, Msg};
+use quorate_state::auth::{AuthCommand, Caller, KeyAccess, KeyPermission, PasswordHash};
 use quorate_state::{
     BeginTransaction, Command, DeleteRange, Fence, Guard, KeyRange, LeaseRemainder, LeaseRemainders, Machine, Put, RequestId, TransactionCommand, Txn, TxnOp,
 };
@@ -214,7 +215,28 @@ fn commands() -> Vec<Command> {
     ]
     .into_iter()
     .chain(transactions())
+    .chain(authentication())
     .collect()
+}
+
+fn authentication() -> Vec<Command> {
+    let name = || Bytes::from_static(b"app");
+    let permission = KeyPermission { access: KeyAccess::ReadWrite, range: KeyRange::prefix(name()) };
+    let changes = [
+        AuthCommand::AddUser { user: name(), password: Some(PasswordHash(Bytes::from_static(b"hash"))) },
+        AuthCommand::AddRole { role: name() },
+        AuthCommand::GrantPermission { role: name(), permission },
+        AuthCommand::GrantRole { user: name(), role: name() },
+        AuthCommand::AddTokenKey { public_key: Bytes::from_static(&[7; 32]) },
+        AuthCommand::Enable,
+    ];
+    let callers = [
+        Caller::Token { user: name(), revision: 3 },
+        Caller::Certificate { user: name() },
+        Caller::Delegated { roles: [name()].into() },
+    ];
+    let put = |caller| Command::Put(Put { key: name(), ..Put::default() }).on_behalf_of(caller);
+    changes.into_iter().map(Command::Auth).chain(callers.into_iter().map(put)).collect()
 }
 
 fn transactions() -> Vec<Command> {
