@@ -49,7 +49,7 @@ pub(crate) struct Outlets {
 }
 
 /// Who waits for the answer to a request. Those who write wait in [`Shared`]: the apply thread answers them itself.
-enum Caller {
+enum PendingRequest {
     Read(oneshot::Sender<Result<(), CallError>>),
     Change(oneshot::Sender<Result<ConfigId, CallError>>),
     Transfer(oneshot::Sender<Result<(), CallError>>),
@@ -68,7 +68,7 @@ pub(crate) struct Driver {
     written: WriteSeq,
     /// Messages that wait for more.
     sends: VecDeque<(WriteSeq, MemberId, Msg)>,
-    callers: BTreeMap<Token, Caller>,
+    callers: BTreeMap<Token, PendingRequest>,
     staged: Option<Box<Staged>>,
     space: OwnSpace,
     counts: Counts,
@@ -197,15 +197,15 @@ impl Driver {
                 self.step(now, input)
             }
             DriverInput::Read { level, sender } => {
-                let token = self.expect(Caller::Read(sender));
+                let token = self.expect(PendingRequest::Read(sender));
                 self.step(now, MemberInput::Read { token, level })
             }
             DriverInput::Change { expect, change, sender } => {
-                let token = self.expect(Caller::Change(sender));
+                let token = self.expect(PendingRequest::Change(sender));
                 self.step(now, MemberInput::Change { token, expect, change })
             }
             DriverInput::Transfer { to, sender } => {
-                let token = self.expect(Caller::Transfer(sender));
+                let token = self.expect(PendingRequest::Transfer(sender));
                 self.step(now, MemberInput::Transfer { token, to })
             }
             DriverInput::Activate { sender } => {
@@ -262,7 +262,7 @@ impl Driver {
     }
 
     /// Notes who waits for the answer to a request.
-    fn expect(&mut self, caller: Caller) -> Token {
+    fn expect(&mut self, caller: PendingRequest) -> Token {
         let token = Token(self.out.shared.numbers.fetch_add(1, Ordering::Relaxed));
         self.callers.insert(token, caller);
         token
@@ -288,12 +288,12 @@ impl Driver {
             MemberEffect::Install { meta } => self.install(&meta),
             MemberEffect::ReadAt { token, index } => self.read_at(token, index),
             MemberEffect::Changed { token, at } => {
-                if let Some(Caller::Change(sender)) = self.callers.remove(&token) {
+                if let Some(PendingRequest::Change(sender)) = self.callers.remove(&token) {
                     let _ = sender.send(Ok(at));
                 }
             }
             MemberEffect::Transferred { token } => {
-                if let Some(Caller::Transfer(sender)) = self.callers.remove(&token) {
+                if let Some(PendingRequest::Transfer(sender)) = self.callers.remove(&token) {
                     let _ = sender.send(Ok(()));
                 }
             }
@@ -343,7 +343,7 @@ impl Driver {
     }
 
     fn read_at(&mut self, token: Token, index: Index) {
-        let Some(Caller::Read(sender)) = self.callers.remove(&token) else { return };
+        let Some(PendingRequest::Read(sender)) = self.callers.remove(&token) else { return };
         if self.out.shared.state.overview().applied_index() >= index {
             let _ = sender.send(Ok(()));
         } else {
@@ -354,9 +354,9 @@ impl Driver {
     /// The caller may have given up; nobody else waits for this answer.
     fn fail(&mut self, token: Token, error: CallError) {
         match self.callers.remove(&token) {
-            Some(Caller::Read(sender)) => drop(sender.send(Err(error))),
-            Some(Caller::Change(sender)) => drop(sender.send(Err(error))),
-            Some(Caller::Transfer(sender)) => drop(sender.send(Err(error))),
+            Some(PendingRequest::Read(sender)) => drop(sender.send(Err(error))),
+            Some(PendingRequest::Change(sender)) => drop(sender.send(Err(error))),
+            Some(PendingRequest::Transfer(sender)) => drop(sender.send(Err(error))),
             None => self.out.shared.waiters.fail(token, error),
         }
     }
