@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use prost::encoding::{self, WireType};
 use quorate_proto::mvccpb;
 use quorate_state::{KeyValue, View};
 use ring::digest::{Context, SHA256};
@@ -179,13 +180,47 @@ pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     }
 }
 
+/// The integer fields of [`stored`] by field number. The file is written without that message, because the first clone of a key
+/// or value allocates a reference count that stays for as long as the version does.
+fn integer_fields(version: &KeyValue) -> [(u32, i64); 4] {
+    let mod_revision = if version.is_tombstone() { 0 } else { version.mod_revision };
+    [(2, version.create_revision), (3, mod_revision), (4, version.version), (6, version.lease)]
+}
+
+fn stored_len(version: &KeyValue) -> usize {
+    let integers = integer_fields(version).into_iter().filter(|(_, value)| *value != 0);
+    let bytes = [(1, &version.key), (5, &version.value)].into_iter().filter(|(_, bytes)| !bytes.is_empty());
+    integers.map(|(number, value)| encoding::int64::encoded_len(number, &value)).sum::<usize>()
+        + bytes.map(|(number, bytes)| encoding::bytes::encoded_len(number, bytes)).sum::<usize>()
+}
+
+fn put_stored(version: &KeyValue, out: &mut BytesMut) {
+    let put_bytes = |number, bytes: &[u8], out: &mut BytesMut| {
+        if !bytes.is_empty() {
+            encoding::encode_key(number, WireType::LengthDelimited, out);
+            encoding::encode_varint(bytes.len() as u64, out);
+            out.put_slice(bytes);
+        }
+    };
+    let put_integer = |(number, value), out: &mut BytesMut| {
+        if value != 0 {
+            encoding::int64::encode(number, &value, out);
+        }
+    };
+    let [revisions @ .., lease] = integer_fields(version);
+    put_bytes(1, &version.key, out);
+    revisions.into_iter().for_each(|field| put_integer(field, out));
+    put_bytes(5, &version.value, out);
+    put_integer(lease, out);
+}
+
 impl BucketEntries for Versions {
     fn len(&self) -> usize {
         self.0.len()
     }
 
     fn lengths(&self, at: usize) -> (usize, usize) {
-        (REVISION_BYTES + usize::from(self.0[at].is_tombstone()), stored(&self.0[at]).encoded_len())
+        (REVISION_BYTES + usize::from(self.0[at].is_tombstone()), stored_len(&self.0[at]))
     }
 
     fn put_key(&self, at: usize, out: &mut BytesMut) {
@@ -194,6 +229,25 @@ impl BucketEntries for Versions {
     }
 
     fn put_value(&self, at: usize, out: &mut BytesMut) {
-        stored(&self.0[at]).encode(out).expect("a buffer that grows takes everything");
+        put_stored(&self.0[at], out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_written_as_the_generated_encoder_writes_them() {
+        let (key, value) = (Bytes::from("key"), Bytes::from(vec![7; 300]));
+        let tombstone = KeyValue { key, mod_revision: 200, ..KeyValue::default() };
+        let empty = KeyValue { create_revision: 2, version: 1, ..tombstone.clone() };
+        let leased = KeyValue { value, lease: -1, ..empty.clone() };
+        for version in [tombstone, empty, leased] {
+            let mut written = BytesMut::new();
+            put_stored(&version, &mut written);
+            assert_eq!(written, stored(&version).encode_to_vec());
+            assert_eq!(stored_len(&version), written.len());
+        }
     }
 }

@@ -28,7 +28,7 @@ pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
 pub const UNFINISHED: &str = ".part";
 const WRITE_BYTES: usize = 1 << 20;
 /// One large flush at the end would stall the log of a member on the same disk.
-const FLUSH_BYTES: usize = 8 << 20;
+const FLUSH_BYTES: usize = 2 << 20;
 
 /// What a backup has. Clusters whose backups have the same checksum have the same keys and values, whatever their revisions.
 #[derive(Clone, PartialEq, Eq, Debug)]
