@@ -1,8 +1,8 @@
 //! Compaction without a person: what `--auto-compaction-*` asks for, and the rest of every compaction.
 //!
 //! Both are the leader's, through the log, so that all members forget the same. The machine forgets a bounded number of
-//! changes with each entry ([`quorate_state::machine::COMPACTION_STEP`]); while nobody writes, the leader proposes the last
-//! compaction again until nothing is left. That changes nothing else, and every release understands it.
+//! changes with each entry ([`quorate_state::machine::COMPACTION_STEP`]). The leader proposes the last compaction again until
+//! nothing is left, with pauses if clients are writing. That changes nothing else, and every release understands it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +16,10 @@ use crate::config::compaction::Retention;
 use crate::replica::handle::Handle;
 
 /// Entries that go on with a compaction, proposed at one time: some thousand changes, a few milliseconds.
-const STEPS_AT_ONCE: usize = 16;
+const STEPS_AT_ONCE: u64 = 16;
+/// The same while clients write, and the pause after it, in which their writes wait for no compaction.
+const STEPS_WHILE_BUSY: u64 = 4;
+const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(5);
 /// A member that does not lead looks this often whether it does, while there is something left to forget.
 const LEAD_POLL: Duration = Duration::from_millis(250);
 /// Revisions are looked at in this part of the time kept, within bounds.
@@ -88,13 +91,19 @@ pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
 pub(crate) async fn finish(handle: Handle) {
     loop {
         handle.shared.compacting.notified().await;
+        let mut is_busy = true;
         while handle.view().compaction_pending() {
-            let again = Command::Compact { revision: handle.overview().compact_revision() };
-            let are_done = leads(&handle)
-                && join_all((0..STEPS_AT_ONCE).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
+            let before = handle.overview();
+            let again = Command::Compact { revision: before.compact_revision() };
+            let steps = if is_busy { STEPS_WHILE_BUSY } else { STEPS_AT_ONCE };
+            let are_done =
+                leads(&handle) && join_all((0..steps).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
             if !are_done {
                 sleep(LEAD_POLL).await;
+            } else if is_busy {
+                sleep(PAUSE_WHILE_BUSY).await;
             }
+            is_busy = handle.overview().revision() != before.revision();
         }
     }
 }

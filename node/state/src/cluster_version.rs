@@ -63,6 +63,8 @@ pub enum Feature {
     Authentication,
     /// The CORRUPT alarm.
     CorruptAlarm,
+    /// A small write frees only a little of what was compacted, and leaves the rest to the leader's own entries.
+    PacedCompaction,
 }
 
 impl Feature {
@@ -80,7 +82,7 @@ impl Feature {
             | Feature::LeaseRemainders
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
             Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),
-            Feature::Authentication | Feature::CorruptAlarm => ClusterVersion::new(0, 3),
+            Feature::Authentication | Feature::CorruptAlarm | Feature::PacedCompaction => ClusterVersion::new(0, 3),
         }
     }
 }

@@ -26,6 +26,8 @@ use crate::view::{Overview, View};
 /// Most changes forgotten with one entry after a compaction. Bounds the stall to a few hundred microseconds, and is
 /// twice what the largest ordinary transaction adds, so that a backlog always shrinks.
 pub const COMPACTION_STEP: usize = 256;
+/// With [`Feature::PacedCompaction`], an entry that is not a compaction forgets twice its own changes, and at least this many.
+const COMPACTION_STEP_MIN: usize = 8;
 
 /// The compact revision of a store that was never compacted. As in etcd, below every revision a client can name.
 pub const NEVER_COMPACTED: i64 = -1;
@@ -222,8 +224,12 @@ impl<S: Store> State<S> {
         }
     }
 
-    fn forget_some(&mut self) {
-        for _ in 0..COMPACTION_STEP {
+    /// Called after `command`, which made so many `changes`.
+    fn forget_some(&mut self, command: Option<&Command>, changes: usize) {
+        let is_compaction = matches!(command.map(Command::without_caller), Some(Command::Compact { .. }));
+        let is_paced = !is_compaction && self.require(Feature::PacedCompaction).is_ok();
+        let step = if is_paced { (2 * changes).clamp(COMPACTION_STEP_MIN, COMPACTION_STEP) } else { COMPACTION_STEP };
+        for _ in 0..step {
             let Some(forgotten) = self.store.forget_change(self.compact_revision) else { return };
             for version in forgotten.iter() {
                 self.hash = self.hash.wrapping_sub(hash::of_version(version));
@@ -306,7 +312,7 @@ impl<S: Store> Machine<S> {
                 Err(denied) => (Err(denied.into()), Vec::new()),
             },
         };
-        state.forget_some();
+        state.forget_some(command, events.len());
         let is_bump =
             matches!(command.map(Command::without_caller), Some(Command::BumpRevision { .. } | Command::Restore(_)));
         let revision = revision_before + i64::from(!events.is_empty());

@@ -3,7 +3,7 @@
 mod pages;
 pub(crate) mod scans;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_server::Kv;
@@ -37,14 +37,22 @@ impl Api {
         if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
     }
 
+    /// A large compaction takes long, so this times out only if it makes no progress. Every entry advances it.
     async fn await_forgotten(&self) -> Result<(), Status> {
-        let forgotten = async {
-            while self.handle().view().compaction_pending() {
-                tokio::time::sleep(FORGOTTEN_POLL).await;
+        let (mut index, mut progressed) = (0, Instant::now());
+        loop {
+            let view = self.handle().view();
+            if !view.compaction_pending() {
+                return Ok(());
             }
-        };
-        let waited = tokio::time::timeout(self.handle().request_timeout(), forgotten).await;
-        waited.map_err(|_| status::of_call(CallError::Timeout))
+            if view.applied_index() > index {
+                (index, progressed) = (view.applied_index(), Instant::now());
+            } else if progressed.elapsed() >= self.handle().request_timeout() {
+                return Err(status::of_call(CallError::Timeout));
+            }
+            drop(view);
+            tokio::time::sleep(FORGOTTEN_POLL).await;
+        }
     }
 
     async fn respond_to_write<T: KvMessage>(

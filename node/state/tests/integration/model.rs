@@ -259,6 +259,30 @@ fn hash_kv_does_not_depend_on_how_far_compaction_has_cleared_up() {
 }
 
 #[test]
+fn small_writes_forget_little_from_version_0_3() {
+    for (minor, forgotten_by_put) in [(2, 256), (3, 8)] {
+        let mut machine = Machine::new();
+        let mut apply = |command: Command| {
+            let before = machine.view().change_count();
+            let applied = machine.apply(machine.applied_index() + 1, 1, Some(&command));
+            before + applied.events.len() - machine.view().change_count()
+        };
+        let put = || Command::Put(quorate_state::Put { key: "a".into(), ..Default::default() });
+        apply(Command::ClusterVersion(quorate_state::ClusterVersion::new(0, minor)));
+        for _ in 0..1_000 {
+            apply(put());
+        }
+        assert_eq!(apply(Command::Compact { revision: 1_000 }), 256);
+        assert_eq!(apply(put()), forgotten_by_put, "version 0.{minor}");
+        assert_eq!(
+            apply(Command::Compact { revision: 1_000 }),
+            256,
+            "a repeated compaction is refused, but makes progress"
+        );
+    }
+}
+
+#[test]
 fn views_and_snapshots_may_go_to_other_threads() {
     fn may_go<T: Send + Sync + 'static>(_: &T) {}
     let machine = Machine::new();
