@@ -7,7 +7,8 @@ use std::iter::Peekable;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
 
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_proto::quorate::v1::LogMark;
@@ -28,6 +29,7 @@ use crate::system::clock;
 
 /// What an entry occupies in memory besides its command.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// A read that waits for an index; the heap gives the lowest first.
 struct ReadAt {
@@ -115,7 +117,15 @@ impl Applier {
 
     /// Runs until the driver is gone. An entry that cannot be decoded stops the member.
     pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
-        while let Ok(first) = inputs.recv() {
+        loop {
+            let first = match inputs.recv_timeout(IDLE_AFTER) {
+                Ok(first) => first,
+                Err(RecvTimeoutError::Timeout) => {
+                    self.maybe_checkpoint(&state, true);
+                    continue;
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
             let others = std::iter::from_fn(|| inputs.try_recv().ok());
             let mut coming = std::iter::once(first).chain(others).peekable();
             while let Some(next) = coming.peek() {
@@ -125,7 +135,7 @@ impl Applier {
                     self.install(&mut state, *staged);
                 }
             }
-            self.maybe_checkpoint(&state);
+            self.maybe_checkpoint(&state, false);
         }
     }
 
@@ -316,11 +326,17 @@ impl Applier {
 
     /// Due after so many entries or bytes: the log to replay at a start, and the log kept in memory, stay within about twice
     /// that. A checkpoint writes what changed, so many small ones cost no more. One after a compaction lets go of what was
-    /// forgotten, if that is worth it.
-    fn maybe_checkpoint(&mut self, state: &StateWriter) {
+    /// forgotten, if that is worth it. One after a burst of writes releases their entries.
+    fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
         let index = state.reader().overview().applied_index();
         let bytes_max = self.shared.memory.bounds().checkpoint_bytes();
-        let enough = if self.has_compacted { bytes_max / 16 } else { bytes_max };
+        let enough = if self.has_compacted {
+            bytes_max / 16
+        } else if is_idle {
+            bytes_max / 4
+        } else {
+            bytes_max
+        };
         let is_due = index >= self.checkpointed + self.checkpoint_every || self.applied_bytes >= enough;
         // After a stop, `self.term` belongs to an entry that was not applied.
         if self.is_too_old || self.is_checkpointing || !(is_due || self.was_restored) {
