@@ -84,7 +84,11 @@ impl Catalog {
     }
 
     pub fn get(&self, table: Table, key: &[u8]) -> Option<&Bytes> {
-        self.entries.get(&key_of(table, key))
+        // Every write looks up several short keys, so they are not allocated.
+        let mut buffer = [table as u8; 64];
+        let Some(whole) = buffer.get_mut(..=key.len()) else { return self.entries.get(&key_of(table, key)) };
+        whole[1..].copy_from_slice(key);
+        self.entries.get(&*whole)
     }
 
     /// The entries of a table from `key` on, ascending.

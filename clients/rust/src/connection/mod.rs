@@ -1,10 +1,12 @@
 //! The transport for generated stubs.
 
+mod codec;
 mod dial;
 mod members;
 mod tls;
 
 use std::fmt;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -16,6 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use tower::{Service, ServiceExt};
 
+use self::codec::UnaryCodec;
 use self::members::MemberSelector;
 use crate::{ClientConfig, Result};
 
@@ -76,7 +79,7 @@ impl Connection {
     {
         let mut grpc = tonic::client::Grpc::new(self.clone()).max_decoding_message_size(usize::MAX);
         let request = Request::from_parts(headers, tonic::Extensions::new(), message);
-        Ok(grpc.unary(request, PathAndQuery::from_static(path), tonic_prost::ProstCodec::default()).await?)
+        Ok(grpc.unary(request, PathAndQuery::from_static(path), UnaryCodec(PhantomData)).await?)
     }
 }
 
