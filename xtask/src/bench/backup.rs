@@ -36,6 +36,12 @@ pub struct BackupBenchOptions {
     /// Number of paired rounds; the table shows medians
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
+    /// Put the repository and scratch files here, such as on another device, instead of on the members' disk
+    #[arg(long, value_name = "DIR")]
+    storage_dir: Option<PathBuf>,
+    /// Also measure the verification, which runs a scratch member on this machine
+    #[arg(long)]
+    verify: bool,
     /// Use the programs in this directory instead of building them
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
@@ -51,6 +57,9 @@ struct LoadPeriod {
 
 pub fn run(options: &BackupBenchOptions) -> Result<()> {
     let (programs, dir) = (super::programs_in(options.programs.as_deref())?, tempfile::tempdir()?);
+    let parent = options.storage_dir.as_deref().unwrap_or(dir.path());
+    let storage = tempfile::tempdir_in(parent)
+        .with_context(|| format!("--storage-dir {}: name a writable directory", parent.display()))?;
     let bytes = u64::from(options.size_mib) << 20;
     let cluster = BenchCluster::start(&BenchSetup {
         program: &programs.node(),
@@ -78,10 +87,10 @@ pub fn run(options: &BackupBenchOptions) -> Result<()> {
         options.size_mib, options.members, options.clients, options.rounds
     );
     println!("phase            seconds    p99 ms  baseline p99 ratio put ratio  RSS +MiB  baseline");
-    for (phase, arguments) in PHASES {
+    for (phase, arguments) in PHASES.into_iter().take(1 + usize::from(options.verify)) {
         let mut command = Command::new(programs.backup());
         command.env_clear().args(arguments).args(["--endpoints", &cluster.endpoints[0], "--prefix=repository"]);
-        command.arg("--repository").arg(dir.path()).arg("--scratch-dir").arg(dir.path());
+        command.arg("--repository").arg(storage.path()).arg("--scratch-dir").arg(storage.path());
         command.arg("--encryption-key-file").arg(&key);
         let round = |_| {
             let during = under_load(&cluster, &mut writers, || cmd::output(&mut command).map(drop))?;
