@@ -16,10 +16,11 @@ use crate::config::compaction::Retention;
 use crate::replica::handle::Handle;
 
 /// Entries that go on with a compaction, proposed at one time: some thousand changes, a few milliseconds.
-const STEPS_AT_ONCE: u64 = 16;
-/// The same while clients write, and the pause after it, in which their writes wait for no compaction.
-const STEPS_WHILE_BUSY: u64 = 4;
-const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(5);
+const STEPS_AT_ONCE: usize = 16;
+/// The same while clients write. With more, the leader would hold a lone write back to fill a batch.
+const STEPS_WHILE_BUSY: usize = 2;
+const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(3);
+const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
 /// A member that does not lead looks this often whether it does, while there is something left to forget.
 const LEAD_POLL: Duration = Duration::from_millis(250);
 /// Revisions are looked at in this part of the time kept, within bounds.
@@ -91,10 +92,14 @@ pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
 pub(crate) async fn finish(handle: Handle) {
     loop {
         handle.shared.compacting.notified().await;
-        let mut is_busy = true;
+        let (mut revision, mut written) = (handle.overview().revision(), Instant::now());
         while handle.view().compaction_pending() {
-            let before = handle.overview();
-            let again = Command::Compact { revision: before.compact_revision() };
+            let overview = handle.overview();
+            if overview.revision() != revision {
+                (revision, written) = (overview.revision(), Instant::now());
+            }
+            let is_busy = written.elapsed() < BUSY_AFTER_WRITE;
+            let again = Command::Compact { revision: overview.compact_revision() };
             let steps = if is_busy { STEPS_WHILE_BUSY } else { STEPS_AT_ONCE };
             let are_done =
                 leads(&handle) && join_all((0..steps).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
@@ -103,7 +108,6 @@ pub(crate) async fn finish(handle: Handle) {
             } else if is_busy {
                 sleep(PAUSE_WHILE_BUSY).await;
             }
-            is_busy = handle.overview().revision() != before.revision();
         }
     }
 }
