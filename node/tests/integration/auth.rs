@@ -1,6 +1,7 @@
 //! Authentication and permissions on real members.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
+mod audits;
 mod backups;
 mod credentials;
 mod permissions;

@@ -1,0 +1,20 @@
+//! The auditor needs no user.
+
+use quorate_testbed::wait_for;
+
+use super::rpc::key;
+use super::secured;
+
+#[tokio::test]
+async fn audits_continue_and_find_nothing_under_authentication() {
+    let cluster = secured(3, &["--audit-interval=50ms"]).await;
+    let total = |name: &str| -> u64 {
+        let pages: String = cluster.bed.members.iter().filter_map(|member| member.get("/metrics")).collect();
+        let samples = pages.lines().filter(|line| line.starts_with(name));
+        samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    cluster.app.ok("KV/Put", key("app/k")).await;
+    let before = total("quorate_consistency_checks_total");
+    wait_for("ten more audits", || (total("quorate_consistency_checks_total") >= before + 10).then_some(()));
+    assert_eq!(total("quorate_consistency_violations_total"), 0);
+}
