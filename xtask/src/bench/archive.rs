@@ -18,11 +18,14 @@ use crate::cmd::{self, Programs};
 const BASE_PORT: u16 = 22_790;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-const FIGURES: [&str; 5] = [
+/// Longer than an election and than the archiver waits for a silent member.
+const FREEZE: Duration = Duration::from_secs(4);
+const FIGURES: [&str; 6] = [
     "put rate, relative to no archiver",
     "put p99, relative to no archiver",
     "member RSS above no archiver, MiB",
     "largest lag, seconds",
+    "largest lag as members freeze in turn",
     "revisions replayed per second",
 ];
 
@@ -83,18 +86,18 @@ pub fn run(options: &ArchiveBenchOptions) -> Result<()> {
     let (programs, mut rounds) = (super::programs_in(options.programs.as_deref())?, Vec::new());
     for _ in 0..options.rounds.get() {
         let [base_rate, base_p99, base_rss, ..] = measure(options, &programs, false)?;
-        let [rate, p99, rss, lag, replay] = measure(options, &programs, true)?;
-        rounds.push([rate / base_rate, p99 / base_p99, rss - base_rss, lag, replay]);
+        let [rate, p99, rss, lag, failover_lag, replay] = measure(options, &programs, true)?;
+        rounds.push([rate / base_rate, p99 / base_p99, rss - base_rss, lag, failover_lag, replay]);
     }
     println!("3 members, {} clients, median of {} rounds", options.clients, options.rounds);
     for (column, name) in FIGURES.iter().enumerate() {
-        println!("{name:<36}{:>12.2}", median(rounds.iter().map(|round| round[column]).collect()));
+        println!("{name:<40}{:>12.2}", median(rounds.iter().map(|round| round[column]).collect()));
     }
     Ok(())
 }
 
 /// The absolute values of [`FIGURES`] on a new cluster.
-fn measure(options: &ArchiveBenchOptions, programs: &Programs, archives: bool) -> Result<[f64; 5]> {
+fn measure(options: &ArchiveBenchOptions, programs: &Programs, archives: bool) -> Result<[f64; 6]> {
     let dir = tempfile::tempdir()?;
     let cluster = BenchCluster::start(&BenchSetup {
         program: &programs.node(),
@@ -118,23 +121,42 @@ fn measure(options: &ArchiveBenchOptions, programs: &Programs, archives: bool) -
     let archiver = archives.then(|| BenchArchiver::start(backup("archive"))).transpose()?;
     let mut load = Command::new(programs.e2e());
     load.args(["load", "--until-eof", &format!("--clients={}", options.clients)]).args(&endpoints);
-    let load = load.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let (started, mut lag, mut replay_rate) = (Instant::now(), 0.0, 0.0);
-    while started.elapsed().as_secs() < options.seconds {
-        std::thread::sleep(SAMPLE_INTERVAL);
-        if let Some(status) = archiver.as_ref().map(BenchArchiver::status).transpose()? {
-            ensure!(status["gaps"] == 0, "the archiver did not keep up: {status}");
-            lag = number(&status, "lagSeconds")?.max(lag);
-        }
-    }
+    let writers = load.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let (mut failover_lag, mut replay_rate) = (0.0, 0.0);
+    let lag = largest_lag(archiver.as_ref(), Duration::from_secs(options.seconds))?;
     let rss = cluster.rss_mib()? / 3.0;
-    let result: Value = serde_json::from_slice(&load.wait_with_output()?.stdout)?;
+    let result: Value = serde_json::from_slice(&writers.wait_with_output()?.stdout)?;
     ensure!(result["failed"] == 0, "writes failed: {result}");
+    if archives {
+        let mut writers = load.spawn()?;
+        // At least one of them is the leader.
+        for member in 0..3 {
+            cluster.signal(member, "-STOP")?;
+            failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
+            cluster.signal(member, "-CONT")?;
+            failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
+        }
+        writers.kill()?;
+        writers.wait()?;
+    }
     drop((archiver, cluster));
     if archives {
         let started = Instant::now();
         let fetched = serde_json::from_str(&cmd::output(backup("fetch").arg(dir.path().join("fetched.db")))?)?;
         replay_rate = number(&fetched, "revision")? / started.elapsed().as_secs_f64();
     }
-    Ok([number(&result, "ratePerSecond")?, number(&result, "p99Us")?, rss, lag, replay_rate])
+    Ok([number(&result, "ratePerSecond")?, number(&result, "p99Us")?, rss, lag, failover_lag, replay_rate])
+}
+
+/// Waits for `period`. Without an archiver, the lag is 0.
+fn largest_lag(archiver: Option<&BenchArchiver>, period: Duration) -> Result<f64> {
+    let (started, mut lag) = (Instant::now(), 0.0);
+    while started.elapsed() < period {
+        std::thread::sleep(SAMPLE_INTERVAL);
+        if let Some(status) = archiver.map(BenchArchiver::status).transpose()? {
+            ensure!(status["gaps"] == 0, "the archiver did not keep up: {status}");
+            lag = number(&status, "lagSeconds")?.max(lag);
+        }
+    }
+    Ok(lag)
 }

@@ -105,6 +105,11 @@ impl BenchCluster {
         Ok(ticks / TICKS_PER_SECOND * 1e6)
     }
 
+    /// `signal` is an option of `kill`, such as `-STOP`.
+    pub fn signal(&self, member: usize, signal: &str) -> Result<()> {
+        crate::cmd::run(Command::new("kill").arg(signal).arg(self.members.0[member].id().to_string()))
+    }
+
     pub fn rss_mib(&self) -> Result<f64> {
         (0..self.members.0.len()).map(|member| self.member_rss_mib(member)).sum()
     }
