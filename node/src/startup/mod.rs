@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle as Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::args::Args;
+use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::features::leases::LeaseService;
 use crate::features::publish::publish;
 use crate::features::registers::{DeskFiles, RegisterDesk, Registers};
@@ -243,6 +243,10 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
         leases: args.lease_reads.then_some(LeaseSettings::DEFAULT),
         ..Settings::lan(id)
     };
+    if args.snapshot_catchup_entries <= CATCHUP_ENTRIES_DEFAULT {
+        // The tail is in memory. Only a member that was asked to keep more entries gets the core's whole allowance.
+        cfg.keep_bytes /= 2;
+    }
     cfg.live_lag_max = cfg.live_lag_max.max(args.snapshot_catchup_entries);
     #[cfg(feature = "mutants")]
     {

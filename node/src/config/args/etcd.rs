@@ -60,7 +60,7 @@ pub(super) const FLAGS: &[Flag] = &[
     same("data-dir", "`NAME.quorate` when not given; an etcd data directory is refused"),
     refused("wal-dir", "", "the log is stored in --data-dir: put that directory on the log disk"),
     same("snapshot-count", "entries between two checkpoints"),
-    same("snapshot-catchup-entries", "10000 when not given"),
+    same("snapshot-catchup-entries", "10000 when not given; at most 32 MiB are kept, or 64 MiB with a higher number"),
     same("heartbeat-interval", "50 when not given"),
     same("election-timeout", "150 when not given, or 3 heartbeats if that is more"),
     switch(moot("initial-election-tick-advance", "true", "the first election is not delayed unnecessarily")),

@@ -24,6 +24,8 @@ pub use crate::tls::TlsArgs;
 use crate::tls::{ListenUrls, Tls};
 use given::Around;
 
+pub(crate) const CATCHUP_ENTRIES_DEFAULT: u64 = 10_000;
+
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
     #[value(alias = "console")]
@@ -127,7 +129,7 @@ pub struct Args {
     #[arg(long, default_value_t = SNAPSHOT_COUNT_DEFAULT)]
     pub snapshot_count: u64,
     /// Number of log entries kept after a checkpoint, so that slow followers can catch up without a snapshot
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = CATCHUP_ENTRIES_DEFAULT)]
     pub snapshot_catchup_entries: u64,
     /// Largest size of the data in bytes. When it is reached, writes that add data fail. 0 means a third of the available memory (of the
     /// container's limit, if there is one) or of the volume, and at most 2 GiB. A negative value means that only memory limits the size
