@@ -63,9 +63,12 @@ async fn get(
 
 /// Takes a lock through a member, and gives the fence for what is written under it.
 async fn lock(member: &Member, name: &str, lease: i64) -> String {
+    try_lock(member, name, lease).await.expect("it is this one's turn")
+}
+
+async fn try_lock(member: &Member, name: &str, lease: i64) -> Result<String, Status> {
     let request = LockRequest { name: name.to_owned().into(), lease };
-    let locked = LockClient::new(channel(member)).lock(request).await.expect("it is this one's turn");
-    trailer(locked.metadata(), FENCE)
+    Ok(trailer(LockClient::new(channel(member)).lock(request).await?.metadata(), FENCE))
 }
 
 #[tokio::test]
@@ -78,8 +81,16 @@ async fn a_holder_that_sleeps_past_its_lease_never_writes_again() {
         let (name, key) = (format!("lock/{number}"), format!("stock/{number}"));
         let [first, second, third] = [0, 1, 2].map(|at| &members[(number + at) % 3]);
         // Nobody renews this lease: its holder is frozen from its first write on, until somebody else has the lock.
-        let fence = lock(first, &name, grant(first, 1).await).await;
-        put(first, (&key, "first"), &[(FENCE, &fence)]).await.expect("it holds the lock");
+        // On a busy machine it can expire before that write, which then changes nothing.
+        let fence = until("the first holder writes", || async {
+            let fence = try_lock(first, &name, grant(first, 1).await).await.ok()?;
+            let written = put(first, (&key, "first"), &[(FENCE, &fence)]).await;
+            written
+                .inspect_err(|lost| assert_eq!(lost.code(), Code::FailedPrecondition, "{lost:?}"))
+                .ok()
+                .map(|_| fence)
+        })
+        .await;
         let next_fence = lock(second, &name, grant(second, 600).await).await;
         put(second, (&key, "second"), &[(FENCE, &next_fence)]).await.expect("it holds the lock now");
         for member in [first, third] {

@@ -249,8 +249,10 @@ async fn a_member_that_lost_its_whole_disk_answers_for_no_register() {
     std::fs::remove_dir_all(cluster.data_dir(1)).expect("its disk is lost");
     // It founds the cluster once more, by the same flags and with the same id.
     cluster.run(1, "new");
+    // It halts once a member that knew its old disk answers, so it is seen running before that.
+    until("the member without its disk is up", || cluster.members[1].status()).await;
     cluster.run(2, "new");
-    until("both are up", || async { cluster.members[1].status().await.and(cluster.members[2].status().await) }).await;
+    until("the other member is up", || cluster.members[2].status()).await;
     for _ in 0..3 {
         let refused = until("it answers clients", || async {
             let answer = read(&cluster.members[2], "a").await;
