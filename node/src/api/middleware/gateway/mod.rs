@@ -17,7 +17,7 @@ use futures::future::poll_fn;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use http::request::Parts;
 use http_body::Frame;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use serde_json::json;
 use tonic::body::Body;
@@ -135,7 +135,17 @@ async fn post(gated: Gated, method: &str, request: Request<Body>) -> Result<Resp
     let call = GatewayCall::admit(gated, method, parts)?;
     let requests =
         from_json::asked(body, &call.method, call.gated.gateway.json_bytes_max, call.memory.account()).await?;
-    call.send(Body::new(StreamBody::new(requests))).await
+    let is_stream = call.method.is_server_streaming();
+    let response = call.send(Body::new(StreamBody::new(requests))).await?;
+    Ok(if is_stream { response.map(with_error_as_last_line) } else { response })
+}
+
+/// The HTTP status of a stream has been sent by the time it fails.
+fn with_error_as_last_line(lines: Body) -> Body {
+    let lines = BodyStream::new(lines).map(|line| {
+        Ok::<_, Status>(line.unwrap_or_else(|error| Frame::data(format!("{}\n", stream_error_json(&error)).into())))
+    });
+    Body::new(StreamBody::new(lines))
 }
 
 /// A gRPC call that has its memory, but no request messages yet.
@@ -173,7 +183,7 @@ impl GatewayCall {
     }
 }
 
-/// One line per message. An error before the first message becomes the HTTP status, and a later one becomes the last line.
+/// One line per message. An error before the first message is returned, and a later one ends the body.
 async fn streaming_response(
     body: Body,
     method: &MethodDescriptor,
@@ -188,16 +198,17 @@ async fn streaming_response(
     // HTTP/1.1 has no equivalent of GOAWAY, so the stream itself reports that the member stops.
     let rest = stream::unfold(Some((answers, Box::pin(stopping))), |state| async move {
         let (mut answers, mut stopping) = state?;
-        tokio::select! {
-            next = answers.next() => Some((next?, Some((answers, stopping)))),
-            () = &mut stopping => Some((Err(status::of_call(CallError::Stopped)), None)),
-        }
+        let next = tokio::select! {
+            next = answers.next() => next?,
+            () = &mut stopping => Err(status::of_call(CallError::Stopped)),
+        };
+        let state = next.is_ok().then_some((answers, stopping));
+        Some((next, state))
     });
     let lines = stream::iter(first.map(Ok)).chain(rest).map(|answer| {
-        let line = match answer {
-            Ok(Some(result)) => ["{\"result\":", &result, "}\n"].concat(),
-            Ok(None) => "\n".to_owned(),
-            Err(refused) => format!("{{\"error\":{}}}\n", refused_json(&refused)),
+        let line = match answer? {
+            Some(result) => ["{\"result\":", &result, "}\n"].concat(),
+            None => "\n".to_owned(),
         };
         Ok::<_, Status>(Frame::data(Bytes::from(line)))
     });
@@ -263,6 +274,10 @@ fn headers_of_call(given: &HeaderMap) -> HeaderMap {
 /// As both generations of grpc-gateway write it.
 fn refused_json(refused: &Status) -> String {
     json!({"error": refused.message(), "code": i32::from(refused.code()), "message": refused.message()}).to_string()
+}
+
+fn stream_error_json(error: &Status) -> String {
+    format!("{{\"error\":{}}}", refused_json(error))
 }
 
 /// A refusal with the code that HTTP has for it.

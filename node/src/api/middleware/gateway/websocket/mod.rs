@@ -22,7 +22,7 @@ use tonic::body::Body;
 
 use super::from_json::{self, JsonObjects};
 use super::origin::OriginTrust;
-use super::{GatewayCall, refused_json};
+use super::{GatewayCall, refused_json, stream_error_json};
 use crate::api::KEEPALIVE_EVERY;
 use crate::api::middleware::gate::Gated;
 use crate::api::middleware::server::ShutdownGuard;
@@ -65,10 +65,8 @@ async fn serve(connection: &mut TokioIo<Upgraded>, call: GatewayCall, buffers: R
         ended = respond(&mut writer, call, requests) => ended,
         () = shared.left() => Err(status::of_call(CallError::Stopped)),
     };
-    let error = ended.err().map(|error| {
-        let json = refused_json(&error);
-        (error.code(), if method.is_server_streaming() { format!("{{\"error\":{json}}}") } else { json })
-    });
+    let to_json = if method.is_server_streaming() { stream_error_json } else { refused_json };
+    let error = ended.err().map(|error| (error.code(), to_json(&error)));
     let closing = async {
         let _ = writer.close(error).await;
         while let Some(Ok(_)) = messages.next().await {}
