@@ -78,6 +78,9 @@ impl Testbed {
     pub fn launch(mut self) -> Testbed {
         self.members.iter_mut().for_each(TestbedMember::start);
         self.members.iter_mut().for_each(TestbedMember::wait_ready);
+        if self.members.len() > 1 {
+            self.members.iter().for_each(TestbedMember::wait_for_version);
+        }
         self
     }
 
@@ -146,6 +149,16 @@ impl TestbedMember {
         socket.read_to_string(&mut response).ok()?;
         let (head, body) = response.split_once("\r\n\r\n")?;
         (head.split(' ').nth(1) == Some("200")).then(|| body.to_owned())
+    }
+
+    /// A cluster with a late member begins at version 0.1, and stays there if a member stops before the version rises.
+    fn wait_for_version(&self) {
+        if !self.flags.iter().any(|flag| flag.starts_with("--max-cluster-version")) {
+            let has_risen = |page: &String| {
+                ["0.0", "0.1"].iter().all(|old| !page.contains(&format!(r#""quorateCluster":"{old}""#)))
+            };
+            wait_for("the cluster version to rise", || self.get("/version").filter(has_risen));
+        }
     }
 
     fn signal(&self, signal: Signal) {
