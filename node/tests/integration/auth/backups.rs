@@ -59,6 +59,8 @@ async fn a_survivor_without_a_quorum_gives_its_log_only_to_the_administrator() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     admin.ok("KV/Put", key("ro/k")).await;
     app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
+    // A member can apply entries before it has written them. This write makes all earlier ones durable on the survivor.
+    app.with("quorate-ack", "ALL").ok("KV/Put", key("app/k")).await;
     bed.members.iter_mut().for_each(|member| member.kill());
     // It has no checkpoint, so its applied state predates authentication.
     bed.members[0].start();

@@ -131,8 +131,12 @@ async fn a_revoked_waiter_leaves_the_queue_and_background_work_goes_on() {
         admin.ok("Lock/Unlock", json!({"key": held["key"]})).await;
     });
     assert_eq!(waited, DENIED);
-    admin.ok("Lease/LeaseGrant", json!({"ID": 2, "TTL": 3})).await;
-    admin.ok("KV/Put", json!({"key": b64("app/expiring"), "lease": 2})).await;
+    until("a put arrives before its lease expires", || async {
+        admin.ok("Lease/LeaseGrant", json!({"ID": 2, "TTL": 3})).await;
+        let written = admin.call("KV/Put", json!({"key": b64("app/expiring"), "lease": 2})).await;
+        written.inspect_err(|error| assert!(error.contains("lease not found"), "{error}")).ok()
+    })
+    .await;
     count_is(Value::Null).await;
     let old =
         until("a compaction", || async { admin.call("KV/Range", json!({"key": b64("a"), "revision": 1})).await.err() });
@@ -167,8 +171,10 @@ async fn lock_and_election_calls_do_not_bypass_an_enforced_policy() {
     let Secured { mut bed, admin, app, .. } = secured(3, &[]).await;
     let created = app.ok("KV/Put", key("app/k")).await["header"]["revision"].clone();
     let before = app.ok("KV/Range", key("app/k")).await["kvs"].clone();
-    let follower = (bed.leader() + 1) % 3;
-    bed.members[follower].kill();
+    // The leader may have changed since the callers connected, and their member must survive.
+    let at = bed.leader();
+    let (admin, app) = (admin.at(&bed.members[at].admin_url), app.at(&bed.members[at].client_url));
+    bed.members[(at + 1) % 3].kill();
     admin.set("synchronous", "ALL").await;
     admin.set("synchronous-timeout", "200ms").await;
     admin.set("on-timeout", "rollback").await;
