@@ -76,10 +76,12 @@ async fn a_leader_that_cannot_renew_stops_before_the_next_is_elected() {
     let leader = cluster.leader();
     let [own, other] = [1, 2].map(|offset| &cluster.members[(leader + offset) % 3]);
     let (isolated, client) = (connect([&own.client_url]).await, connect([&other.client_url]).await);
-    let first = isolated.campaign("e", "first", Duration::from_secs(5)).await.unwrap();
+    // The lease survives a stall of almost two thirds of its TTL.
+    let ttl = Duration::from_secs(12);
+    let first = isolated.campaign("e", "first", ttl).await.unwrap();
     let mut observer = client.observe("e");
     assert_eq!(soon(observer.next()).await.unwrap().value, "first");
-    tokio::time::sleep(Duration::from_secs(6)).await;
+    tokio::time::sleep(ttl + Duration::from_secs(1)).await;
     assert!(!first.is_lost(), "the lease is renewed");
     own.freeze();
     let second = soon(client.campaign("e", "second", LONG)).await.unwrap();

@@ -17,6 +17,18 @@ async fn grant(client: &Client, ttl: i64) -> i64 {
     LeaseClient::new(client.connection()).lease_grant(pb::LeaseGrantRequest { id: 0, ttl }).await.unwrap().get_ref().id
 }
 
+/// Returns the lease and the revision. On a busy machine a lease can expire before the put, which then changes nothing.
+async fn put_expiring(client: &Client, key: &'static str) -> (i64, i64) {
+    for _ in 0..10 {
+        let lease = grant(client, 3).await;
+        match client.put_with(pb::PutRequest { key: key.into(), lease, ..Default::default() }).await {
+            Ok(written) => return (lease, written.header.unwrap().revision),
+            Err(error) => assert_eq!(error.reason(), Reason::LeaseNotFound, "{error}"),
+        }
+    }
+    panic!("every lease expired before its put");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_prefix_returns_despite_leases_retries_policies_and_compaction() {
     let (mut cluster, rig) = (Testbed::start(3, &[]), ArchiveRig::new());
@@ -37,8 +49,7 @@ async fn a_deleted_prefix_returns_despite_leases_retries_policies_and_compaction
         })
     };
     put(&all(Duration::from_secs(10)), "orders/replicated").await;
-    let lease = grant(&client, 3).await;
-    let leased = client.put_with(pb::PutRequest { key: "leased".into(), lease, ..Default::default() }).await.unwrap();
+    let (lease, leased_at) = put_expiring(&client, "leased").await;
     cluster.members[2].kill();
     put(&client, "kept").await;
     assert_eq!(all(Duration::from_millis(200)).put("dropped", "").await.unwrap_err().reason(), Reason::RolledBack);
@@ -56,7 +67,7 @@ async fn a_deleted_prefix_returns_despite_leases_retries_policies_and_compaction
     archiver.terminate();
 
     assert_eq!(rig.fetch_keys(""), all_keys(&client).await);
-    assert_eq!(rig.fetch_keys(&format!("--to-revision {}", leased.header.unwrap().revision))[0].lease, lease);
+    assert_eq!(rig.fetch_keys(&format!("--to-revision {leased_at}"))[0].lease, lease);
     let restored = rig.restore(&format!("--to-revision {}", revision - 1));
     let restored = connect(&restored).await;
     assert_eq!((before.len(), all_keys(&restored).await), (3, before));
