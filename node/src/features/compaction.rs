@@ -65,6 +65,23 @@ impl Compactor {
     }
 }
 
+/// Slows the leader's compaction steps while the revision is rising.
+struct CompactionPace {
+    revision: i64,
+    written: Instant,
+}
+
+impl CompactionPace {
+    /// The number of steps to propose now, and the pause after them.
+    fn round(&mut self, now: Instant, revision: i64) -> (usize, Option<Duration>) {
+        if revision != self.revision {
+            (self.revision, self.written) = (revision, now);
+        }
+        let is_busy = now.saturating_duration_since(self.written) < BUSY_AFTER_WRITE;
+        if is_busy { (STEPS_WHILE_BUSY, Some(PAUSE_WHILE_BUSY)) } else { (STEPS_AT_ONCE, None) }
+    }
+}
+
 fn leads(handle: &Handle) -> bool {
     let raft = &handle.status().raft;
     raft.role == RoleName::Leader && raft.noop_index.is_some_and(|at| handle.overview().applied_index() >= at)
@@ -92,21 +109,17 @@ pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
 pub(crate) async fn finish(handle: Handle) {
     loop {
         handle.shared.compacting.notified().await;
-        let (mut revision, mut written) = (handle.overview().revision(), Instant::now());
+        let mut pace = CompactionPace { revision: handle.overview().revision(), written: Instant::now() };
         while handle.view().compaction_pending() {
             let overview = handle.overview();
-            if overview.revision() != revision {
-                (revision, written) = (overview.revision(), Instant::now());
-            }
-            let is_busy = written.elapsed() < BUSY_AFTER_WRITE;
+            let (steps, pause) = pace.round(Instant::now(), overview.revision());
             let again = Command::Compact { revision: overview.compact_revision() };
-            let steps = if is_busy { STEPS_WHILE_BUSY } else { STEPS_AT_ONCE };
             let are_done =
                 leads(&handle) && join_all((0..steps).map(|_| handle.propose(&again))).await.iter().all(Result::is_ok);
             if !are_done {
                 sleep(LEAD_POLL).await;
-            } else if is_busy {
-                sleep(PAUSE_WHILE_BUSY).await;
+            } else if let Some(pause) = pause {
+                sleep(pause).await;
             }
         }
     }
@@ -127,6 +140,19 @@ mod tests {
             assert_eq!(upto, (tick >= LOOKS).then(|| i64::from(tick - LOOKS) + 1), "tick {tick}");
         }
         assert!(compactor.seen.len() <= LOOKS as usize + 2);
+    }
+
+    #[test]
+    fn the_leader_pauses_only_shortly_after_a_write() {
+        let (paced, unpaced) = ((STEPS_WHILE_BUSY, Some(PAUSE_WHILE_BUSY)), (STEPS_AT_ONCE, None));
+        let begin = Instant::now();
+        let after = |halves: u32| begin + BUSY_AFTER_WRITE / 2 * halves;
+        let mut pace = CompactionPace { revision: 7, written: begin };
+        assert_eq!(pace.round(after(1), 7), paced);
+        assert_eq!(pace.round(after(2), 7), unpaced);
+        assert_eq!(pace.round(after(10), 8), paced);
+        assert_eq!(pace.round(after(11), 8), paced, "a round between two writes");
+        assert_eq!(pace.round(after(12), 8), unpaced);
     }
 
     #[test]
