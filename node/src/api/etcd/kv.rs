@@ -32,6 +32,21 @@ const BRIEF_VERSIONS_MAX: usize = 1_024;
 /// The placeholder for a [`StreamedResponse`].
 type Chunks = futures::stream::Empty<Result<RangeStreamResponse, Status>>;
 
+/// The highest applied index seen, and when it was first seen.
+struct ApplyProgress {
+    index: u64,
+    since: Instant,
+}
+
+impl ApplyProgress {
+    fn stalled_for(&mut self, now: Instant, index: u64) -> Duration {
+        if index > self.index {
+            (self.index, self.since) = (index, now);
+        }
+        now.saturating_duration_since(self.since)
+    }
+}
+
 impl Api {
     pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
         if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
@@ -39,15 +54,13 @@ impl Api {
 
     /// A large compaction takes long, so this times out only if it makes no progress. Every entry advances it.
     async fn await_forgotten(&self) -> Result<(), Status> {
-        let (mut index, mut progressed) = (0, Instant::now());
+        let mut progress = ApplyProgress { index: 0, since: Instant::now() };
         loop {
             let view = self.handle().view();
             if !view.compaction_pending() {
                 return Ok(());
             }
-            if view.applied_index() > index {
-                (index, progressed) = (view.applied_index(), Instant::now());
-            } else if progressed.elapsed() >= self.handle().request_timeout() {
+            if progress.stalled_for(Instant::now(), view.applied_index()) >= self.handle().request_timeout() {
                 return Err(status::of_call(CallError::Timeout));
             }
             drop(view);
@@ -271,6 +284,15 @@ mod tests {
         assert!(all.len() > 3);
         assert!(all[..all.len() - 1].iter().all(|c| c.count == 0 && !c.more));
         assert_eq!(all.last().map(|c| (c.count, c.more)), Some((77, true)));
+    }
+
+    #[test]
+    fn each_applied_entry_restarts_the_timeout_of_a_physical_compaction() {
+        let begin = Instant::now();
+        let mut progress = ApplyProgress { index: 0, since: begin };
+        let stalls = [(0, 5), (4, 5), (6, 6), (60, 7), (61, 7), (70, 7)]
+            .map(|(seconds, index)| progress.stalled_for(begin + Duration::from_secs(seconds), index).as_secs());
+        assert_eq!(stalls, [0, 4, 0, 0, 1, 10]);
     }
 
     #[test]
