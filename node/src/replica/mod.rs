@@ -10,5 +10,7 @@ pub(crate) mod log_thread;
 pub(crate) mod repair;
 mod shared;
 pub(crate) mod status;
+#[cfg(test)]
+mod tests;
 mod transaction_news;
 pub(crate) mod waiters;

@@ -1,0 +1,66 @@
+//! When the apply thread asks for a checkpoint.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::time::Duration;
+
+use quorate_member::encode_proposal;
+use quorate_raft::types::{Entry, MemberId, MemberInfo, Membership, Payload, Recovered, SnapshotMeta, Time, Token};
+use quorate_raft::{Node, Settings};
+use quorate_state::{Command, Machine, Put, StateWriter};
+
+use super::apply::Applier;
+use super::shared::Shared;
+use crate::mailbox::channels::ApplyInput;
+use crate::mailbox::inbox;
+use crate::storage::checkpoints::Checkpoint;
+
+const OWN: MemberId = MemberId(1);
+const LEADER: MemberId = MemberId(2);
+/// Only ends a test that would otherwise hang.
+const HANGS_AFTER: Duration = Duration::from_secs(120);
+
+/// An applier, and entries with half the bytes that make a checkpoint due on a busy member.
+fn applier_and_burst(dir: &Path) -> (Applier, Vec<Entry>, Receiver<Checkpoint>) {
+    let members = [OWN, LEADER].map(|id| (id, MemberInfo::default())).into();
+    let config = Membership { voters: [OWN, LEADER].into(), members, ..Membership::default() };
+    let meta = SnapshotMeta { config, ..SnapshotMeta::default() };
+    let recovered = Recovered { snapshot: meta.clone(), ..Recovered::default() };
+    let shared = Arc::new(Shared::of(&Node::restart(Settings::lan(OWN), recovered, Time(0), 1), dir));
+
+    let put = Command::Put(Put { key: "key".into(), value: vec![0_u8; 64 << 10].into(), ..Put::default() });
+    let data = encode_proposal(LEADER, Token(1), &put);
+    let last = shared.memory.bounds().checkpoint_bytes() / 2 / data.len() as u64;
+    let burst = (1..=last).map(|index| Entry { term: 1, index, payload: Payload::Data(data.clone()) }).collect();
+
+    let (sender, checkpoints) = mpsc::channel();
+    (Applier::new(&meta, inbox::channel().0, shared, sender, 1_000_000, dir.to_owned()), burst, checkpoints)
+}
+
+#[test]
+fn a_burst_alone_causes_no_checkpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let (applier, burst, checkpoints) = applier_and_burst(dir.path());
+    let (sender, inputs) = mpsc::channel();
+    assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
+    drop(sender);
+    applier.run(StateWriter::new(Machine::new()), &inputs);
+    assert!(checkpoints.try_recv().is_err());
+}
+
+#[test]
+fn a_burst_is_checkpointed_once_the_member_is_idle() {
+    let dir = tempfile::tempdir().unwrap();
+    let (applier, burst, checkpoints) = applier_and_burst(dir.path());
+    let count = burst.len();
+    let (sender, inputs) = mpsc::channel();
+    assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
+    let thread = std::thread::spawn(move || applier.run(StateWriter::new(Machine::new()), &inputs));
+
+    let Checkpoint { meta, view, since, changes } = checkpoints.recv_timeout(HANGS_AFTER).unwrap();
+    assert_eq!((meta.index, meta.term, view.applied_index()), (count as u64, 1, count as u64));
+    assert_eq!((since, changes.len()), (Some(0), count));
+    drop(sender);
+    thread.join().unwrap();
+}
