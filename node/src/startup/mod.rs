@@ -56,6 +56,8 @@ use crate::{api, random, transport};
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
 /// What a member does after it was told to stop is done after an election timeout and this. Later it hangs.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
+/// Bounds the log tail in memory. A member with a raised `--snapshot-catchup-entries` gets the core's larger bound.
+const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
 
 pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let options = api::Options::from_args(&args)?;
@@ -244,8 +246,7 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
         ..Settings::lan(id)
     };
     if args.snapshot_catchup_entries <= CATCHUP_ENTRIES_DEFAULT {
-        // The tail is in memory. Only a member that was asked to keep more entries gets the core's whole allowance.
-        cfg.keep_bytes /= 2;
+        cfg.keep_bytes = CATCHUP_BYTES_DEFAULT;
     }
     cfg.live_lag_max = cfg.live_lag_max.max(args.snapshot_catchup_entries);
     #[cfg(feature = "mutants")]
