@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quorate_member::decode_proposal;
 use quorate_raft::types::{Entry, Index, Payload};
 use quorate_state::auth::AuthStore;
-use quorate_state::{AuthCommand, Caller, Command, Overview};
+use quorate_state::{AuthCommand, Caller, Command, Overview, RestoreCommand};
 use tonic::Status;
 
 use crate::config::auth::{AuthArgs, AuthSettings, TokenType};
@@ -54,15 +54,8 @@ pub struct Authenticator {
     ttl_ms: u64,
     cache: TokenCache,
     flag_error: Option<String>,
-    last_logged_change: AtomicU64,
-}
-
-fn changes_users(entry: &Entry) -> bool {
-    let Payload::Data(data) = &entry.payload else { return false };
-    decode_proposal(data.clone()).is_some_and(|proposal| match proposal.command.without_caller() {
-        Command::Auth(change) => !matches!(change, AuthCommand::AddTokenKey { .. }),
-        _ => false,
-    })
+    last_logged_users: AtomicU64,
+    last_logged_restore: AtomicU64,
 }
 
 impl fmt::Debug for Authenticator {
@@ -93,14 +86,22 @@ impl Authenticator {
         };
         let cache = TokenCache::new(if matches!(scheme, TokenScheme::Simple(_)) { ttl_ms } else { 0 });
         let passwords = PasswordPool::start(settings.bcrypt_cost)?;
-        Ok(Authenticator { passwords, scheme, ttl_ms, cache, flag_error: None, last_logged_change: AtomicU64::new(0) })
+        Ok(Authenticator {
+            passwords,
+            scheme,
+            ttl_ms,
+            cache,
+            flag_error: None,
+            last_logged_users: AtomicU64::new(0),
+            last_logged_restore: AtomicU64::new(0),
+        })
     }
 
     /// Call at startup, after [`Authenticator::scan_log`]. Invalid flags stop a member that has users, so that a rolling update
     /// does not spread them.
     pub(crate) fn check_flags(&self, store: &AuthStore) -> Result<()> {
         let Some(error) = &self.flag_error else { return Ok(()) };
-        ensure!(!store.is_in_use() && self.last_logged_change() == 0, "{error}");
+        ensure!(!store.is_in_use() && self.last_logged_users.load(Ordering::Relaxed) == 0, "{error}");
         tracing::warn!("this member refuses logins and changes of users until its flags are corrected: {error}");
         Ok(())
     }
@@ -113,13 +114,23 @@ impl Authenticator {
 
     /// Call at startup. The entries after the checkpoint are not applied again until the member has a leader.
     pub(crate) fn scan_log(&self, entries: &[Entry], checkpoint: Index) {
-        let last = entries.iter().rfind(|entry| entry.index > checkpoint && changes_users(entry));
-        self.last_logged_change.store(last.map_or(0, |entry| entry.index), Ordering::Relaxed);
+        for entry in entries.iter().filter(|entry| entry.index > checkpoint) {
+            let Payload::Data(data) = &entry.payload else { continue };
+            let Some(proposal) = decode_proposal(data.clone()) else { continue };
+            let last = match proposal.command.without_caller() {
+                Command::Auth(AuthCommand::AddTokenKey { .. }) => continue,
+                Command::Auth(_) => &self.last_logged_users,
+                Command::Restore(RestoreCommand::Install { .. }) => &self.last_logged_restore,
+                _ => continue,
+            };
+            last.store(entry.index, Ordering::Relaxed);
+        }
     }
 
-    /// The index of the last change of users or roles that [`Authenticator::scan_log`] found, or 0.
+    /// The index of the last change of users or roles that [`Authenticator::scan_log`] found, or 0. A restore counts, because it
+    /// can add users, enable authentication and invalidate tokens.
     pub(crate) fn last_logged_change(&self) -> Index {
-        self.last_logged_change.load(Ordering::Relaxed)
+        self.last_logged_users.load(Ordering::Relaxed).max(self.last_logged_restore.load(Ordering::Relaxed))
     }
 
     /// The public key that must be added to the store before this member can issue tokens.
@@ -150,5 +161,50 @@ impl Authenticator {
             return Err(TokenRefusal::Ahead);
         }
         Ok(Caller::Token { user, revision })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_member::encode_proposal;
+    use quorate_raft::types::{MemberId, Token};
+    use quorate_state::RestorePlan;
+
+    use super::*;
+
+    /// A member with invalid flags whose log has `commands` from index 1.
+    fn restarted(commands: &[Command], checkpoint: Index) -> Authenticator {
+        let entry = |(command, index): (&Command, Index)| Entry {
+            term: 1,
+            index,
+            payload: Payload::Data(encode_proposal(MemberId(1), Token(index), command)),
+        };
+        let entries: Vec<Entry> = commands.iter().zip(1..).map(entry).collect();
+        let mut authenticator = Authenticator::new(&AuthSettings::default()).unwrap();
+        authenticator.flag_error = Some("invalid".to_owned());
+        authenticator.scan_log(&entries, checkpoint);
+        authenticator
+    }
+
+    fn install() -> Command {
+        Command::Restore(RestoreCommand::Install { upload: 1, parts: 1, keys: 0, plan: RestorePlan::default() })
+    }
+
+    #[test]
+    fn a_restore_after_the_checkpoint_outdates_the_users() {
+        let log = [
+            Command::Auth(AuthCommand::Enable),
+            install().on_behalf_of(Caller::System),
+            Command::Restore(RestoreCommand::Identify { dataset_id: 1 }),
+        ];
+        assert_eq!([0, 1, 2].map(|checkpoint| restarted(&log, checkpoint).last_logged_change()), [2, 2, 0]);
+        assert_eq!(restarted(&[install(), Command::Auth(AuthCommand::Enable)], 0).last_logged_change(), 2);
+    }
+
+    #[test]
+    fn invalid_flags_stop_a_member_with_logged_users_but_not_one_with_a_logged_restore() {
+        let store = AuthStore::default();
+        assert!(restarted(&[install()], 0).check_flags(&store).is_ok());
+        assert!(restarted(&[Command::Auth(AuthCommand::Enable), install()], 0).check_flags(&store).is_err());
     }
 }
