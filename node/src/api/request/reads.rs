@@ -79,6 +79,7 @@ impl Api {
         // A transaction that was prepared meanwhile cannot have been reported as committed before this read began.
         let view = self.handle().view();
         self.authorize(&view, &check).await?;
+        self.seen_by(metadata)?;
         Ok(view)
     }
 
