@@ -96,7 +96,7 @@ impl ElectArgs {
 impl HoldArgs {
     async fn run(&self, invocation: &Invocation, name: &str, value: &str) -> Result<ExitCode> {
         let client = invocation.client().await?;
-        let mut signals = StopSignals::listen()?;
+        let mut signals = ForwardedSignals::listen()?;
         let acquired = tokio::select! {
             held = client.campaign(name, value, self.ttl) => Ok(held?),
             () = sleep(self.wait.unwrap_or(Duration::MAX)) => Err("timed out"),
@@ -124,7 +124,7 @@ impl HoldArgs {
     }
 }
 
-async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut StopSignals) -> Result<ExitCode> {
+async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut ForwardedSignals) -> Result<ExitCode> {
     let json =
         json!({"fence": lock.fence(), "key": base64(lock.key()), "token": lock.token(), "lease": hex(lock.lease_id())});
     invocation.print([lock.fence()], json)?;
@@ -134,7 +134,7 @@ async fn hold(invocation: &Invocation, lock: &Lock, signals: &mut StopSignals) -
     }
 }
 
-async fn supervise(mut command: Command, lock: &Lock, signals: &mut StopSignals) -> Result<ExitCode> {
+async fn supervise(mut command: Command, lock: &Lock, signals: &mut ForwardedSignals) -> Result<ExitCode> {
     command.env("QUORATE_FENCE", lock.fence()).env("ETCD_LOCK_REV", lock.token().to_string());
     command.env("ETCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
     // A process group lets signals reach a script's children, but would cut the command off from a terminal.
@@ -171,22 +171,22 @@ async fn supervise(mut command: Command, lock: &Lock, signals: &mut StopSignals)
     Ok(EXIT_UNKNOWN.into())
 }
 
-struct StopSignals {
+struct ForwardedSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
     /// `None` under `nohup`, so that the command inherits the ignored signal.
     hangup: Option<unix::Signal>,
 }
 
-impl StopSignals {
-    fn listen() -> Result<StopSignals> {
+impl ForwardedSignals {
+    fn listen() -> Result<ForwardedSignals> {
         let hangup = if hangup_is_ignored() == Some(false) { Some(unix::signal(SignalKind::hangup())?) } else { None };
         let (interrupt, terminate) = (unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?);
-        Ok(StopSignals { interrupt, terminate, hangup })
+        Ok(ForwardedSignals { interrupt, terminate, hangup })
     }
 
     async fn next(&mut self) -> Signal {
-        let StopSignals { interrupt, terminate, hangup } = self;
+        let ForwardedSignals { interrupt, terminate, hangup } = self;
         let hung_up = async {
             match hangup {
                 Some(hangup) => hangup.recv().await,
