@@ -106,8 +106,7 @@ class Market:
 
 @pytest.mark.parametrize("source", ["rust/src/main.rs", "go/main.go", "inventory.py"])
 def test_the_application_has_at_most_30_lines(source):
-    lines = [line.strip() for line in (APPS / source).read_text().splitlines()]
-    assert len([line for line in lines if line and not line.startswith(("//", "# "))]) <= 30
+    assert len((APPS / source).read_text().splitlines()) <= 30
 
 
 def test_no_item_is_oversold_or_sold_twice(cluster, tmp_path, cleanup):
