@@ -1,7 +1,6 @@
 //! `kubectl quorate backup` and `restore`: by the same calls as every client, through a port-forward.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use quorate_backup::{BackupFile, RestoreOptions, file_name};
@@ -10,9 +9,6 @@ use time::OffsetDateTime;
 
 use crate::connect::Connection;
 use crate::transactions::reach;
-
-/// Until a member begins to answer. What both do counts the time of each part itself.
-const BEGINS_WITHIN: Duration = Duration::from_secs(60);
 
 /// # Errors
 /// No member can be reached or gives what is asked for, or the file cannot be written.
@@ -24,7 +20,7 @@ pub async fn save(
 ) -> Result<()> {
     let named = || PathBuf::from(file_name(cluster, OffsetDateTime::now_utc()));
     let path = file.map_or_else(named, Path::to_owned);
-    let channel = reach(connection, cluster, member, BEGINS_WITHIN).await?;
+    let channel = reach(connection, cluster, member).await?;
     let contents = quorate_backup::save(channel, &path, consistency).await?;
     warn(&contents.warnings);
     Ok(print(&format!("{}: {contents}\n", path.display()))?)
@@ -39,7 +35,7 @@ pub async fn restore(
     options: RestoreOptions,
 ) -> Result<()> {
     let backup = BackupFile::open(file, skip_hash_check).with_context(|| file.display().to_string())?;
-    let channel = reach(connection, cluster, None, BEGINS_WITHIN).await?;
+    let channel = reach(connection, cluster, None).await?;
     let tell = |written, all| note(&format!("{written} of {all} keys are sent"));
     let restored = quorate_backup::restore(channel, &backup, options, tell).await?;
     warn(&restored.warnings);

@@ -9,12 +9,13 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use quorate_api::{ConsistentCluster, names};
+use quorate_client::{ClientConfig, Connection as MemberConnection, Pem};
 use quorate_process::{note, print};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::resolve_request::Decision;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
 use serde_json::{Value, json};
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::{Response, Status};
 
 use crate::args::{ResolveDecision, TransactionsCommand};
 use crate::connect::Connection;
@@ -25,7 +26,10 @@ use crate::screen::{ago, table};
 
 /// A member may wait for a leader first.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Includes opening the port-forward.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+/// A ping can queue behind a backup in a slow port-forward.
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Of the keys that a transaction in doubt locks, so many are named.
 const KEYS_SHOWN: usize = 3;
 
@@ -37,7 +41,7 @@ pub async fn run(connection: &Connection, command: &TransactionsCommand) -> Resu
         TransactionsCommand::Get { id, cluster } => {
             let name = coordinator(connection, id, cluster.as_deref()).await?;
             let mut client = client(connection, &name).await?;
-            let found = client.get(pb::GetTransactionRequest { id: id.clone() }).await.map_err(refused)?.into_inner();
+            let found = response(client.get(pb::GetTransactionRequest { id: id.clone() })).await?;
             Ok(print(&shown(&found))?)
         }
         TransactionsCommand::Resolve { id, cluster, decision, coordinator_is_gone, gone, dry_run } => {
@@ -69,7 +73,8 @@ async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_jso
         let name = found.metadata.name.unwrap_or_default();
         let asked = async {
             let request = pb::ListTransactionsRequest { over, limit: 0 };
-            Ok(client(connection, &name).await?.list(request).await.map_err(refused)?.into_inner())
+            let mut client = client(connection, &name).await?;
+            response(client.list(request)).await
         };
         match asked.await {
             Ok(answer) => listed.push((name, answer)),
@@ -110,12 +115,12 @@ async fn resolve(
 ) -> Result<()> {
     let name = cluster.metadata.name.as_deref().unwrap_or_default();
     let mut client = client(connection, name).await?;
-    let in_doubt = client.list(pb::ListTransactionsRequest::default()).await.map_err(refused)?.into_inner().in_doubt;
+    let in_doubt = response(client.list(pb::ListTransactionsRequest::default())).await?.in_doubt;
     note(&intended(cluster, &request.id, in_doubt.iter().find(|one| one.id == request.id), decision));
     if dry_run {
         return Ok(());
     }
-    let ended = client.resolve(request).await.map_err(refused)?.into_inner();
+    let ended = response(client.resolve(request)).await?;
     Ok(print(&shown(&ended))?)
 }
 
@@ -146,25 +151,25 @@ fn intended(
     }
 }
 
-/// In the words of the member that refused.
-fn refused(status: tonic::Status) -> anyhow::Error {
-    anyhow::anyhow!("{}", status.message())
+/// Waits for one attempt of a call. A refusal is reported with the member's message.
+async fn response<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => bail!("{}", status.message()),
+        Err(_) => bail!("Timeout expired"),
+    }
 }
 
-async fn client(connection: &Connection, cluster: &str) -> Result<TransactionsClient<Channel>> {
-    Ok(TransactionsClient::new(reach(connection, cluster, None, CALL_TIMEOUT).await?))
+async fn client(connection: &Connection, cluster: &str) -> Result<TransactionsClient<MemberConnection>> {
+    Ok(TransactionsClient::new(reach(connection, cluster, None).await?))
 }
 
 /// Reaches a member of the cluster through a port-forward, any of them unless one is named; whoever it is, it asks its leader.
+/// The caller limits the duration of its calls.
 ///
 /// # Errors
 /// No member has a pod that can be reached, or the clients' certificate cannot be read.
-pub async fn reach(
-    connection: &Connection,
-    cluster: &str,
-    named: Option<&str>,
-    call_timeout: Duration,
-) -> Result<Channel> {
+pub async fn reach(connection: &Connection, cluster: &str, named: Option<&str>) -> Result<MemberConnection> {
     let (found, members) = running_members(connection, cluster).await?;
     let port = MemberPort::privileged(&found);
     let member = members.iter().find(|member| named.is_none_or(|named| *member == named));
@@ -176,13 +181,19 @@ pub async fn reach(
     let failed = ForwardFailure::default();
     let local = forward(pods, names::pod(member), port.number, failed.clone()).await?;
     let scheme = if port.uses_tls { "https" } else { "http" };
-    let mut endpoint =
-        Endpoint::from_shared(format!("{scheme}://{local}"))?.timeout(call_timeout).connect_timeout(CONNECT_TIMEOUT);
+    let mut config = ClientConfig {
+        dial_timeout: CONNECT_TIMEOUT,
+        keepalive_timeout: PING_TIMEOUT,
+        ..ClientConfig::new([format!("{scheme}://{local}")])
+    };
     if port.uses_tls {
-        endpoint = endpoint.tls_config(credentials(&port.certificate(connection).await?)?)?;
+        let secret = port.certificate(connection).await?;
+        config.cert = Some(pem(&secret, "tls.crt")?);
+        config.key = Some(pem(&secret, "tls.key")?);
+        config.ca = Some(pem(&secret, "ca.crt")?);
     }
-    match endpoint.connect().await {
-        Ok(channel) => Ok(channel),
+    match Box::pin(MemberConnection::open(config)).await {
+        Ok(opened) => Ok(opened),
         Err(error) => match failed.take() {
             Some(reason) => bail!("{reason}"),
             None => Err(anyhow::Error::new(error).context(format!("{member} cannot be reached"))),
@@ -190,11 +201,9 @@ pub async fn reach(
     }
 }
 
-fn credentials(secret: &BTreeMap<String, ByteString>) -> Result<ClientTlsConfig> {
-    let entry =
-        |name: &str| secret.get(name).map(|bytes| &bytes.0).with_context(|| format!("the Secret has no {name}"));
-    let own = Identity::from_pem(entry("tls.crt")?, entry("tls.key")?);
-    Ok(ClientTlsConfig::new().ca_certificate(Certificate::from_pem(entry("ca.crt")?)).identity(own))
+fn pem(secret: &BTreeMap<String, ByteString>, name: &str) -> Result<Pem> {
+    let bytes = secret.get(name).with_context(|| format!("the Secret has no {name}"))?;
+    Ok(Pem::Bytes(bytes.0.clone()))
 }
 
 fn age(ms: u64) -> String {
