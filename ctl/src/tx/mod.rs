@@ -1,5 +1,6 @@
 //! `tx`: transactions across clusters.
 
+mod follow;
 mod print;
 pub(crate) mod program;
 
@@ -102,7 +103,7 @@ impl TxCommand {
                 client.await?.call_read(|via| async { stub(via).get(request.clone()).await }).await?
             }
             TxCommand::Watch { id } => {
-                return watch(client.await?.connection(), id.unwrap_or_default(), format).await.map(drop);
+                return follow::run(client.await?, id.unwrap_or_default(), format).await;
             }
             TxCommand::Resolve { id, decision, coordinator_is_gone, gone } => {
                 let decision = match decision {
@@ -118,7 +119,7 @@ impl TxCommand {
     }
 }
 
-/// Returns the outcome of the last transaction that it printed.
+/// Watches without resuming, for `quorate-tx`. Returns the outcome of the last transaction that it printed.
 async fn watch(connection: Connection, id: String, format: OutputFormat) -> Result<Option<Outcome>> {
     let mut states =
         stub(connection).watch(pb::WatchTransactionsRequest { id }).await.map_err(Error::from)?.into_inner();

@@ -3,6 +3,7 @@
 mod commands;
 mod locks;
 mod reference;
+mod tx_watch;
 
 use std::path::Path;
 use std::process::Command;

@@ -1,0 +1,61 @@
+//! `tx watch`, which resumes on another member.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use quorate_client::{Client, Error};
+use quorate_proto::quorate::v1 as pb;
+use tonic::{Code, Status, Streaming};
+
+use super::{print, stub};
+use crate::OutputFormat;
+
+const RESUME_DELAY: Duration = Duration::from_millis(200);
+
+/// Prints states until the transaction `id` finishes. An empty `id` means all transactions, and never finishes.
+pub(super) async fn run(client: &Client, id: String, format: OutputFormat) -> Result<()> {
+    let request = pb::WatchTransactionsRequest { id };
+    let mut states = open(client, &request).await?;
+    loop {
+        match states.message().await {
+            Ok(Some(transaction)) => {
+                print::transaction(&transaction, format)?;
+                if !request.id.is_empty() && is_finished(&transaction) {
+                    return Ok(());
+                }
+            }
+            Err(status) if !is_interruption(&status) => return Err(Error::from(status).into()),
+            // A member that stops may also end the stream without an error.
+            Ok(None) | Err(_) => {
+                quorate_process::note("quoratectl: the watch was interrupted; changes until it resumes are not shown");
+                client.connection().fail_over();
+                states = reopen(client, &request).await?;
+            }
+        }
+    }
+}
+
+fn is_finished(transaction: &pb::Transaction) -> bool {
+    matches!(transaction.state(), pb::TransactionState::Committed | pb::TransactionState::Aborted)
+}
+
+fn is_interruption(status: &Status) -> bool {
+    // tonic reports a stream that ends inside a message as an internal error.
+    status.code() == Code::Internal || Error::from(status.clone()).is_transient()
+}
+
+/// The stream begins with the current states.
+async fn open(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<Streaming<pb::Transaction>, Error> {
+    client.call_read(|via| async { stub(via).watch(request.clone()).await }).await
+}
+
+/// Like a key watch, it waits for the cluster for as long as necessary.
+async fn reopen(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<Streaming<pb::Transaction>, Error> {
+    loop {
+        tokio::time::sleep(RESUME_DELAY).await;
+        match open(client, request).await {
+            Err(error) if error.is_transient() => {}
+            result => return result,
+        }
+    }
+}
