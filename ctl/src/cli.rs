@@ -9,7 +9,7 @@ use quorate_client::Outcome;
 use serde_json::json;
 
 use crate::invocation::Invocation;
-use crate::output::OutputFailed;
+use crate::output::{FormatParser, OutputFailed};
 use crate::{ConnectionArgs, OutputFormat, backup, cluster, history, kv, lease, lock, register, settings, tx, watch};
 
 pub(crate) const EXIT_UNKNOWN: u8 = 3;
@@ -35,7 +35,8 @@ pub struct Quoratectl {
         global = true,
         env = "ETCDCTL_WRITE_OUT",
         value_name = "FORMAT",
-        default_value = "simple"
+        default_value = "simple",
+        value_parser = FormatParser
     )]
     write_out: OutputFormat,
     #[command(flatten)]

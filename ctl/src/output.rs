@@ -1,11 +1,14 @@
 //! Writes results as text or JSON.
 
+use std::ffi::OsStr;
 use std::fmt::{self, Display, LowerHex};
 use std::io::{self, Write};
 
 use anyhow::Result;
 use base64::Engine;
-use clap::ValueEnum;
+use clap::builder::{EnumValueParser, PossibleValue, TypedValueParser};
+use clap::parser::ValueSource;
+use clap::{Arg, Command, ValueEnum};
 use quorate_client::KeyValue;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use serde_json::{Value, json};
@@ -40,6 +43,35 @@ impl OutputFormat {
             }
         }
         out.flush()
+    }
+}
+
+/// Parses `--write-out`. Its variable is shared with etcdctl, so there the formats that only etcdctl has mean `simple`.
+#[derive(Clone, Debug)]
+pub(crate) struct FormatParser;
+
+impl TypedValueParser for FormatParser {
+    type Value = OutputFormat;
+
+    fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<OutputFormat, clap::Error> {
+        EnumValueParser::<OutputFormat>::new().parse_ref(command, arg, value)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<OutputFormat, clap::Error> {
+        match (source, value.to_str()) {
+            (ValueSource::EnvVariable, Some("" | "table" | "fields" | "protobuf")) => Ok(OutputFormat::Simple),
+            _ => self.parse_ref(command, arg, value),
+        }
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(OutputFormat::value_variants().iter().filter_map(ValueEnum::to_possible_value)))
     }
 }
 
@@ -78,4 +110,23 @@ pub(crate) fn kv_json(kv: &KeyValue) -> Value {
 
 pub(crate) fn kvs_json(kvs: &[KeyValue]) -> Value {
     kvs.iter().map(kv_json).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(value: &str, source: ValueSource) -> Option<OutputFormat> {
+        FormatParser.parse_ref_(&Command::new("quoratectl"), None, OsStr::new(value), source).ok()
+    }
+
+    #[test]
+    fn formats_of_etcdctl_are_ignored_only_in_the_environment() {
+        for value in ["", "table", "fields", "protobuf"] {
+            assert_eq!(parse(value, ValueSource::EnvVariable), Some(OutputFormat::Simple), "{value:?}");
+            assert_eq!(parse(value, ValueSource::CommandLine), None, "{value:?}");
+        }
+        assert_eq!(parse("json", ValueSource::EnvVariable), Some(OutputFormat::Json));
+        assert_eq!(parse("jsno", ValueSource::EnvVariable), None);
+    }
 }
