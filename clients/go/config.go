@@ -56,12 +56,14 @@ func (c *Config) readSecret() (secret, error) {
 		if explicit == "" && c.SecretDir == "" {
 			return ""
 		}
-		data, err := os.ReadFile(cmp.Or(explicit, filepath.Join(c.SecretDir, name)))
+		path := cmp.Or(explicit, filepath.Join(c.SecretDir, name))
+		data, err := os.ReadFile(path)
 		text := strings.TrimRight(strings.ReplaceAll(string(data), "\ufeff", ""), "\r\n")
 		if strings.Contains(text, "\x00") {
 			err = fmt.Errorf("%s is not text: save it as UTF-8", cmp.Or(explicit, name))
-		} else if err == nil && explicit != "" && text == "" {
-			err = fmt.Errorf("%s is empty", explicit)
+		} else if err == nil && (explicit != "" || name == "ca.crt") && strings.TrimSpace(text) == "" {
+			// Ignoring an empty ca.crt would select plain text or the system's trust store.
+			err = fmt.Errorf("%s is empty", path)
 		}
 		if explicit != "" || !errors.Is(err, fs.ErrNotExist) {
 			failure = cmp.Or(failure, err)

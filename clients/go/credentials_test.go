@@ -56,6 +56,16 @@ func TestBadConfigurationsAreNamed(t *testing.T) {
 	}
 }
 
+func TestAnEmptyCAInASecretIsAnError(t *testing.T) {
+	secret := t.TempDir()
+	for _, text := range []string{"", "\ufeff \r\n"} {
+		check(os.WriteFile(secret+"/ca.crt", []byte(text), 0o600))
+		_, err := Connect(t.Context(), Config{SecretDir: secret})
+		fails(t, err, ErrConfiguration, NotApplied)
+		equal(t, strings.Contains(err.Error(), secret+"/ca.crt is empty"), true)
+	}
+}
+
 func TestServerNameImpliesTLS(t *testing.T) {
 	plain := strings.TrimPrefix(startMember(t).url, "http://")
 	fails(t, errorOf(Connect(t.Context(), Config{Endpoints: []string{plain}, ServerName: "orders"})), ErrUnavailable, NotApplied)

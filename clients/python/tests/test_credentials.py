@@ -40,6 +40,13 @@ def test_malformed_endpoints(endpoint):
         Client(endpoint)
 
 
+@pytest.mark.parametrize("text", ["", "\ufeff \r\n"])
+def test_an_empty_ca_in_a_secret_is_an_error(tmp_path, text):
+    (tmp_path / "ca.crt").write_bytes(text.encode())
+    with fails(Reason.CONFIGURATION, match=r"/ca\.crt is empty"):
+        Client(secret_dir=tmp_path)
+
+
 def test_unreachable_endpoints(cluster, monkeypatch):
     with socket.socket() as refusing, socket.create_server(("127.0.0.1", 0)) as silent:
         refusing.bind(("127.0.0.1", 0))

@@ -155,7 +155,15 @@ impl ClientConfig {
                 let bytes = std::fs::read(path).map_err(|error| unreadable(what, path, &error))?;
                 (format!("{what} {}", path.display()), Some(decode_text(&bytes)))
             }
-            (None, Some(directory)) => (format!("{what} {}", directory.join(name).display()), self.secret(name)?),
+            (None, Some(directory)) => {
+                let (path, text) = (directory.join(name), self.secret(name)?);
+                let label = format!("{what} {}", path.display());
+                // Ignoring the file would select plain text or the system's trust store.
+                if name == "ca.crt" && text.as_deref().is_none_or(|text| text.trim().is_empty()) && path.exists() {
+                    return Err(Error::configuration(format!("{label} is empty")));
+                }
+                (label, text)
+            }
             (None, None) => return Ok(None),
         };
         Ok(text.map(|text| LoadedPem { label, text: normalize_pem(&text) }))
@@ -243,7 +251,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let utf16: Vec<u8> = "\u{feff}shop\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         std::fs::write(dir.path().join("username"), utf16).unwrap();
-        for (name, text) in [("endpoints", "\u{feff}a:1, HTTPS://[::1]:2/,\r\n"), ("password", " p \n"), ("ca.crt", "")]
+        for (name, text) in
+            [("endpoints", "\u{feff}a:1, HTTPS://[::1]:2/,\r\n"), ("password", " p \n"), ("tls.crt", "")]
         {
             std::fs::write(dir.path().join(name), text).unwrap();
         }
@@ -251,6 +260,18 @@ mod tests {
         assert_eq!(config.urls().unwrap(), ["http://a:1", "https://[::1]:2"]);
         assert_eq!(config.load().unwrap().login, Some(("shop".into(), " p ".into())));
         assert_eq!(ClientConfig { endpoints: vec!["b:3".into()], ..config }.urls().unwrap(), ["http://b:3"]);
+    }
+
+    #[test]
+    fn an_empty_ca_in_a_secret_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ca.crt");
+        let config = ClientConfig { secret_dir: Some(dir.path().to_owned()), ..ClientConfig::new(["a:1"]) };
+        for text in ["", "\u{feff} \r\n"] {
+            std::fs::write(&path, text).unwrap();
+            let message = config.urls().unwrap_err().to_string();
+            assert!(message.contains(&format!("{} is empty", path.display())), "{message}");
+        }
     }
 
     #[test]

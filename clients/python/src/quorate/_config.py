@@ -103,9 +103,11 @@ class Config:
             text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8")
         except UnicodeError:
             raise ValueError(f"{path} is not text: save it as UTF-8, and certificates as PEM") from None
-        if explicit and not text.strip():
+        text = text.replace("\ufeff", "")
+        # Ignoring an empty ca.crt would select plain text or the default trust store.
+        if (explicit or name == "ca.crt") and not text.strip():
             raise ValueError(f"{path} is empty")
-        return text.replace("\ufeff", "").rstrip("\r\n")
+        return text.rstrip("\r\n")
 
 
 def _pem(text: str) -> bytes:
