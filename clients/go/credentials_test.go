@@ -143,3 +143,26 @@ func TestLoginsAndRotation(t *testing.T) {
 	must(admin.UserDelete(ctx, "second"))
 	works("certificate rotated")
 }
+
+func TestRenewalOutlastsARefusedLogin(t *testing.T) {
+	ctx, admin := t.Context(), connect(t, startSecure(t).admin)
+	must(admin.UserAdd(ctx, "root", "old"))
+	must(admin.UserGrantRole(ctx, "root", "root"))
+	must(admin.AuthEnable(ctx))
+	check(os.WriteFile("username", []byte("root"), 0o600))
+	check(os.WriteFile("password", []byte("old"), 0o600))
+	client := connectWith(t, Config{SecretDir: "."})
+	lock := must(client.Lock(ctx, "held", time.Hour))
+
+	must(admin.UserChangePassword(ctx, "root", "new"))
+	client.conn.login.Store(nil)
+	expiry := time.Now().Add(500 * time.Millisecond)
+	if _, failure := client.renew(lock.lease, expiry); failure == nil || time.Now().Before(expiry) {
+		t.Fatalf("got %v, want a failure at the expiry", failure)
+	}
+
+	check(os.WriteFile("password", []byte("new"), 0o600))
+	if _, failure := client.renew(lock.lease, time.Now().Add(time.Minute)); failure != nil {
+		t.Fatal(failure)
+	}
+}

@@ -54,10 +54,11 @@ func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, 
 }
 
 // renew returns when the successful renewal was sent. The lease lasts at least one TTL from then.
+// It retries until expiry unless the lease is gone: even a refused login may succeed once the Secret is updated.
 func (c *Client) renew(lease *keptLease, expiry time.Time) (sent time.Time, failure *Error) {
 	ctx, cancel := context.WithDeadline(lease.ctx, expiry)
 	defer cancel()
-	failure = c.conn.retry(ctx, readOnly, func(r route) error {
+	attempt := func(r route) error {
 		ctx, cancel := context.WithTimeout(r.context(ctx, requireLeader...), lease.ttl/3)
 		defer cancel()
 		sent = time.Now()
@@ -75,8 +76,13 @@ func (c *Client) renew(lease *keptLease, expiry time.Time) (sent time.Time, fail
 			return notApplied(ErrLeaseNotFound, "it has expired or was revoked")
 		}
 		return nil
-	})
-	return sent, failure
+	}
+	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
+		failure = c.conn.retry(ctx, readOnly, attempt)
+		if failure == nil || failure.Is(ErrLeaseNotFound) || !sleep(ctx, backoff) {
+			return sent, failure
+		}
+	}
 }
 
 // revoke gives up after one TTL, when the lease has expired anyway.

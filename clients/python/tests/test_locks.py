@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import fails, wait_for
-from quorate import Reason, op
+from quorate import Lease, NotAppliedError, Reason, op
 
 
 def test_a_lock_is_renewed_scoped_and_fenced(cluster, connect):
@@ -36,6 +36,22 @@ def test_a_holder_notices_a_deleted_key(cluster, connect):
     lock = client.lock("held", ttl=2)
     client.delete("held/", prefix=True)
     assert lock.lost.wait(30)
+
+
+def test_a_lock_outlasts_a_refused_renewal(cluster, connect, monkeypatch):
+    lock = connect(*cluster()).lock("held", ttl=6)
+    renew, renewals = Lease._renew, []
+    refusals = [NotAppliedError(Reason.UNAUTHENTICATED, "authentication failed")]
+
+    def refuse_once(lease, route, deadline):
+        if refusals:
+            raise refusals.pop()
+        renewals.append(renew(lease, route, deadline))
+        return renewals[-1]
+
+    monkeypatch.setattr(Lease, "_renew", refuse_once)
+    wait_for(lambda: renewals or lock.lost.is_set())
+    assert not lock.lost.is_set()
 
 
 def test_elections(cluster, connect):

@@ -7,7 +7,7 @@ from contextlib import suppress
 from ._connection import Connection, Route
 from ._errors import NotAppliedError, QuorateError, Reason
 from ._proto import lease_pb2 as pb
-from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, retry, send
+from ._retry import MAX_BACKOFF, MIN_BACKOFF, REQUIRE_LEADER, Call, Deadline, Safety, retry, send
 
 # A lease is given up slightly early, because clocks differ in speed.
 TRUSTED_FRACTION = 0.95
@@ -54,9 +54,22 @@ class Lease:
         try:
             with suppress(QuorateError):
                 while not self.lost.wait(max(0, self._expiry.left - self.ttl * 2 / 3)):
-                    self._expiry = self._renew_before(self._expiry)
+                    self._expiry = self._renew_while_valid()
         finally:
             self.lost.set()
+
+    def _renew_while_valid(self) -> Deadline:
+        """Retry unless the lease is gone: even a refused login may succeed once the Secret is updated."""
+        backoff = MIN_BACKOFF
+        while True:
+            try:
+                return self._renew_before(self._expiry)
+            except QuorateError as error:
+                if error.reason is Reason.LEASE_NOT_FOUND or self._connection.closed.is_set():
+                    raise
+                if self.lost.wait(min(backoff, self._expiry.left)) or self._expiry.left == 0:
+                    raise
+            backoff = min(2 * backoff, MAX_BACKOFF)
 
     def _renew_before(self, deadline: Deadline) -> Deadline:
         return retry(self._connection, Safety.READ_ONLY, deadline, lambda route: self._renew(route, deadline))
