@@ -8,10 +8,13 @@ use http::Uri;
 
 use crate::{Error, Result};
 
+const DEFAULT_PORT: u16 = 2379;
+
 /// How to reach a cluster. Files are read again for each new connection and each login.
 #[derive(Clone)]
 pub struct ClientConfig {
     /// Client URLs, tried in order. `HOST:PORT` means `https` if any TLS option is set, and `http` otherwise.
+    /// The default port is 2379.
     pub endpoints: Vec<String>,
     /// A mounted Secret with any of `endpoints`, `ca.crt`, `tls.crt`, `tls.key`, `username` and `password`.
     /// The other fields take precedence.
@@ -214,15 +217,17 @@ fn parse_endpoint(text: &str, uses_tls: bool) -> Result<Uri> {
     }
     let invalid = |why: &str| Error::configuration(format!("endpoint {text}: {why}"));
     let (scheme, rest) = text.split_once("://").unwrap_or((if uses_tls { "https" } else { "http" }, text));
-    let uri: Uri = format!("{scheme}://{rest}")
-        .parse()
-        .map_err(|_| invalid("invalid URL; use http://HOST:PORT or https://HOST:PORT"))?;
+    let malformed = || invalid("invalid URL; use http://HOST:PORT or https://HOST:PORT");
+    let uri: Uri = format!("{scheme}://{rest}").parse().map_err(|_| malformed())?;
+    let host = uri.host().unwrap_or_default();
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
         Err(invalid("unsupported scheme; begin with http:// or https://"))
-    } else if uri.port_u16().is_none() {
-        Err(invalid("it has no port, or an invalid one; the default client port is 2379"))
-    } else {
+    } else if uri.port_u16().is_some() {
         Ok(uri)
+    } else if rest.trim_end_matches('/') == host {
+        format!("{scheme}://{host}:{DEFAULT_PORT}").parse::<Uri>().map_err(|_| malformed())
+    } else {
+        Err(invalid("invalid port or path; use HOST or HOST:PORT"))
     }
 }
 
@@ -275,11 +280,18 @@ mod tests {
     }
 
     #[test]
+    fn the_default_port_is_2379() {
+        let urls = ClientConfig::new(["a", "https://b/", "[::1]", "c:80"]).urls().unwrap();
+        assert_eq!(urls, ["http://a:2379", "https://b:2379", "http://[::1]:2379", "http://c:80"]);
+    }
+
+    #[test]
     fn invalid_endpoints_name_the_cause_but_no_password() {
         for (text, cause) in [
             ("", "no endpoints"),
-            ("a", "no port"),
-            ("a:99999", "port"),
+            ("a:", "invalid port"),
+            ("a:99999", "invalid port"),
+            ("a/v3", "path"),
             ("ftp://a:1", "scheme"),
             ("http://u:hunter2@a:1", "outside"),
         ] {
