@@ -3,10 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use http::HeaderValue;
 use tokio::time::Instant;
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
+use crate::connection::UnaryCall;
 use crate::request_ids::RequestIds;
 use crate::retry::CallKind;
 use crate::{ClientConfig, Connection, Consistency, Error, Reason, Result, SessionToken, locked};
@@ -178,14 +180,12 @@ impl Client {
         deadline: Instant,
     ) -> Result<Response<R>>
     where
-        Q: prost::Message + Clone + 'static,
-        R: prost::Message + Default + 'static,
+        Q: prost::Message,
+        R: prost::Message + Default,
     {
-        let attempt = || {
-            let mut headers = headers.clone();
-            headers.insert("grpc-timeout", grpc_timeout(deadline.saturating_duration_since(Instant::now())));
-            self.connection.unary(path, request.clone(), headers)
-        };
+        let call = UnaryCall::new(path, request)?.with_headers(headers);
+        let timeout = || grpc_timeout(deadline.saturating_duration_since(Instant::now()));
+        let attempt = || self.connection.unary(&call, Some(timeout()));
         let result = self.connection.retry(kind, deadline, attempt).await;
         // A failed write may have been applied, so its token counts too.
         self.record_session(result.as_ref().map_or_else(|error| error.status().metadata(), Response::metadata));
@@ -200,7 +200,7 @@ impl Client {
 }
 
 /// Long timeouts are rounded up to seconds, so that the header repeats and HPACK compresses it.
-fn grpc_timeout(left: Duration) -> AsciiMetadataValue {
+fn grpc_timeout(left: Duration) -> HeaderValue {
     let millis = left.as_millis() + 1;
     let text = if millis > 20_000 { format!("{}S", millis.div_ceil(1_000)) } else { format!("{millis}m") };
     text.try_into().expect("digits and a letter are a valid header")

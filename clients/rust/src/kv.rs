@@ -125,8 +125,8 @@ impl Client {
 
     async fn read<Q, R>(&self, path: &'static str, request: &Q, is_serializable: bool) -> Result<Response<R>>
     where
-        Q: prost::Message + Clone + 'static,
-        R: prost::Message + Default + 'static,
+        Q: prost::Message,
+        R: prost::Message + Default,
     {
         let may_be_stale = self.consistency.map_or(is_serializable, |level| level != Consistency::Linearizable);
         let token = self.session_token().filter(|_| may_be_stale);
@@ -141,8 +141,8 @@ impl Client {
 
     async fn write<Q, R>(&self, path: &'static str, request: &Q) -> Result<Written<R>>
     where
-        Q: prost::Message + Clone + 'static,
-        R: prost::Message + Default + 'static,
+        Q: prost::Message,
+        R: prost::Message + Default,
     {
         let (deadline, mut headers) = (self.deadline(), self.write_headers()?);
         if self.request_id.is_some() {

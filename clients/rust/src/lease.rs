@@ -9,9 +9,9 @@ use quorate_proto::etcdserverpb::{
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
-use tonic::metadata::MetadataMap;
 
 use crate::client::SESSION;
+use crate::connection::UnaryCall;
 use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Connection, Error, Reason, Result};
 
@@ -132,11 +132,10 @@ async fn keep_alive(
 
 /// Returns the time at which the renewal was sent, and the TTL.
 async fn renew(connection: &Connection, id: i64, deadline: Instant) -> Result<(Instant, Duration)> {
+    let call = UnaryCall::new("/etcdserverpb.Lease/LeaseKeepAlive", &LeaseKeepAliveRequest { id })?;
     let attempt = || async {
         let sent = Instant::now();
-        let call =
-            connection.unary("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest { id }, MetadataMap::new());
-        let response: LeaseKeepAliveResponse = call.await?.into_inner();
+        let response: LeaseKeepAliveResponse = connection.unary(&call, None).await?.into_inner();
         match response.ttl {
             ..=0 => Err(Error::new(Reason::LeaseNotFound, format!("lease {id:x} has expired or was revoked"))),
             ttl => Ok((sent, Duration::from_secs(ttl.unsigned_abs()))),

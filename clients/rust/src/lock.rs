@@ -11,9 +11,9 @@ use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey};
 use tokio::task::JoinHandle;
 use tonic::Response;
-use tonic::metadata::MetadataMap;
 
 use crate::client::{FENCE, trailer};
+use crate::connection::UnaryCall;
 use crate::retry::RetryDelay;
 use crate::{Client, Error, KeyValue, Keys, Lease, Outcome, Reason, Result, bytes};
 
@@ -130,10 +130,10 @@ impl Client {
     }
 
     async fn wait_in_queue(&self, request: &CampaignRequest) -> Result<Response<CampaignResponse>> {
+        let campaign = UnaryCall::new("/v3electionpb.Election/Campaign", request)?;
         let (mut delay, mut previous) = (RetryDelay::default(), None);
         loop {
-            let call = self.connection.unary("/v3electionpb.Election/Campaign", request.clone(), MetadataMap::new());
-            let mut call = Box::pin(call);
+            let mut call = Box::pin(self.connection.unary(&campaign, None));
             tokio::select! {
                 biased;
                 result = &mut call => match result {

@@ -14,6 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::dial::{self, MemberLink};
+use super::unary;
 use crate::{ClientConfig, Error, Outcome, Reason, Result, locked};
 
 /// `None` if there is no password or authentication is disabled.
@@ -126,14 +127,38 @@ impl MemberSelector {
         }
     }
 
-    /// Sends the request, and once more if it was denied and new credentials may help.
+    /// Serves a generated stub.
     pub async fn call(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>> {
         let (head, body) = request.into_parts();
-        let (body, mut copy) = match buffer(body) {
-            Ok(message) => (Body::new(Full::new(message.clone())), Some((head.clone(), message))),
-            Err(stream) => (stream, None),
+        let (link, response) = match buffer(body) {
+            Ok(message) => {
+                let request = || Request::from_parts(head.clone(), Body::new(Full::new(message.clone())));
+                self.send(request(), Some(&request)).await?
+            }
+            Err(stream) => self.send(Request::from_parts(head, stream), None).await?,
         };
-        let mut request = Request::from_parts(head, body);
+        Ok(response.map(|body| self.monitor(link, body)))
+    }
+
+    pub async fn unary<R>(&self, request: impl Fn() -> Request<Body> + Sync) -> Result<tonic::Response<R>>
+    where
+        R: prost::Message + Default,
+    {
+        let (link, response) = self.send(request(), Some(&request)).await?;
+        let was_refused = response.headers().contains_key(Status::GRPC_STATUS);
+        unary::read(response).await.map_err(Error::from).inspect_err(|error| {
+            if !was_refused {
+                self.note_late_failure(&link, error);
+            }
+        })
+    }
+
+    /// Sends the request, and the one from `again` if it was denied and new credentials may help.
+    async fn send(
+        &self,
+        mut request: Request<Body>,
+        mut again: Option<&(dyn Fn() -> Request<Body> + Sync)>,
+    ) -> Result<(Arc<MemberLink>, Response<Body>)> {
         loop {
             let (link, token) = self.prepare().await?;
             if let Some(token) = &token {
@@ -141,26 +166,30 @@ impl MemberSelector {
             }
             let response = link.send(request).await.inspect_err(|error| self.note_failure(&link, error))?;
             let Some(error) = Status::from_header_map(response.headers()).map(Error::from) else {
-                return Ok(response.map(|body| self.monitor(link, body)));
+                return Ok((link, response));
             };
             self.note_failure(&link, &error);
             let may_help = error.is_access_denied() && self.renew_credentials(&link, &token, &error);
-            let Some((head, message)) = copy.take().filter(|_| may_help) else { return Ok(response) };
-            request = Request::from_parts(head, Body::new(Full::new(message)));
+            let Some(again) = again.take().filter(|_| may_help) else { return Ok((link, response)) };
+            request = again();
         }
     }
 
-    /// Applies the same rules to a stream that fails in its trailers.
+    /// Applies the rules of [`MemberSelector::send`] to a call that fails after its headers.
+    fn note_late_failure(&self, link: &Arc<MemberLink>, error: &Error) {
+        self.note_failure(link, error);
+        if error.reason() == Reason::Unauthenticated {
+            self.reauthenticate();
+        }
+    }
+
     fn monitor(self: Arc<Self>, link: Arc<MemberLink>, body: Body) -> Body {
         Body::new(body.map_frame(move |frame| {
             let failed = frame
                 .trailers_ref()
                 .filter(|trailers| trailers.get(Status::GRPC_STATUS).is_some_and(|code| code != "0"));
             if let Some(error) = failed.and_then(Status::from_header_map).map(Error::from) {
-                self.note_failure(&link, &error);
-                if error.reason() == Reason::Unauthenticated {
-                    self.reauthenticate();
-                }
+                self.note_late_failure(&link, &error);
             }
             frame
         }))

@@ -1,25 +1,23 @@
 //! The transport for generated stubs.
 
-mod codec;
 mod dial;
 mod members;
 mod tls;
+mod unary;
 
 use std::fmt;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use http::uri::PathAndQuery;
+use http::HeaderValue;
 use tonic::body::Body;
-use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 use tower::{Service, ServiceExt};
 
-use self::codec::UnaryCodec;
 use self::members::MemberSelector;
+pub(crate) use self::unary::UnaryCall;
 use crate::{ClientConfig, Result};
 
 /// An authenticated channel to a cluster, for use with any generated stub. Clones share one socket.
@@ -72,14 +70,15 @@ impl Connection {
     }
 
     /// One attempt of a call. The metadata of the response includes its trailers.
-    pub(crate) async fn unary<Q, R>(&self, path: &'static str, message: Q, headers: MetadataMap) -> Result<Response<R>>
+    pub(crate) async fn unary<R>(&self, call: &UnaryCall<'_>, timeout: Option<HeaderValue>) -> Result<Response<R>>
     where
-        Q: prost::Message + 'static,
-        R: prost::Message + Default + 'static,
+        R: prost::Message + Default,
     {
-        let mut grpc = tonic::client::Grpc::new(self.clone()).max_decoding_message_size(usize::MAX);
-        let request = Request::from_parts(headers, tonic::Extensions::new(), message);
-        Ok(grpc.unary(request, PathAndQuery::from_static(path), UnaryCodec(PhantomData)).await?)
+        let request = || call.request(timeout.as_ref());
+        match &self.0 {
+            Route::Members(members) => members.unary(request).await,
+            Route::Channel(_) => Ok(unary::read(self.clone().call(request()).await?).await?),
+        }
     }
 }
 
