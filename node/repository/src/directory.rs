@@ -3,24 +3,37 @@
 //! `object_store` skips entries that it cannot read, which could turn a failing volume into "no backup". It also hides
 //! the temporary files of killed writers, and fails on the `lost+found` of a volume's root.
 
+use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use crate::store::StoredObject;
 
+/// Bounded, because a dangling link vanishes in every listing.
+const LISTINGS_MAX: usize = 3;
+
 /// The entries of `folder`, which is empty or ends with a slash. Paths are relative to `root`, which must exist.
 pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Metadata)>> {
     fs::metadata(root)?;
-    let mut found = Vec::new();
-    for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
-        let entry = entry?;
-        if entry.file_name() != "lost+found" {
+    let mut found = BTreeMap::new();
+    // An object that vanishes during the listing may have a successor that the listing had already passed.
+    for _ in 0..LISTINGS_MAX {
+        let mut is_stable = true;
+        for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
+            let entry = entry?;
             let path = format!("{folder}{}", entry.file_name().to_string_lossy());
-            found.extend(if_present(fs::metadata(entry.path()))?.map(|metadata| (path, metadata)));
+            if entry.file_name() != "lost+found" && !found.contains_key(&path) {
+                let metadata = if_present(fs::metadata(entry.path()))?;
+                is_stable &= metadata.is_some();
+                found.extend(metadata.map(|metadata| (path, metadata)));
+            }
+        }
+        if is_stable {
+            break;
         }
     }
-    Ok(found)
+    Ok(found.into_iter().collect())
 }
 
 pub(crate) fn walk(root: &Path, folder: &str) -> io::Result<Vec<StoredObject>> {

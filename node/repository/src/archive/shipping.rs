@@ -90,19 +90,24 @@ impl TimelineWriter<'_> {
     }
 
     async fn read(&self) {
-        let (mut surveyed, mut failures) = (Instant::now(), 0);
+        let (mut surveyed, mut failures, mut suspects_gap) = (Instant::now(), 0, false);
         while self.stopped.get().is_none_or(|stopped| locked(&self.buffer).read_at < Some(*stopped)) {
             let result = async {
-                if failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
-                    self.archiver.source.survey().await?;
+                if suspects_gap || failures > 0 || surveyed.elapsed() >= SURVEY_INTERVAL {
+                    let source = &self.archiver.source;
+                    if suspects_gap { source.full_survey().await } else { source.survey().await }?;
                     surveyed = Instant::now();
                     self.archiver.report(ArchiverActivity::Clock, self.archiver.source.clock.check());
                 }
                 self.read_once(patience(failures)).await
             };
-            match result.await {
-                // A gap is final only after a new survey, which may find a member that has the entries.
-                Err(error) if error.reason == LogGap && failures > 0 => {
+            let result = result.await;
+            let is_gap = result.as_ref().is_err_and(|error| error.reason == LogGap);
+            let suspected_gap = std::mem::replace(&mut suspects_gap, is_gap);
+            match result {
+                // A gap is final only after a full survey, because a slow member may have the entries.
+                Err(_) if is_gap && !suspected_gap => {}
+                Err(error) if is_gap => {
                     (self.archiver.log)(&format!("the log cannot be continued: {error}"));
                     break;
                 }

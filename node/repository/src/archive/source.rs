@@ -92,6 +92,15 @@ impl ArchiveSource {
 
     /// Contacts all members, and returns the cluster's history and current position.
     pub async fn survey(self: &Arc<Self>) -> Result<(HistoryId, LogMark)> {
+        self.survey_waiting(STRAGGLER_WAIT).await
+    }
+
+    /// A survey that waits until every member has answered or failed.
+    pub async fn full_survey(self: &Arc<Self>) -> Result<(HistoryId, LogMark)> {
+        self.survey_waiting(Duration::MAX).await
+    }
+
+    async fn survey_waiting(self: &Arc<Self>, straggler_wait: Duration) -> Result<(HistoryId, LogMark)> {
         let urls = self.config.urls().map_err(|error| of_client(&error))?;
         locked(&self.connections).retain(|url, _| urls.contains(url));
         let ask = |url: String| {
@@ -105,7 +114,7 @@ impl ArchiveSource {
             match result {
                 Ok(answer) => {
                     answers.push((answer, url));
-                    wait = STRAGGLER_WAIT;
+                    wait = straggler_wait;
                 }
                 Err(error) if error.message.contains(&url) => errors.push(error),
                 Err(error) => errors.push(error.about(url)),
