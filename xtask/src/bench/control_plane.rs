@@ -14,8 +14,8 @@ use super::cluster::{BenchCluster, BenchSetup};
 use super::load::{median, wait_for};
 use crate::{cmd, tools};
 
-/// The workloads of `quorate-e2e load`, in the order in which they run, and [`MEMORY`].
-const ROWS: [&str; 10] = [
+/// The workloads of `quorate-e2e load`, in the order in which they run, with [`WATCHER_COST`] and [`MEMORY`].
+const ROWS: [&str; 11] = [
     "sorted-scan",
     "unpaged-list",
     "paged-list",
@@ -23,10 +23,14 @@ const ROWS: [&str; 10] = [
     "catch-up",
     "puts",
     "idle-watchers",
+    WATCHER_COST,
     "compare-and-swap",
     "delete-all",
     MEMORY,
 ];
+/// The time of `idle-watchers` in percent of that of `puts`, as the median of alternating pairs on one cluster.
+const WATCHER_COST: &str = "idle-watcher-cost";
+const WATCHER_COST_PAIRS: usize = 7;
 const MEMORY: &str = "memory";
 const MEMBERS: u8 = 3;
 const BASE_PORT: u16 = 22_790;
@@ -38,7 +42,7 @@ pub struct ControlPlaneOptions {
     /// Number of keys with 1 KiB values
     #[arg(long, default_value = "100000")]
     keys: NonZeroUsize,
-    /// Rows to measure [default: all except memory]
+    /// Rows to measure [default: all except idle-watcher-cost and memory]
     #[arg(long, value_delimiter = ',', value_parser = ROWS)]
     rows: Vec<String>,
     /// Number of keys with 256-byte values in the memory row
@@ -62,8 +66,8 @@ pub fn run(options: &ControlPlaneOptions) -> Result<()> {
     let other = options.against.clone().map_or_else(tools::etcd, Ok)?;
     ensure!(other.is_file(), "--against {}: no such file; build quorate-node there first", other.display());
     let programs = super::programs_in(options.programs.as_deref())?;
-    let is_selected =
-        |row: &&str| options.rows.iter().any(|name| name == row) || (options.rows.is_empty() && *row != MEMORY);
+    let is_default = |row: &&str| options.rows.is_empty() && ![WATCHER_COST, MEMORY].contains(row);
+    let is_selected = |row: &&str| options.rows.iter().any(|name| name == row) || is_default(row);
     let rows: Vec<&str> = ROWS.into_iter().filter(is_selected).collect();
     let (servers, mut rounds) = ([programs.node(), other], Vec::new());
     for round in 0..options.rounds.get() {
@@ -78,9 +82,9 @@ pub fn run(options: &ControlPlaneOptions) -> Result<()> {
         rounds.push(pair);
     }
     println!("{} keys, median of {} paired rounds against {}", options.keys, options.rounds, servers[1].display());
-    println!("{:<17}{:>10}{:>10}{:>7}{:>10}{:>10}{:>7}", "row", "ours", "other", "ratio", "CPU ours", "other", "ratio");
+    println!("{:<18}{:>10}{:>10}{:>7}{:>10}{:>10}{:>7}", "row", "ours", "other", "ratio", "CPU ours", "other", "ratio");
     for (at, row) in rows.iter().enumerate() {
-        print!("{row:<17}");
+        print!("{row:<18}");
         for figure in 0..2 {
             let of = |pick: fn(f64, f64) -> f64| {
                 median(rounds.iter().map(|[a, b]| pick(a[at][figure], b[at][figure])).collect())
@@ -89,9 +93,8 @@ pub fn run(options: &ControlPlaneOptions) -> Result<()> {
         }
         println!();
     }
-    println!(
-        "Times are in ms, and memory is in resident MiB per member. Lower is better. CPU time includes each row's setup."
-    );
+    println!("Times are in ms, costs in percent, and memory in resident MiB per member. Lower is better.");
+    println!("CPU time includes each row's setup.");
     Ok(())
 }
 
@@ -122,9 +125,23 @@ fn measure(program: &Path, load: &Path, rows: &[&str], options: &ControlPlaneOpt
         std::thread::sleep(SETTLING);
         vec![[cluster.rss_mib()? / f64::from(MEMBERS), fill_cpu]]
     } else {
-        rows.iter().map(|row| run(row)).collect::<Result<_>>()?
+        rows.iter().map(|&row| if row == WATCHER_COST { watcher_cost(run) } else { run(row) }).collect::<Result<_>>()?
     };
     drop(cluster);
     std::fs::remove_dir_all(dir)?;
     Ok(samples)
+}
+
+fn watcher_cost(run: impl Fn(&str) -> Result<RowSample>) -> Result<RowSample> {
+    let (mut percents, mut cpu) = (Vec::new(), 0.0);
+    for pair in 0..WATCHER_COST_PAIRS {
+        let mut times = [0.0; 2];
+        for side in [pair % 2, 1 - pair % 2] {
+            let sample = run(["idle-watchers", "puts"][side])?;
+            times[side] = sample[0];
+            cpu += sample[1];
+        }
+        percents.push(100.0 * times[0] / times[1]);
+    }
+    Ok([median(percents), cpu])
 }
