@@ -41,7 +41,7 @@ fn a_failed_statement_aborts_both_sides_and_names_the_cause() {
 fn check_names_a_cluster_that_recovery_could_not_ask() {
     let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
     for (cluster, cause) in [
-        (json!({"endpoints": ["127.0.0.1"]}), "clusters[0]: endpoint 127.0.0.1: it has no port"),
+        (json!({"endpoints": ["127.0.0.1:99999"]}), "clusters[0]: endpoint 127.0.0.1:99999: invalid port"),
         (json!({"secretDir": "missing"}), "missing cannot be read"),
         (json!({"endpoints": [shop.address]}), "refused"),
     ] {

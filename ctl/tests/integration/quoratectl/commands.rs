@@ -43,7 +43,7 @@ fn invalid_input_is_named_and_changes_nothing() {
         ("quoratectl put k v --ack SOME", 1, "SOME"),
         ("quoratectl put k v --lease xyz", 2, "hexadecimal"),
         ("quoratectl put k v --command-timeout 5", 1, "--command-timeout"),
-        ("quoratectl put k v --endpoints localhost", 1, "no port"),
+        ("quoratectl put k v --endpoints localhost:99999", 1, "invalid port"),
         (
             "echo ${ETCDCTL_ENDPOINTS#*//} > endpoints; ETCDCTL_ENDPOINTS= quoratectl put k v --secret-dir . --insecure-transport=false",
             1,
