@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_state::{Event, EventKind, KeyRange};
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, broadcast, mpsc, watch};
 
 use crate::replica::handle::{EventBatch, Handle};
 use index::WatcherIndex;
@@ -183,6 +183,8 @@ pub enum ProgressAnswer {
 struct WatchState {
     /// Every event up to here was offered to the live watchers.
     dispatched: i64,
+    /// Always true while there are watchers.
+    is_subscribed: bool,
     keys: WatcherKey,
     watchers: BTreeMap<WatcherKey, Watcher>,
     index: WatcherIndex,
@@ -190,7 +192,13 @@ struct WatchState {
 
 impl WatchState {
     fn new(dispatched: i64) -> WatchState {
-        WatchState { dispatched, keys: 0, watchers: BTreeMap::new(), index: WatcherIndex::default() }
+        WatchState {
+            dispatched,
+            is_subscribed: false,
+            keys: 0,
+            watchers: BTreeMap::new(),
+            index: WatcherIndex::default(),
+        }
     }
 
     fn begin(&mut self, range: KeyRange, filters: Filters, asked: i64, sink: Arc<Sink>, revision: i64) -> Begun {
@@ -247,8 +255,10 @@ impl WatchState {
         }
     }
 
-    fn is_watched(&self) -> bool {
-        !self.watchers.is_empty()
+    /// If this returns false, the next watcher subscribes again.
+    fn keep_subscription(&mut self) -> bool {
+        self.is_subscribed = !self.watchers.is_empty();
+        self.is_subscribed
     }
 
     /// Batches up to `revision` will not come: who wanted them reads history.
@@ -308,70 +318,75 @@ pub struct Hub {
     state: Mutex<WatchState>,
     /// The revision dispatched.
     moved: watch::Sender<i64>,
-    /// Wakes who rests while nobody watches.
-    begun: Notify,
+    /// Passes a new subscription to the hub's task.
+    subscriptions: mpsc::UnboundedSender<broadcast::Receiver<Arc<EventBatch>>>,
 }
 
 impl Hub {
-    /// Takes every batch that is applied from now on, for as long as the process lives.
+    /// The hub subscribes to applied batches only while it has watchers, which otherwise saves a wake-up per write.
     pub fn start(handle: Handle) -> Arc<Hub> {
-        let mut batches = handle.applied_events();
-        // Subscribed first: what this state does not hold yet will come as a batch.
         let revision = handle.overview().revision();
-        let hub = Arc::new(Hub {
-            handle,
-            state: Mutex::new(WatchState::new(revision)),
-            moved: watch::Sender::new(revision),
-            begun: Notify::new(),
-        });
+        let (subscriptions, mut subscribed) = mpsc::unbounded_channel();
+        let state = Mutex::new(WatchState::new(revision));
+        let hub = Arc::new(Hub { handle, state, moved: watch::Sender::new(revision), subscriptions });
         let running = hub.clone();
         tokio::spawn(async move {
-            let mut seen = revision;
-            let mut look = tokio::time::interval(LOOK_FOR_JUMPS);
-            look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            loop {
-                let is_watched = running.lock().is_watched();
-                tokio::select! {
-                    biased;
-                    batch = batches.recv() => match batch {
-                        Ok(batch) => running.act(|state| state.dispatch(&batch)),
-                        // The batch that follows is beyond a gap, and says so itself.
-                        Err(RecvError::Lagged(_)) => {}
-                        Err(RecvError::Closed) => return,
-                    },
-                    () = running.begun.notified(), if !is_watched => {}
-                    _ = look.tick(), if is_watched => {
-                        // Nothing came for a whole interval: what this revision was made of will not come.
-                        running.act(|state| state.skip_to(seen));
-                        seen = running.handle.shared.revision_told.load(Ordering::Relaxed);
-                    }
-                }
+            while let Some(batches) = subscribed.recv().await {
+                running.dispatch_while_watched(batches).await;
             }
         });
         hub
+    }
+
+    async fn dispatch_while_watched(&self, mut batches: broadcast::Receiver<Arc<EventBatch>>) {
+        let mut seen = 0;
+        let mut look = tokio::time::interval(LOOK_FOR_JUMPS);
+        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while self.act(WatchState::keep_subscription) {
+            tokio::select! {
+                biased;
+                batch = batches.recv() => match batch {
+                    Ok(batch) => self.act(|state| state.dispatch(&batch)),
+                    // The batch that follows is beyond a gap, and says so itself.
+                    Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return,
+                },
+                _ = look.tick() => {
+                    // Nothing came for a whole interval: what this revision was made of will not come.
+                    self.act(|state| state.skip_to(seen));
+                    seen = self.handle.shared.revision_told.load(Ordering::Relaxed);
+                }
+            }
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn act(&self, act: impl FnOnce(&mut WatchState)) {
+    fn act<T>(&self, act: impl FnOnce(&mut WatchState) -> T) -> T {
         let mut state = self.lock();
         let before = state.dispatched;
-        act(&mut state);
+        let result = act(&mut state);
         let after = state.dispatched;
         drop(state);
         if after != before {
             self.moved.send_replace(after);
         }
+        result
     }
 
     pub(crate) fn begin(&self, range: KeyRange, filters: Filters, asked: i64, sink: Arc<Sink>) -> Begun {
-        let mut state = self.lock();
-        let revision = self.handle.overview().revision();
-        let begun = state.begin(range, filters, asked, sink, revision);
-        self.begun.notify_one();
-        begun
+        self.act(|state| {
+            if !std::mem::replace(&mut state.is_subscribed, true) {
+                // Subscribe first: whatever the state does not hold yet then comes as a batch.
+                let batches = self.handle.applied_events();
+                state.skip_to(self.handle.overview().revision());
+                // The task ends only with the process.
+                let _ = self.subscriptions.send(batches);
+            }
+            state.begin(range, filters, asked, sink, self.handle.overview().revision())
+        })
     }
 
     pub(crate) fn end(&self, key: WatcherKey, range: &KeyRange) {
@@ -568,6 +583,6 @@ mod tests {
         state.dispatch(&batch(2, &["a"]));
         assert_eq!(drain(&sink), Vec::<String>::new());
         state.end(deletes.key, &range);
-        assert!(!state.is_watched());
+        assert!(!state.keep_subscription());
     }
 }
