@@ -13,7 +13,7 @@ use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, RegisterQuestion, Re
 use quorate_state::{Command, ImageSource, Machine, RestoreImage, RestorePlan};
 
 use super::survivor::Survivor;
-use crate::storage::checkpoints::{Checkpoint, Snapshots};
+use crate::storage::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
 use crate::storage::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
 use crate::storage::versions;
 use crate::system::durable_file::write_durably;
@@ -96,7 +96,13 @@ impl SeedState {
 
         let first = SnapshotMeta { index: 0, term: 0, config, config_at: ConfigId { incarnation, term: 0, index: 0 } };
         let meta = SnapshotMeta { index, term, ..first.clone() };
-        let checkpoint = Checkpoint { meta: meta.clone(), view: self.machine.view(), since: None, changes: Vec::new() };
+        let checkpoint = Checkpoint {
+            meta: meta.clone(),
+            view: self.machine.view(),
+            since: None,
+            changes: Vec::new(),
+            pace: CheckpointPace::default(),
+        };
         Snapshots::open(dir.join(CHECKPOINTS))?.snapshots.write(checkpoint)?;
         let owner = DirectoryOwner { cluster_id, member_id: id.0, incarnation };
         let mut log = Log::create(RealDisk::open_dir(&dir.join(LOG))?, options, owner, first)?;

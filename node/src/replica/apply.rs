@@ -23,7 +23,7 @@ use crate::mailbox::inbox::Inbox;
 use crate::replica::journal;
 use crate::replica::shared::Shared;
 use crate::replica::transaction_news::TransactionNews;
-use crate::storage::checkpoints::{Checkpoint, Staged, beside};
+use crate::storage::checkpoints::{Checkpoint, CheckpointPace, Staged, beside};
 use crate::storage::versions;
 use crate::system::clock;
 
@@ -68,6 +68,8 @@ pub(crate) struct Applier {
     changes: Vec<Arc<KeyValue>>,
     applied_bytes: u64,
     is_checkpointing: bool,
+    /// Of the latest checkpoint, if only idleness made it due.
+    idle_pace: Option<CheckpointPace>,
     /// A compaction was carried out to its end since the last checkpoint.
     has_compacted: bool,
     /// A restore replaced the keys since the last checkpoint, so a full one is due.
@@ -108,6 +110,7 @@ impl Applier {
             changes: Vec::new(),
             applied_bytes: 0,
             is_checkpointing: false,
+            idle_pace: None,
             has_compacted: false,
             was_restored: false,
             is_too_old: false,
@@ -118,7 +121,13 @@ impl Applier {
     /// Runs until the driver is gone. An entry that cannot be decoded stops the member.
     pub(crate) fn run(mut self, mut state: StateWriter, inputs: &Receiver<ApplyInput>) {
         loop {
-            let first = match inputs.recv_timeout(IDLE_AFTER) {
+            // A timed wait costs more, so it is used only if idleness would make a checkpoint due.
+            let next = if self.applied_bytes >= self.checkpoint_bytes(true) {
+                inputs.recv_timeout(IDLE_AFTER)
+            } else {
+                inputs.recv().map_err(RecvTimeoutError::from)
+            };
+            let first = match next {
                 Ok(first) => first,
                 Err(RecvTimeoutError::Timeout) => {
                     self.maybe_checkpoint(&state, true);
@@ -324,24 +333,40 @@ impl Applier {
         self.answer_reads(index);
     }
 
-    /// Due after so many entries or bytes: the log to replay at a start, and the log kept in memory, stay within about twice
-    /// that. A checkpoint writes what changed, so many small ones cost no more. One after a compaction lets go of what was
-    /// forgotten, if that is worth it. One after a burst of writes releases their entries.
-    fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
-        let index = state.reader().overview().applied_index();
+    fn checkpoint_bytes(&self, is_idle: bool) -> u64 {
         let bytes_max = self.shared.memory.bounds().checkpoint_bytes();
-        let enough = if self.has_compacted {
+        if self.has_compacted {
             bytes_max / 16
         } else if is_idle {
             bytes_max / 4
         } else {
             bytes_max
+        }
+    }
+
+    /// Due after so many entries or bytes: the log to replay at a start, and the log kept in memory, stay within about twice
+    /// that. A checkpoint writes what changed, so many small ones cost no more. One after a compaction lets go of what was
+    /// forgotten, if that is worth it. One after a burst of writes releases their entries.
+    fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
+        let index = state.reader().overview().applied_index();
+        let is_due = |is_idle| {
+            index >= self.checkpointed + self.checkpoint_every
+                || self.applied_bytes >= self.checkpoint_bytes(is_idle)
+                || self.was_restored
         };
-        let is_due = index >= self.checkpointed + self.checkpoint_every || self.applied_bytes >= enough;
-        // After a stop, `self.term` belongs to an entry that was not applied.
-        if self.is_too_old || self.is_checkpointing || !(is_due || self.was_restored) {
+        if self.is_checkpointing {
+            // The writes have resumed. They go first until they are a burst of their own.
+            if let Some(pace) = self.idle_pace.as_ref().filter(|_| !is_due(true)) {
+                pace.give_way();
+            }
             return;
         }
+        // After a stop, `self.term` belongs to an entry that was not applied.
+        if self.is_too_old || !is_due(is_idle) {
+            return;
+        }
+        let pace = CheckpointPace::default();
+        self.idle_pace = (!is_due(false)).then(|| pace.clone());
         self.is_checkpointing = true;
         self.has_compacted = false;
         self.applied_bytes = 0;
@@ -349,7 +374,8 @@ impl Applier {
         (self.checkpointed, self.was_restored) = (index, false);
         let changes = std::mem::take(&mut self.changes);
         let meta = SnapshotMeta { index, term: self.term, config: (*self.config).clone(), config_at: self.config_at };
+        let view = View::clone(&state.reader().view());
         // When the checkpoint thread is gone the process is ending.
-        let _ = self.checkpoints.send(Checkpoint { meta, view: View::clone(&state.reader().view()), since, changes });
+        let _ = self.checkpoints.send(Checkpoint { meta, view, since, changes, pace });
     }
 }

@@ -58,9 +58,30 @@ fn a_burst_is_checkpointed_once_the_member_is_idle() {
     assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
     let thread = std::thread::spawn(move || applier.run(StateWriter::new(Machine::new()), &inputs));
 
-    let Checkpoint { meta, view, since, changes } = checkpoints.recv_timeout(HANGS_AFTER).unwrap();
+    let Checkpoint { meta, view, since, changes, .. } = checkpoints.recv_timeout(HANGS_AFTER).unwrap();
     assert_eq!((meta.index, meta.term, view.applied_index()), (count as u64, 1, count as u64));
     assert_eq!((since, changes.len()), (Some(0), count));
     drop(sender);
     thread.join().unwrap();
+}
+
+#[test]
+fn an_idle_checkpoint_gives_way_to_a_few_writes_but_not_to_the_next_burst() {
+    for is_burst in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let (applier, burst, checkpoints) = applier_and_burst(dir.path());
+        let later = burst.iter().map(|entry| Entry { index: entry.index + burst.len() as u64, ..entry.clone() });
+        let later = later.take(if is_burst { burst.len() } else { 1 }).collect();
+        let (sender, inputs) = mpsc::channel();
+        assert!(sender.send(ApplyInput::Entries(burst)).is_ok());
+        let thread = std::thread::spawn(move || applier.run(StateWriter::new(Machine::new()), &inputs));
+
+        let pace = checkpoints.recv_timeout(HANGS_AFTER).unwrap().pace;
+        assert_eq!(pace.take_pause(), None);
+        assert!(sender.send(ApplyInput::Entries(later)).is_ok());
+        drop(sender);
+        thread.join().unwrap();
+        assert_eq!(pace.take_pause().is_none(), is_burst);
+        assert_eq!(pace.take_pause(), None, "each request causes one pause");
+    }
 }

@@ -10,6 +10,7 @@
 
 mod incoming;
 mod load;
+mod pace;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use crate::system::durable_file;
 pub(crate) use incoming::{IncomingSnapshot, PushError, Staged};
 use load::{Claimed, Newest, ReadPatience};
 pub(crate) use load::{RunReader, Unreadable, is_undecodable};
+pub(crate) use pace::CheckpointPace;
 
 /// Runs of one chain; each is a file to open at start and when a snapshot is sent.
 pub(crate) const RUNS_MAX: usize = 64;
@@ -58,6 +60,7 @@ pub(crate) struct Checkpoint {
     pub since: Option<Index>,
     /// All that changed since.
     pub changes: Vec<Arc<KeyValue>>,
+    pub pace: CheckpointPace,
 }
 
 /// A state and where it stands.
@@ -257,10 +260,10 @@ impl Snapshots {
     }
 
     fn extend(&self, chain: &Chain, checkpoint: Checkpoint) -> Result<bool> {
-        let Checkpoint { meta, view, changes, .. } = checkpoint;
+        let Checkpoint { meta, view, changes, pace, .. } = checkpoint;
         let temporary = chain.dir.join("checkpoint.tmp");
         let chunks = view.change_chunks(changes, chain.end(), &encode_meta(&meta));
-        let run = self.write_run(&temporary, RunKind::Changes, meta.index, chunks).inspect_err(|_| {
+        let run = self.write_run(&temporary, RunKind::Changes, meta.index, chunks, &pace).inspect_err(|_| {
             // Its bytes may be all the room there is. What stays is removed at the next start.
             let _ = std::fs::remove_file(&temporary);
         })?;
@@ -279,13 +282,13 @@ impl Snapshots {
     }
 
     fn begin(&self, checkpoint: Checkpoint) -> Result<bool> {
-        let Checkpoint { meta, view, .. } = checkpoint;
+        let Checkpoint { meta, view, pace, .. } = checkpoint;
         let temporary = self.root.join("checkpoint.tmp");
         remove_dir(&temporary)?;
         std::fs::create_dir(&temporary).with_context(|| format!("cannot make {}", temporary.display()))?;
         let chunks = view.snapshot_chunks(&encode_meta(&meta));
         let part = temporary.join("whole.tmp");
-        let run = self.write_run(&part, RunKind::Whole, meta.index, chunks).inspect_err(|_| {
+        let run = self.write_run(&part, RunKind::Whole, meta.index, chunks, &pace).inspect_err(|_| {
             let _ = remove_dir(&temporary);
         })?;
         crash_point()?;
@@ -313,7 +316,14 @@ impl Snapshots {
         Ok(true)
     }
 
-    fn write_run(&self, path: &Path, kind: RunKind, index: Index, chunks: SnapshotChunks) -> Result<RunFile> {
+    fn write_run(
+        &self,
+        path: &Path,
+        kind: RunKind,
+        index: Index,
+        chunks: SnapshotChunks,
+        pace: &CheckpointPace,
+    ) -> Result<RunFile> {
         let mut file = File::create(path).with_context(|| format!("cannot create {}", path.display()))?;
         let mut chunks = chunks.of_bytes(self.chunk_bytes);
         let (mut bytes, mut unflushed) = (0, 0);
@@ -325,6 +335,9 @@ impl Snapshots {
             if unflushed >= FLUSH_BYTES {
                 file.sync_data()?;
                 unflushed = 0;
+            }
+            if let Some(pause) = pace.take_pause() {
+                std::thread::sleep(pause);
             }
         }
         file.sync_all()?;

@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 use quorate_raft::types::SnapshotMeta;
 use quorate_state::{Command, KeyValue, Machine, Put};
 
-use super::{Checkpoint, Opened, ReadPatience, RunReader, Snapshots};
+use super::{Checkpoint, CheckpointPace, Opened, ReadPatience, RunReader, Snapshots};
 
 /// Chunks of this size make a small state a long stream.
 pub(crate) const CHUNK_BYTES: usize = 150;
@@ -88,7 +88,13 @@ impl Member {
         let meta = self.meta();
         let since = std::mem::replace(&mut self.since, meta.index);
         let changes = std::mem::take(&mut self.changes);
-        self.snapshots.write(Checkpoint { meta, view: self.machine.view(), since: Some(since), changes })
+        self.snapshots.write(Checkpoint {
+            meta,
+            view: self.machine.view(),
+            since: Some(since),
+            changes,
+            pace: CheckpointPace::default(),
+        })
     }
 
     /// The next checkpoint must be whole.

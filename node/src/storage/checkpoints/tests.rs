@@ -76,7 +76,13 @@ fn changes_since_another_checkpoint_are_not_appended() {
     let mut member = small_member(3);
     let meta = SnapshotMeta { index: member.machine.applied_index() + 1, ..member.meta() };
     member.put("k", "v");
-    let checkpoint = Checkpoint { meta, view: member.machine.view(), since: Some(1), changes: Vec::new() };
+    let checkpoint = Checkpoint {
+        meta,
+        view: member.machine.view(),
+        since: Some(1),
+        changes: Vec::new(),
+        pace: CheckpointPace::default(),
+    };
     assert!(member.snapshots.write(checkpoint).expect("writes"));
     assert_eq!(run_kinds(&member), [RunKind::Whole]);
 }
@@ -421,7 +427,8 @@ fn fill() {
         n += 1;
     }
     let meta = SnapshotMeta { index: machine.applied_index(), ..meta };
-    let checkpoint = Checkpoint { meta, view: machine.view(), since: None, changes: Vec::new() };
+    let checkpoint =
+        Checkpoint { meta, view: machine.view(), since: None, changes: Vec::new(), pace: CheckpointPace::default() };
     assert!(snapshots.write(checkpoint).expect("writes"));
     println!("{n} keys, {} MiB by the quota's count", machine.size_bytes() >> 20);
 }

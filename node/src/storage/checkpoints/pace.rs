@@ -1,0 +1,23 @@
+//! Lets a checkpoint that is not urgent leave the disk and the CPU to writes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// With chunks of 1 MiB, a checkpoint that always gives way writes at most 20 MiB per second.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Shared by the thread that asked for a checkpoint and the thread that writes it.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct CheckpointPace(Arc<AtomicBool>);
+
+impl CheckpointPace {
+    /// Asks for one pause. The checkpoint returns to full speed when the requests stop.
+    pub(crate) fn give_way(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_pause(&self) -> Option<Duration> {
+        self.0.swap(false, Ordering::Relaxed).then_some(PAUSE)
+    }
+}
