@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, Full};
+use hyper::body::Frame;
 use prost::Message;
 use tonic::body::Body;
 use tonic::metadata::{GRPC_CONTENT_TYPE, MetadataMap};
@@ -64,44 +65,31 @@ impl<'a> UnaryCall<'a> {
 /// The metadata of the response, or of the error, includes both headers and trailers.
 pub(super) async fn read<R: Message + Default>(response: Response<Body>) -> Result<tonic::Response<R>, Status> {
     let (mut head, mut body) = response.into_parts();
-    let mut received = Received::default();
+    // A copy, because a slice that the caller keeps would hold the connection's whole read buffer.
+    let mut received = BytesMut::new();
     while head.status == StatusCode::OK
         && let Some(frame) = body.frame().await
     {
-        match frame?.into_data() {
-            Ok(data) => received.push(data),
-            Err(frame) => head.headers.extend(frame.into_trailers().unwrap_or_default()),
+        match frame.map(Frame::into_data) {
+            Ok(Ok(data)) => received.put(data),
+            Ok(Err(frame)) => head.headers.extend(frame.into_trailers().unwrap_or_default()),
+            Err(mut status) => {
+                *status.metadata_mut() = MetadataMap::from_headers(head.headers);
+                return Err(status);
+            }
         }
     }
     if head.headers.get(Status::GRPC_STATUS).is_none_or(|code| code != "0") {
         return Err(Status::from_header_map(&head.headers).unwrap_or_else(|| without_status(head.status)));
     }
-    let message = R::decode(received.message()?).map_err(|error| Status::internal(error.to_string()))?;
+    let message = R::decode(first_message(received.freeze())?).map_err(|error| Status::internal(error.to_string()))?;
     Ok(tonic::Response::from_parts(MetadataMap::from_headers(head.headers), message, head.extensions))
 }
 
-/// Copies only if the message arrives in several parts.
-#[derive(Default)]
-struct Received {
-    first: Bytes,
-    joined: BytesMut,
-}
-
-impl Received {
-    fn push(&mut self, data: Bytes) {
-        if self.first.is_empty() && self.joined.is_empty() {
-            self.first = data;
-        } else {
-            self.joined.put(std::mem::take(&mut self.first).chain(data));
-        }
-    }
-
-    fn message(self) -> Result<Bytes, Status> {
-        let mut frame = if self.joined.is_empty() { self.first } else { self.joined.freeze() };
-        match (frame.try_get_u8(), frame.try_get_u32()) {
-            (Ok(0), Ok(length)) if length as usize <= frame.len() => Ok(frame.split_to(length as usize)),
-            _ => Err(Status::internal("the response has no complete, uncompressed message")),
-        }
+fn first_message(mut frames: Bytes) -> Result<Bytes, Status> {
+    match (frames.try_get_u8(), frames.try_get_u32()) {
+        (Ok(0), Ok(length)) if length as usize <= frames.len() => Ok(frames.split_to(length as usize)),
+        _ => Err(Status::internal("the response has no complete, uncompressed message")),
     }
 }
 
@@ -120,7 +108,6 @@ fn without_status(http: StatusCode) -> Status {
 #[cfg(test)]
 mod tests {
     use http_body_util::StreamBody;
-    use hyper::body::Frame;
 
     use super::*;
     use crate::Outcome;
@@ -142,6 +129,13 @@ mod tests {
             assert_eq!(found.get_ref(), "hello");
             assert!(found.metadata().contains_key("early") && found.metadata().contains_key("late"));
         }
+    }
+
+    #[tokio::test]
+    async fn a_broken_body_keeps_the_headers() {
+        let broken = futures::stream::iter([Err::<Frame<Bytes>, _>(Status::unavailable("reset"))]);
+        let response = response(200, &[], &[]).map(|_| Body::new(StreamBody::new(broken)));
+        assert!(read::<String>(response).await.unwrap_err().metadata().contains_key("early"));
     }
 
     #[tokio::test]
