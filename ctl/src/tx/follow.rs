@@ -40,8 +40,13 @@ fn is_finished(transaction: &pb::Transaction) -> bool {
 }
 
 fn is_interruption(status: &Status) -> bool {
-    // tonic reports a stream that ends inside a message as an internal error.
-    status.code() == Code::Internal || Error::from(status.clone()).is_transient()
+    match status.code() {
+        // tonic reports a stream that ends inside a message as an internal error.
+        Code::Internal => true,
+        // The member installed a snapshot, or this reader fell behind. After a restore, IDs name other transactions.
+        Code::Aborted => !status.message().contains("the cluster was restored"),
+        _ => Error::from(status.clone()).is_transient(),
+    }
 }
 
 /// The stream begins with the current states.
