@@ -10,23 +10,22 @@ use std::path::Path;
 
 use crate::store::StoredObject;
 
-/// Bounded, because a dangling link vanishes in every listing.
+/// Bounded, because a busy folder or a dangling link adds a name to every listing.
 const LISTINGS_MAX: usize = 3;
 
 /// The entries of `folder`, which is empty or ends with a slash. Paths are relative to `root`, which must exist.
 pub(crate) fn children(root: &Path, folder: &str) -> io::Result<Vec<(String, Metadata)>> {
     fs::metadata(root)?;
     let mut found = BTreeMap::new();
-    // An object that vanishes during the listing may have a successor that the listing had already passed.
+    // One pass can miss both an object that is deleted meanwhile and its successor, so repeat until a pass adds nothing.
     for _ in 0..LISTINGS_MAX {
         let mut is_stable = true;
         for entry in if_present(fs::read_dir(root.join(folder)))?.into_iter().flatten() {
             let entry = entry?;
             let path = format!("{folder}{}", entry.file_name().to_string_lossy());
             if entry.file_name() != "lost+found" && !found.contains_key(&path) {
-                let metadata = if_present(fs::metadata(entry.path()))?;
-                is_stable &= metadata.is_some();
-                found.extend(metadata.map(|metadata| (path, metadata)));
+                is_stable = false;
+                found.extend(if_present(fs::metadata(entry.path()))?.map(|metadata| (path, metadata)));
             }
         }
         if is_stable {

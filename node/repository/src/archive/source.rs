@@ -112,7 +112,11 @@ impl ArchiveSource {
         let (mut answers, mut errors, mut wait) = (Vec::new(), Vec::new(), Duration::MAX);
         while let Ok(Some(Ok((result, url)))) = timeout(wait, calls.next()).await {
             match result {
-                Ok(answer) => {
+                Ok(answer @ (_, mark, is_leader)) => {
+                    if is_leader || answers.is_empty() {
+                        // Now, because the rest of the survey can take longer than the tolerated skew.
+                        self.clock.observe(mark.complete_us);
+                    }
                     answers.push((answer, url));
                     wait = straggler_wait;
                 }
@@ -132,7 +136,6 @@ impl ArchiveSource {
                 .error(format!("{url} and {other} are different clusters: give the endpoints of one")));
         }
         *locked(&self.responsive) = answers.into_iter().map(|(_, url)| url).collect();
-        self.clock.observe(mark.complete_us);
         Ok((history, ClockGuard::limit_mark(mark)))
     }
 
