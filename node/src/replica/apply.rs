@@ -326,6 +326,8 @@ impl Applier {
         self.checkpointed = meta.index;
         self.changes = Vec::new();
         self.applied_bytes = 0;
+        // A checkpoint in progress now keeps the replaced state in memory.
+        self.idle_pace = None;
         // Nobody waits for it.
         let _ = self.shared.transactions.send(TransactionNews::Jumped);
         self.inbox.tell(MemberInput::Installed { overview });
