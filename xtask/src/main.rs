@@ -7,6 +7,7 @@ mod baseline;
 mod bench;
 mod chaos;
 mod clients;
+mod clones;
 mod cmd;
 mod compatibility;
 mod conformance;
@@ -89,7 +90,11 @@ struct PassArgs {
 }
 
 fn main() -> anyhow::Result<()> {
-    match Cli::parse().command {
+    let command = Cli::parse().command;
+    if !matches!(command, Command::Down | Command::Tools(_) | Command::Kind | Command::Completions { .. }) {
+        clones::claim_target_dir()?;
+    }
+    match command {
         Command::Up(args) => up::up(&args),
         Command::Down => kind::down(),
         Command::Plugin(args) => suite::plugin(&args),
