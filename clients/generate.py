@@ -1,4 +1,4 @@
-"""Generate the Go and Python message types from node/proto, or check that they are current.
+"""Generate the Go and Python message types from common/proto, or check that they are current.
 
 Protobuf runtimes have one registry per process. Types that etcd packages also define are therefore generated under
 private file and package names, which does not change the wire format.
@@ -12,7 +12,7 @@ import tempfile
 from pathlib import Path
 
 CLIENTS = Path(__file__).resolve().parent
-PROTO = CLIENTS.parent / "node/proto/proto"
+PROTO = CLIENTS.parent / "common/proto/proto"
 SOURCES = {
     "mvcc": "etcd/mvccpb/kv.proto",
     "authpb": "etcd/authpb/auth.proto",

@@ -18,8 +18,8 @@ const PURE: [(&str, &str); 10] = [
     ("quorate-member", "node/member"),
     ("quorate-patterns", "node/patterns"),
     ("quorate-register", "node/register"),
-    ("quorate-audit", "node/audit"),
-    ("quorate-sim", "node/sim"),
+    ("quorate-audit", "ctl/audit"),
+    ("quorate-sim", "e2e/sim"),
 ];
 
 /// Crates that bring a runtime, a socket, a server or a random source of the operating system.
@@ -40,7 +40,7 @@ const ACTING: [&str; 12] = [
 
 /// The only files of those crates that may touch the file system: the real disk, programs' own `main`, and a test that reads the sources.
 const MAY_TOUCH_FILES: [&str; 5] =
-    ["node/log/src/real.rs", "/main.rs", "/bin/", "/build.rs", "node/sim/src/promises.rs"];
+    ["node/log/src/real.rs", "/main.rs", "/bin/", "/build.rs", "e2e/sim/src/promises.rs"];
 
 #[test]
 fn pure_crates_depend_on_no_runtime_client_or_server() {
@@ -209,7 +209,7 @@ const SHARED_TYPE_NAMES: [(&str, &str); 15] = [
 #[test]
 fn a_type_name_stands_for_one_thing() {
     let mut files_by_name = BTreeMap::<String, BTreeSet<String>>::new();
-    for dir in ["operator", "node", "process", "e2e", "xtask"] {
+    for dir in ["operator", "node", "common", "e2e", "xtask"] {
         for file in rust_files(&root().join(dir)) {
             let shown = file.strip_prefix(root()).expect("under the root").display().to_string();
             if ["tests", "examples", "testing"].iter().any(|part| shown.contains(part)) {

@@ -1,4 +1,4 @@
-//! The decoders of this crate, for `fuzz/` alone: what comes from a peer or a disk must never bring a member down.
+//! The decoders of this crate, for `e2e/fuzz` alone: what comes from a peer or a disk must never bring a member down.
 
 mod backup;
 mod clients;

@@ -48,7 +48,7 @@ struct FuzzOutcome {
 }
 
 pub fn fuzz(args: &FuzzArgs) -> Result<()> {
-    let dir = cmd::root().join("fuzz");
+    let dir = cmd::root().join("e2e/fuzz");
     let program = build(&dir)?;
     if args.seeds {
         return cmd::run(Command::new(&program).env("QUORATE_FUZZ_SEEDS", dir.join("corpus")));

@@ -177,7 +177,7 @@ def test_transactions_across_clusters(cluster, connect):
 
 
 def test_stubs_coexist_with_the_public_protocol_names(tmp_path, pytestconfig):
-    protos = pytestconfig.rootpath / "../../node/proto/proto"
+    protos = pytestconfig.rootpath / "../../common/proto/proto"
     files = [path.relative_to(protos) for path in protos.glob("etcd/*/*.proto")]
     subprocess.run(
         [sys.executable, "-m", "grpc_tools.protoc", "-I.", f"--python_out={tmp_path}", *files], cwd=protos, check=True

@@ -19,7 +19,7 @@ const LEASE: i64 = 77;
 
 pub async fn backup(cluster: &Cluster, members: &[usize], words: &[&str]) -> Output {
     let endpoints: Vec<String> = members.iter().map(|at| cluster.members[*at].client_address().to_string()).collect();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-backup"));
+    let mut command = Command::new(quorate_testbed::program("quorate-backup"));
     command.args(["--endpoints", &endpoints.join(",")]).args(words).stdin(Stdio::null());
     command.output().await.expect("the program starts")
 }

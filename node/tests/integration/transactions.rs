@@ -646,7 +646,7 @@ async fn clusters_reach_each_other_over_tls() {
     let listed = client.list(pb::ListTransactionsRequest::default()).await.expect("it answers").into_inner();
     assert!(listed.coordinated.is_empty() && listed.in_doubt.is_empty());
     // The same from a shell.
-    let told = std::process::Command::new(env!("CARGO_BIN_EXE_quorate-tx"))
+    let told = std::process::Command::new(quorate_testbed::program("quorate-tx"))
         .args(["--endpoint", &format!("https://{}", clusters[0].members[0].client_address())])
         .args(["--cacert", &trusted_file, "--cert", &cert_file, "--key", &key_file, "a:", "get", "x"])
         .output()

@@ -10,7 +10,7 @@ use crate::upgrade::read;
 
 pub fn names(root: &Path) -> Result<PublicNames> {
     let mut names = PublicNames::new();
-    names.extend(files(&root.join("node/proto/proto"), "proto")?.iter().flat_map(|text| proto::declarations(text)));
+    names.extend(files(&root.join("common/proto/proto"), "proto")?.iter().flat_map(|text| proto::declarations(text)));
     for text in files(&root.join("crds"), "yaml")? {
         let crd: Value = serde_yaml_ng::from_str(&text)?;
         let kind = crd["spec"]["names"]["kind"].as_str().context("a CRD has no kind")?;

@@ -9,7 +9,7 @@ use super::rpc::{RpcCaller, key};
 use super::{ANONYMOUS, DENIED, INVALID, Secured, secured};
 
 fn backup_tool(endpoint: &str, words: &[&str]) {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate-backup"))
+    let output = Command::new(quorate_testbed::program("quorate-backup"))
         .args(["--endpoints", endpoint])
         .args(words)
         .output()

@@ -18,7 +18,7 @@ fn check_page(file: &str, title: &str, body: &str) {
 }
 
 /// The help of a command and its subcommands. `words` begins with the program's name.
-fn help_sections(program: &str, words: &[&str]) -> String {
+fn help_sections(program: &std::path::Path, words: &[&str]) -> String {
     // Help shows the current values of environment variables.
     let output = Command::new(program).args(&words[1..]).arg("--help").env_clear().output().expect("the program runs");
     let help = String::from_utf8(output.stdout).expect("help is UTF-8");
@@ -40,9 +40,9 @@ fn help_sections(program: &str, words: &[&str]) -> String {
 fn the_command_reference_is_current() {
     let sections = [
         "The container image includes these programs. See also [etcd flags](etcd-flags.md).\n".to_owned(),
-        help_sections(env!("CARGO_BIN_EXE_quorate-node"), &["quorate-node"]),
-        help_sections(env!("CARGO_BIN_EXE_quorate-backup"), &["quorate-backup"]),
-        help_sections(env!("CARGO_BIN_EXE_quorate-tx"), &["quorate-tx"]),
+        help_sections(&quorate_testbed::program("quorate-node"), &["quorate-node"]),
+        help_sections(&quorate_testbed::program("quorate-backup"), &["quorate-backup"]),
+        help_sections(&quorate_testbed::program("quorate-tx"), &["quorate-tx"]),
     ];
     check_page("docs/reference/cli.md", "Member commands", &sections.concat());
 }
@@ -61,13 +61,13 @@ fn the_grpc_reference_is_current() {
     let mut body = String::from(
         "Members serve these services in addition to [etcd's](etcd-compatibility.md): `quorate.admin.v1` on the admin port, and \
          `quorate.v1` on the client port.\nThe linked files document the message fields. Members support server reflection; give \
-         protoc the import path `node/proto/proto`.\n",
+         protoc the import path `common/proto/proto`.\n",
     );
     let stream = |is_streaming: bool| if is_streaming { "stream of " } else { "" };
     for service in pool.services().filter(|service| service.full_name().starts_with("quorate.")) {
         let file = service.parent_file();
         let (name, source, about) = (service.full_name(), file.name(), comment(&file, service.path()));
-        let about = format!("Defined in [{source}](../../node/proto/proto/{source}). {about}");
+        let about = format!("Defined in [{source}](../../common/proto/proto/{source}). {about}");
         body.push_str(&format!("\n## {name}\n\n{}\n\n", about.trim_end()));
         body.push_str("| Method | Request | Response | Description |\n|---|---|---|---|\n");
         for method in service.methods() {

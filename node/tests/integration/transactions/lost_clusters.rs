@@ -71,7 +71,7 @@ impl StalledTransaction {
 
     fn backup(&self, at: usize, verb: &str) -> String {
         let file = self.backups.path().join(CLUSTERS[at]);
-        let (code, output) = run(Command::new(env!("CARGO_BIN_EXE_quorate-backup"))
+        let (code, output) = run(Command::new(quorate_testbed::program("quorate-backup"))
             .args(["--endpoints", &self.url(at), verb])
             .arg(file));
         assert_eq!(code, 0, "{output}");
@@ -94,7 +94,7 @@ impl StalledTransaction {
     #[track_caller]
     fn expect(&self, at: usize, words: &str, code: i32, text: &str) {
         let words = words.replace("ID", &self.id);
-        let result = run(Command::new(env!("CARGO_BIN_EXE_quorate-tx"))
+        let result = run(Command::new(quorate_testbed::program("quorate-tx"))
             .args(["--endpoint", &self.url(at)])
             .args(words.split(' ')));
         assert!(result.0 == code && result.1.contains(text), "{words}: {result:?}");
