@@ -5,7 +5,6 @@
 
 use quorate_api::Approval;
 
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{MemberRecord, RetireReason};
 use crate::planner::Pass;
 use crate::report::{Blocked, Decision, Operation};
@@ -24,7 +23,7 @@ pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decis
     let hash = pass.cluster.plan_hash(operation, member);
     pass.report.plan_hash = Some(hash.clone());
     let Decision::Act(step) = &decided else { return decided };
-    if !waits || pass.cluster.approved.as_ref() == Some(&hash) || is_planted(Mutant::IgnoreApproval) {
+    if !waits || pass.cluster.approved.as_ref() == Some(&hash) {
         return decided;
     }
     Decision::Blocked(Blocked::ApprovalNeeded { step: step.name(), hash })

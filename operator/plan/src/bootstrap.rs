@@ -6,7 +6,6 @@ use quorate_api::{DataOrigin, names};
 
 use crate::authentication::set_authentication;
 use crate::membership::{clean_up, remember};
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberRecord, Running, StartAs};
 use crate::planner::{Next, Pass, act, record_ref, volume_ref};
 use crate::recovery::restore::{abort_restore, restore_seed};
@@ -56,7 +55,7 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
 
 fn create_seed(pass: &mut Pass<'_>) -> Next {
     let volumes = pass.view.observed.volumes.len();
-    if volumes > 0 && !is_planted(Mutant::BootstrapOverVolumes) {
+    if volumes > 0 {
         return Some(Decision::Blocked(Blocked::BootstrapRefused { volumes }));
     }
     let (name, template_hash) = (pass.fresh_name(), pass.template_hash.clone());
@@ -101,9 +100,7 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
 /// Takes away the seed's right to make a cluster, then lets it serve.
 pub(crate) fn seal_and_activate(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records() {
-        if let (Some(StartAs::Seed), Some(member_id)) = (record.start, record.member_id)
-            && !is_planted(Mutant::NeverSealSeed)
-        {
+        if let (Some(StartAs::Seed), Some(member_id)) = (record.start, record.member_id) {
             pass.operate(Operation::Bootstrap, Some(&record.name));
             let template_hash = pass.template_hash.clone();
             return act(ObjectStep::SealSeed { record: record_ref(record), member_id, template_hash });

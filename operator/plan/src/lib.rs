@@ -51,8 +51,6 @@
 //!   the pause.
 //! - Trust silence: a member that does not answer may still run. It is replaced only after a long time, and only by one that has caught up.
 //! - Ask for two things at once.
-//!
-//! `mutants` can take each of these guards away, and a test shows that the model in `tests/world` notices.
 
 mod approval;
 mod authentication;
@@ -65,7 +63,6 @@ mod hashes;
 pub mod intent;
 mod manual_requests;
 mod membership;
-pub mod mutants;
 mod network;
 pub mod observation;
 pub mod participants;

@@ -3,7 +3,6 @@
 //! Nothing here is done that the planner would not do of its own accord: the same margin, one voter at a time, leadership moved
 //! first. What has to wait is set aside, so that it never stands in the way of what would heal.
 
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{MemberRecord, Running};
 use crate::planner::{Next, Pass, act, record_ref};
 use crate::repair::doomed;
@@ -21,7 +20,7 @@ impl Pass<'_> {
 /// Leadership goes to the member that was named, while the term is the one it was named in.
 pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let asked = pass.cluster.asked.transfer.as_ref()?;
-    if asked.term != leader.report.term && !is_planted(Mutant::ObeyOldTransfer) {
+    if asked.term != leader.report.term {
         return None;
     }
     let record = pass.keepers(leader).into_iter().find(|r| r.name == asked.to)?;
@@ -45,7 +44,7 @@ pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
             pass.aside.push(waiting);
             continue;
         }
-        if record.member_id == Some(leader.id()) && !is_planted(Mutant::NoTransferFirst) {
+        if record.member_id == Some(leader.id()) {
             return Some(pass.transfer_away(leader));
         }
         return act(ObjectStep::StopMember { record: record_ref(record) });
@@ -55,13 +54,12 @@ pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
 
 fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Waiting> {
     let member = record.name.clone();
-    if let Some(other) = other_down(pass, leader, record).filter(|_| !is_planted(Mutant::TwoAtOnce)) {
+    if let Some(other) = other_down(pass, leader, record) {
         return Some(Waiting::OneAtATime { member, other: other.name.clone() });
     }
     let counted = record.member_id.is_some_and(|id| leader.is_caught_up(id));
     let (caught_up, needed) = (leader.caught_up_count(), quorum(leader.voters().count()) + usize::from(counted));
-    let short = caught_up < needed && !is_planted(Mutant::NoMarginBeforeFence);
-    short.then_some(Waiting::NoMargin { member, caught_up, needed })
+    (caught_up < needed).then_some(Waiting::NoMargin { member, caught_up, needed })
 }
 
 /// Makes pods anew that were asked for by UID: followers first, the leader last.
@@ -70,8 +68,7 @@ pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
     // Whoever cannot stay would be gone for good with its pod, before another has everything.
     let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && doomed(pass, leader, r).is_none();
     let record = pass.keepers(leader).into_iter().filter(may_restart).min_by_key(rank)?;
-    let other = other_down(pass, leader, record).filter(|_| !is_planted(Mutant::TwoAtOnce));
-    let decision = match other {
+    let decision = match other_down(pass, leader, record) {
         Some(other) => Decision::Wait(Waiting::OneAtATime { member: record.name.clone(), other: other.name.clone() }),
         None => restart(pass, leader, record),
     };

@@ -8,7 +8,6 @@ use std::cmp::Reverse;
 
 use quorate_api::{ChangePolicy, DataOrigin, ReclaimPolicy, names};
 
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{
     Deletion, MemberId, MemberRecord, MemberReport, RetireReason, Retirement, Running, StartAs, Termination,
     UNSCHEDULABLE, VOLUME_ELSEWHERE, Volume,
@@ -43,8 +42,7 @@ pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
         if let (None, Some(volume)) = (pass.view.volume(record), stray) {
             return act(ObjectStep::AdoptVolume { record: record_ref(record), volume: volume_ref(volume) });
         }
-        let stays_stopped = pass.is_fenced(record) && !is_planted(Mutant::StartFenced);
-        if pass.view.disk(record) == DiskState::Sound && !stays_stopped {
+        if pass.view.disk(record) == DiskState::Sound && !pass.is_fenced(record) {
             return act(start(record, pass));
         }
     }
@@ -59,7 +57,7 @@ pub(crate) fn is_needed_to_wake(pass: &Pass<'_>, record: &MemberRecord) -> bool 
         Some(report) => votes_still(report),
         None => true,
     };
-    record.member_id.is_some() && votes && pass.view.leader.is_none() && !is_planted(Mutant::WakeWithoutLeavers)
+    record.member_id.is_some() && votes && pass.view.leader.is_none()
 }
 
 fn start(record: &MemberRecord, pass: &Pass<'_>) -> ObjectStep {
@@ -182,7 +180,7 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     if storage.change != ChangePolicy::Replace {
         return None;
     }
-    if is_anybody_leaving(pass, leader) && !is_planted(Mutant::MoveAllAtOnce) {
+    if is_anybody_leaving(pass, leader) {
         return None;
     }
     // Who comes cannot start, and another who comes may fare no better.
@@ -218,7 +216,7 @@ pub(crate) fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: R
 pub(crate) fn clean_up_removed(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
         let inside = leader.report.members.iter().any(|m| record.member_id == Some(m.id) || record.name == m.name);
-        if inside && !is_planted(Mutant::StopBeforeRemoval) {
+        if inside {
             continue;
         }
         match clean_up(pass, record) {
@@ -244,16 +242,14 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
         if record.deletion == Deletion::Requested && pod.termination == Termination::No {
             return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
         }
-        if !is_planted(Mutant::VolumeBeforePod) {
-            let waiting = Waiting::PodStopping { member: member() };
-            // The cluster lacks nothing while it hangs, and is not held to be busy for as long as a dead node is there.
-            if ClusterView::hangs(record, pass.now_ms) {
-                pass.report.notes.push(format!("{waiting}: its node does not answer"));
-            } else {
-                pass.aside.push(waiting);
-            }
-            return None;
+        let waiting = Waiting::PodStopping { member: member() };
+        // The cluster lacks nothing while it hangs, and is not held to be busy for as long as a dead node is there.
+        if ClusterView::hangs(record, pass.now_ms) {
+            pass.report.notes.push(format!("{waiting}: its node does not answer"));
+        } else {
+            pass.aside.push(waiting);
         }
+        return None;
     }
     match pass.view.volume(record) {
         Some(volume) if volume.deletion == Deletion::Requested => {
@@ -276,7 +272,7 @@ fn is_worthless(record: &MemberRecord) -> bool {
 
 /// Takes marked members out of the configuration, unless a replacement is still to come for a voter.
 pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    let enough = pass.keepers(leader).len() >= pass.cluster.replicas || is_planted(Mutant::RemoveBeforeReplacement);
+    let enough = pass.keepers(leader).len() >= pass.cluster.replicas;
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
         let Some(member) = record.member_id.and_then(|id| leader.member(id)) else { continue };
         if member.is_learner {
@@ -296,13 +292,13 @@ fn removal(record: &MemberRecord, member_id: MemberId, leader: ConfirmedLeader<'
 }
 
 fn remove_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Decision {
-    if leader.id() == id && !is_planted(Mutant::NoTransferFirst) {
+    if leader.id() == id {
         return pass.transfer_away(leader);
     }
     let left: Vec<_> = leader.voters().filter(|v| v.id != id).map(|v| v.id).collect();
     match at_risk(leader, &left, &record.name) {
-        Some(waiting) if !is_planted(Mutant::NoMarginBeforeRemoval) => Decision::Wait(waiting),
-        _ => Decision::act(removal(record, id, leader)),
+        Some(waiting) => Decision::Wait(waiting),
+        None => Decision::act(removal(record, id, leader)),
     }
 }
 
@@ -395,15 +391,14 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
     let is_hopeless = learner_is_late(pass, leader, record) || is_misprovisioned(pass, record);
     let late = is_hopeless.then(|| Decision::act(mark(record, leader, RetireReason::Abandoned)));
-    let behind = still_behind(pass, leader, record, id);
-    match behind {
-        Some(waiting) if !is_planted(Mutant::PromoteWithoutCatchUp) => {
+    match still_behind(pass, leader, record, id) {
+        Some(waiting) => {
             // A learner counts for nothing yet, so a spec that was corrected is taken at once. While nobody knows when it will run, the
             // others go on, and the last concern tells of it.
             let next = fix_template(pass, record).or(late).or_else(|| vacate_node(pass, leader, record));
             next.or_else(|| (!may_never_run(pass, leader, record)).then_some(Decision::Wait(waiting)))
         }
-        _ => Some(match make_voter(pass, leader, record, id) {
+        None => Some(match make_voter(pass, leader, record, id) {
             // The next one may be placed better.
             Decision::Wait(Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })
                 if is_old(pass, record) || displaces_voter(pass, leader, record) =>
@@ -463,7 +458,7 @@ fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
         (Some(report), _) => report.idle_ms,
         (None, id) => id.map_or(0, |id| leader.silence_ms(id)),
     };
-    runs && is_old(pass, record) && (idle_ms > LEARNER_DEADLINE_MS || is_planted(Mutant::AbandonByAge))
+    runs && is_old(pass, record) && idle_ms > LEARNER_DEADLINE_MS
 }
 
 /// A voter cannot be scheduled, possibly because this learner took its node.
@@ -502,24 +497,20 @@ fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
     };
     let old =
         leaving.iter().find(fits).or(leaving.first()).copied().or(replaced.map(|r| r.record)).and_then(|r| r.member_id);
-    if old == Some(leader.id()) && successor(pass, leader).is_some() && !is_planted(Mutant::NoTransferFirst) {
+    if old == Some(leader.id()) && successor(pass, leader).is_some() {
         return pass.transfer_away(leader);
     }
     let old = old.filter(|_| !leads_alone_and_leaves(pass, leader));
     let mut after: Vec<_> = leader.voters().map(|v| v.id).filter(|v| Some(*v) != old).collect();
     after.push(id);
-    if let Some(waiting) = at_risk(leader, &after, &record.name)
-        && !is_planted(Mutant::PromoteWithoutCatchUp)
-    {
+    if let Some(waiting) = at_risk(leader, &after, &record.name) {
         return Decision::Wait(waiting);
     }
-    if let Some(waiting) = old.and_then(|old| crowds_domain(pass, leader, id, old))
-        && !is_planted(Mutant::BuildDomainMajority)
-    {
+    if let Some(waiting) = old.and_then(|old| crowds_domain(pass, leader, id, old)) {
         return Decision::Wait(waiting);
     }
     // From here on it is decided, whoever comes back: the mark says so before anything is taken away.
-    if let Some(Replaced { record, reason }) = replaced.filter(|_| !is_planted(Mutant::SwapUnmarked)) {
+    if let Some(Replaced { record, reason }) = replaced {
         return Decision::act(mark(record, leader, reason));
     }
     let (name, leader_id, expect, lag_max) = (record.name.clone(), leader.id(), leader.config_at(), LAG_ENTRIES_MAX);
@@ -545,9 +536,6 @@ pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 
 fn take_out(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, victim: &MemberRecord) -> Next {
     pass.operate(Operation::ScaleIn, Some(&victim.name));
-    if is_planted(Mutant::RemoveWithoutMark) {
-        return victim.member_id.map(|id| remove_voter(pass, leader, victim, id));
-    }
     act(mark(victim, leader, RetireReason::ScaleIn))
 }
 

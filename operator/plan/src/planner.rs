@@ -14,7 +14,6 @@ use crate::membership::{
     clean_up_removed, grow, leads_alone_and_leaves, mark_leavers, move_volumes, record_ids, remember, remove_retiring,
     restore_records, shrink, shrink_down, start_stopped, successor,
 };
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{MemberId, MemberRecord, Observation, Presence, Running, Volume};
 use crate::preview::preview;
 use crate::recovery::adoption::adopt;
@@ -98,17 +97,13 @@ fn note_transactions(pass: &mut Pass<'_>) {
 
 fn hold_if_paused(cluster: &ValidatedCluster, decided: Decision) -> Decision {
     match decided {
-        Decision::Act(step) if cluster.paused && !is_planted(Mutant::IgnorePause) => {
-            Decision::Blocked(Blocked::Paused { step: step.name() })
-        }
+        Decision::Act(step) if cluster.paused => Decision::Blocked(Blocked::Paused { step: step.name() }),
         other => other,
     }
 }
 
 fn decide(pass: &mut Pass<'_>) -> Decision {
-    if let Some(what) = pass.view.observed.unread.first()
-        && !is_planted(Mutant::IgnoreUnread)
-    {
+    if let Some(what) = pass.view.observed.unread.first() {
         return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
     }
     let first: [fn(&mut Pass<'_>) -> Next; 10] = [
@@ -178,11 +173,7 @@ fn shared_objects(pass: &mut Pass<'_>) -> Next {
 ///
 /// An integer, since `maxUnavailable: 1` of a size that changes has let drains take more; never below the quorum.
 pub fn budget_floor(voters: usize) -> u32 {
-    let floor = if is_planted(Mutant::BudgetOfQuorumOnly) {
-        quorum(voters)
-    } else {
-        quorum(voters).max(voters.saturating_sub(1))
-    };
+    let floor = quorum(voters).max(voters.saturating_sub(1));
     u32::try_from(floor).expect("at most nine voters are wanted, and a configuration is smaller than 2^32")
 }
 

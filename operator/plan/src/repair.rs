@@ -5,7 +5,6 @@
 //! silent one may come back, or the spec may change, and the learner goes instead. Who serves, and whose volume or record somebody
 //! deleted, is replaced in the same way: it counts for the disruption budget until another has what it has.
 
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberRecord, Pod, RetireReason, Running};
 use crate::planner::Pass;
 use crate::report::Waiting;
@@ -52,7 +51,7 @@ pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     let serves =
         pass.view.report(record).is_some_and(|report| report.fault.is_empty()) && !ClusterView::is_ending(record);
-    if !(votes && serves) || is_planted(Mutant::MarkAllDoomed) {
+    if !(votes && serves) {
         return None;
     }
     match (record.deletion, pass.view.disk(record)) {
@@ -68,16 +67,13 @@ pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
 /// the new member would run is proven by a member that runs it.
 fn overdue<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, keepers: &[&'a MemberRecord]) -> Option<&'a MemberRecord> {
     let after_ms = pass.cluster.replace_after_ms?;
-    let late = |r: &&MemberRecord| {
-        let silent_ms = silence_ms(pass, leader, r);
-        silent_ms >= after_ms || (silent_ms > 0 && is_planted(Mutant::ReplaceTooSoon))
-    };
+    let late = |r: &&MemberRecord| silence_ms(pass, leader, r) >= after_ms;
     if leader.caught_up_count() < quorum(leader.voters().count()) {
         return None;
     }
     let proven = |r: &&MemberRecord| runs(r, &pass.template_hash) && is_up(pass, leader, r);
     let silent = keepers.iter().copied().filter(late).min_by_key(|r| r.name.as_str())?;
-    (keepers.iter().any(proven) || is_planted(Mutant::ReplaceUnproven)).then_some(silent)
+    keepers.iter().any(proven).then_some(silent)
 }
 
 /// How long neither leader nor operator have heard a member that is to run and has its disk.
@@ -102,7 +98,6 @@ pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, recor
         && pass.view.disk(record) == DiskState::Sound
         && ClusterView::refusal(record).is_none()
         && record.member_id.is_some_and(|id| leader.silence_ms(id) < TOLD_MS_MIN)
-        && !is_planted(Mutant::ShrinkBeforeRoll)
 }
 
 /// What a member that is not back is waited for, and for how long.

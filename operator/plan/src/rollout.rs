@@ -4,7 +4,6 @@
 //! and going back heals it without hands.
 
 use crate::membership::is_needed_to_wake;
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{MemberRecord, Running, Termination};
 use crate::planner::{Next, Pass, act, record_ref};
 use crate::repair::doomed;
@@ -41,7 +40,7 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
             }
             continue;
         }
-        if !proven && !outdated.is_empty() && !is_planted(Mutant::NoCanary) {
+        if !proven && !outdated.is_empty() {
             pass.operate(Operation::Upgrade, Some(&record.name));
             return Some(canary(record));
         }
@@ -99,11 +98,11 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
         true if voters <= SIZE_WITHOUT_MARGIN => voters,
         true => quorum(voters) + 1,
     };
-    if caught_up < needed && !is_planted(Mutant::NoMarginBeforeRestart) {
+    if caught_up < needed {
         return Some(Decision::Wait(Waiting::NoMargin { member: record.name.clone(), caught_up, needed }));
     }
     let leads = record.member_id == Some(leader.id());
-    (leads && voters > 1 && !is_planted(Mutant::NoTransferFirst)).then(|| pass.transfer_away(leader))
+    (leads && voters > 1).then(|| pass.transfer_away(leader))
 }
 
 /// Gives a member that nobody counts on (a seed before bootstrap, a learner) the template of the spec.

@@ -5,7 +5,6 @@
 use crate::bootstrap::seal_and_activate;
 use crate::delete::TRANSACTIONS_WAIT_MS;
 use crate::membership::record_ids;
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{Deletion, MemberRecord, Role, Running, Termination, TransactionsReport};
 use crate::planner::{Next, Pass, act, record_ref};
 use crate::report::{Decision, Operation, Waiting};
@@ -84,6 +83,5 @@ fn stop_rank(pass: &Pass<'_>, record: &MemberRecord) -> (bool, bool, u64, u64, S
     let report = pass.view.report(record);
     let claims = report.is_some_and(|w| w.role == Role::Leader);
     let (term, last) = report.map_or((0, 0), |w| (w.term, w.last_index));
-    let leads = leads != is_planted(Mutant::StopLeaderFirst);
     (leads, claims, term, last, record.name.clone())
 }

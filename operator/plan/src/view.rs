@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::mutants::{Mutant, is_planted};
 use crate::observation::{
     ClusterId, ConfigId, ConfigMember, Deletion, MemberId, MemberProgress, MemberRecord, MemberReport, Observation,
     PodPhase, PodReadiness, Role, Termination, Volume,
@@ -170,7 +169,7 @@ fn confirmed_leader(observed: &Observation) -> Option<ConfirmedLeader<'_>> {
             && w.own_term_committed
             && w.own_term_applied
             && w.age_ms <= EVIDENCE_AGE_MS_MAX
-            && (w.quorum_confirmed_age_ms <= CONFIRMED_AGE_MS_MAX || is_planted(Mutant::BelieveUnconfirmedLeader))
+            && w.quorum_confirmed_age_ms <= CONFIRMED_AGE_MS_MAX
             && w.fault.is_empty()
             && ours(w.cluster_id)
             && w.members.iter().any(|m| m.id == w.member_id)
@@ -227,8 +226,7 @@ impl<'a> ConfirmedLeader<'a> {
 
     /// One whose pod ends is not: it serves on for a while, and nothing may be built on that.
     pub fn is_caught_up(&self, id: MemberId) -> bool {
-        self.lag(id).is_some_and(|lag| lag <= LAG_ENTRIES_MAX)
-            && (!self.is_ending(id) || is_planted(Mutant::EndingPodCounts))
+        self.lag(id).is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && !self.is_ending(id)
     }
 
     fn is_ending(&self, id: MemberId) -> bool {

@@ -4,7 +4,6 @@ mod backups;
 mod cores;
 mod enumeration;
 mod hostile;
-mod mutants;
 mod script;
 mod scripts;
 mod status;

@@ -296,17 +296,3 @@ fn the_planner_over_real_cores_ends_every_story_well() {
     let missing: Vec<_> = told.iter().filter(|step| steps.get(*step).copied().unwrap_or(0u64) < seeds / 4).collect();
     assert!(missing.is_empty() || seeds < SEEDS, "hardly ever taken: {missing:?} of {steps:?}");
 }
-
-/// Guards whose loss real cores show.
-#[cfg(feature = "mutants")]
-#[test]
-fn missing_guards_are_noticed_over_real_cores() {
-    use quorate_plan::mutants::{Mutant, plant};
-    for mutant in [Mutant::StopBeforeRemoval, Mutant::RemoveWithoutMark, Mutant::SwapUnmarked] {
-        plant(Some(mutant));
-        let noticed = (1..=SEEDS).find_map(|seed| Some((seed, Story::new(seed).ok()?.run().err()?)));
-        plant(None);
-        let (seed, Failure(text)) = noticed.unwrap_or_else(|| panic!("nobody notices {mutant:?}"));
-        println!("{mutant:?} caught by seed {seed}: {text}");
-    }
-}
