@@ -2,7 +2,7 @@
 //! clients and servers.
 //!
 //! The texts under `proto/` are our own; names and numbers agree with etcd 3.7, so that its clients understand us.
-//! No logic belongs here.
+//! The code in `generated/` is committed, so that no build needs a protobuf compiler. `cargo xtask generate` rewrites it.
 
 mod redacted;
 
@@ -16,13 +16,13 @@ macro_rules! package {
             reason = "generated code follows its own style"
         )]
         pub mod $module {
-            tonic::include_proto!($name);
+            include!(concat!("generated/", $name, ".rs"));
         }
     };
 }
 
 /// A `google.protobuf.FileDescriptorSet` of all of it.
-pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 
 package!(mvccpb, "mvccpb");
 package!(authpb, "authpb");

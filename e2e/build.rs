@@ -1,10 +1,11 @@
-//! Compiles the protocol texts without protoc.
+//! Compiles the .proto files of `quorate-proto`. `tests/generated.rs` compares the result with the committed code.
 
 use std::error::Error;
 use std::path::Path;
 
 use prost::Message;
 
+const PROTO_DIR: &str = "../common/proto/proto";
 const FILES: [&str; 16] = [
     "etcd/mvccpb/kv.proto",
     "etcd/authpb/auth.proto",
@@ -24,7 +25,7 @@ const FILES: [&str; 16] = [
     "quorate/v1/archive.proto",
 ];
 
-/// Messages with passwords, hashes or tokens. `src/redacted.rs` implements `Debug` for them.
+/// Messages with passwords, hashes or tokens. `quorate-proto` implements `Debug` for them.
 const SECRET: [&str; 5] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",
@@ -34,9 +35,9 @@ const SECRET: [&str; 5] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo::rerun-if-changed=proto");
-    let descriptors = protox::compile(FILES, ["proto"])?;
-    // For whoever has to know the types at run time.
+    println!("cargo::rerun-if-changed={PROTO_DIR}");
+    let descriptors = protox::compile(FILES, [PROTO_DIR])?;
+    // For server reflection and the JSON gateway.
     std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin"), descriptors.encode_to_vec())?;
     // `Bytes` keeps keys and values shared from the socket to the log and back.
     tonic_prost_build::configure().bytes(".").skip_debug(SECRET).compile_fds(descriptors)?;
