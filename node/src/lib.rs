@@ -29,6 +29,7 @@ use system::ids::random;
 /// Runs a member until it is told to stop, or until it may not speak any more (an error).
 pub fn run(args: Args) -> Result<()> {
     args.validate()?;
+    #[cfg(feature = "jemalloc")]
     system::memory::give_back_early();
     let services = runtime("services", service_threads(std::thread::available_parallelism().map_or(1, usize::from)))?;
     // Peers have a thread of their own: heartbeats never queue behind clients.

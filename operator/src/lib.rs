@@ -9,6 +9,7 @@ mod auth;
 pub mod clock;
 pub mod events;
 mod flags;
+#[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 pub mod local;
 pub mod members;

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::{CommandFactory, Parser};
 use quorate_operator::args::{Cli, Command, RunArgs};
-use quorate_operator::local::LocalArgs;
-use quorate_operator::{kubernetes, local};
+use quorate_operator::local::{self, LocalArgs};
 use quorate_process::Log;
 use tracing_subscriber::EnvFilter;
 
 /// Gives back what a burst of work took: the standard one keeps as much for each of its threads.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
@@ -46,6 +46,14 @@ fn run_command(command: Command, log: &Log) -> Result<()> {
     }
 }
 
+#[cfg(not(feature = "kubernetes"))]
+fn run(_: RunArgs, _: &Log) -> Result<()> {
+    anyhow::bail!(
+        "this build has only local mode; build quorate-operator with its default features to run on Kubernetes"
+    )
+}
+
+#[cfg(feature = "kubernetes")]
 fn run(args: RunArgs, log: &Log) -> Result<()> {
     let is_terminal = std::io::stderr().is_terminal();
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter("info")?).with_writer(log.clone());
@@ -55,7 +63,7 @@ fn run(args: RunArgs, log: &Log) -> Result<()> {
     } else {
         subscriber.init()
     }
-    runtime()?.block_on(kubernetes::run(args))
+    runtime()?.block_on(quorate_operator::kubernetes::run(args))
 }
 
 fn run_local(args: LocalArgs, log: &Log) -> Result<()> {

@@ -3,6 +3,7 @@
 //! What is known of a cluster is kept as numbers and written out when it is asked for, so that ages are true at that moment and a
 //! cluster that is gone leaves nothing behind.
 
+#[cfg(feature = "kubernetes")]
 mod backups;
 
 use std::collections::BTreeMap;
@@ -96,6 +97,7 @@ type GaugeReading = fn(&ClusterFacts) -> Option<f64>;
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
+    #[cfg(feature = "kubernetes")]
     pub(crate) backups: backups::BackupMetrics,
     of_cluster: Vec<(GaugeVec, GaugeReading)>,
     age: GaugeVec,
@@ -179,6 +181,7 @@ impl Metrics {
             ),
             passes: histogram("reconcile_duration_seconds", "Time that one reconciliation took", &PASS_SECONDS, &[]),
             clusters: Mutex::default(),
+            #[cfg(feature = "kubernetes")]
             backups: backups::BackupMetrics::new(&registry),
             registry,
         };
@@ -270,6 +273,7 @@ impl Metrics {
             known.facts.waiting.into_iter().for_each(|reason| more(&self.waiting, reason, 1.0));
             known.facts.blocked.into_iter().for_each(|reason| more(&self.blocked, reason, 1.0));
         }
+        #[cfg(feature = "kubernetes")]
         self.backups.refresh();
         TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
     }

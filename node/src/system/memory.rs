@@ -15,7 +15,6 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use quorate_raft::Settings;
 use rustix::process::{Resource, getrlimit};
-use tikv_jemalloc_ctl::{Access, AsName};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use budget::ClientBudgets;
@@ -33,8 +32,6 @@ const RESERVE_BYTES_MAX: u64 = 128 << 20;
 /// How often this process is looked at while it writes, and everything around it at any time.
 const LOOK_EVERY_US: u64 = 10_000;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
-/// Memory that was given back is the kernel's again after about this long.
-const DECAY_MS: isize = 2_000;
 
 /// What bounds a member from outside.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -317,7 +314,11 @@ pub(crate) fn watch(memory: &Memory, is_ending: impl Fn() -> bool) {
 }
 
 /// Has the allocator give memory back soon, and also while nothing happens.
+#[cfg(feature = "jemalloc")]
 pub(crate) fn give_back_early() {
+    use tikv_jemalloc_ctl::{Access, AsName};
+    /// Freed memory returns to the kernel after about this long.
+    const DECAY_MS: isize = 2_000;
     let told = "arenas.dirty_decay_ms\0".name().write(DECAY_MS);
     let told = told.and_then(|()| "arena.0.dirty_decay_ms\0".name().write(DECAY_MS));
     if let Err(error) = told.and_then(|()| "background_thread\0".name().write(true)) {

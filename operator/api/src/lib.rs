@@ -43,7 +43,11 @@ pub use status::{
 };
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 
-use kube::CustomResourceExt;
+// The derive macros refer to `::kube::core`. The `kube` crate itself would make these types wait for its HTTP client to compile.
+extern crate self as kube;
+use kube_core as core;
+use kube_core::CustomResourceExt;
+use kube_derive::KubeSchema;
 
 /// A generated CustomResourceDefinition.
 #[derive(Debug, Clone)]

@@ -1,6 +1,6 @@
 //! Reads a ConsistentCluster from a file without an API server, in the forms that kubectl accepts.
 
-use kube::CustomResourceExt;
+use kube_core::CustomResourceExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

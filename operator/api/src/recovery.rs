@@ -1,7 +1,7 @@
 //! The `ConsistentRecovery` resource, and the backup reference that it shares with `spec.bootstrap.restore`.
 #![allow(clippy::duplicated_attributes, reason = "several printer columns have the same type")]
 
-use kube::{CustomResource, KubeSchema};
+use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! The location of a backup repository, shared by the backup resources and by restores.
 
-use kube::KubeSchema;
+use kube_derive::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 //! The API server refuses what the schema and its CEL rules can see. The planner's validation refuses the rest, and a refused spec changes
 //! nothing. Doc comments of fields are what `kubectl explain` prints.
 
-use kube::{CustomResource, KubeSchema};
+use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

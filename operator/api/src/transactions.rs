@@ -1,6 +1,6 @@
 //! `spec.transactions`: with which other clusters this one has transactions. Members take a change of these without a restart.
 
-use kube::KubeSchema;
+use kube_derive::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -53,7 +53,7 @@ pub struct LocalArgs {
     /// Address that serves /metrics, /livez and /readyz, such as 127.0.0.1:8080 [default: none]
     #[arg(long, value_name = "ADDRESS")]
     pub listen_metrics: Option<std::net::SocketAddr>,
-    /// The etcdctl that is suggested on the screen. While it does not exist yet, the last line of its build log PATH.log is shown
+    /// The etcdctl to use in the suggested command [default: suggest curl]
     #[arg(long, value_name = "PATH")]
     pub etcdctl: Option<PathBuf>,
     /// Delete the data of earlier runs in --data-dir first

@@ -26,7 +26,7 @@ pub(super) struct Screen {
     file: PathBuf,
     /// Of endpoints.
     endpoints: PathBuf,
-    /// What to try things with; it may be on its way.
+    /// The client in the suggested command. Without it, the command uses curl.
     etcdctl: Option<PathBuf>,
     /// Lines of the last drawing.
     drawn_lines: usize,
@@ -125,16 +125,16 @@ impl Screen {
         is_ready(&pass.status).then(|| {
             let voters: Vec<&str> = endpoints.iter().filter(|e| e.is_voter).map(|e| e.client.as_str()).collect();
             let members = if pass.status.replicas == 1 { "member" } else { "members" };
-            let (etcdctl, note) = self.etcdctl.as_deref().map_or_else(|| ("etcdctl".into(), String::new()), tool);
             let ready = format!("Ready: {} {members}", pass.status.replicas);
+            let etcdctl = self.etcdctl.as_deref();
             if self.is_terminal {
-                // On lines of their own: what is wider than the terminal is cut, and nobody could copy it.
-                let endpoints = self.endpoints.display();
-                return format!(
-                    "{ready}. Try, in another terminal:\n  E=--endpoints=$(cat {endpoints})\n  {etcdctl} $E put a b{note}"
-                );
+                // Separate lines, because a line wider than the terminal is cut and could not be copied.
+                let file = self.endpoints.display();
+                let (read, put) = (if etcdctl.is_some() { "cat" } else { "cut -d, -f1" }, put_command(etcdctl, "$E"));
+                return format!("{ready}. Try, in another terminal:\n  E=$({read} {file})\n  {put}");
             }
-            format!("{ready}; try: {etcdctl} --endpoints={} put a b{note}", voters.join(","))
+            let count = if etcdctl.is_some() { voters.len() } else { voters.len().min(1) };
+            format!("{ready}; try: {}", put_command(etcdctl, &voters[..count].join(",")))
         })
     }
 
@@ -210,15 +210,12 @@ fn health(pass: &PassResult, name: &str, is_ready: bool) -> String {
     }
 }
 
-/// How a program is called, and what is to be said while it is not there.
-fn tool(path: &Path) -> (String, String) {
-    let called = path.display().to_string();
-    if path.exists() {
-        return (called, String::new());
+/// A shell command that sets the key `a` to `b`. curl takes one endpoint.
+fn put_command(etcdctl: Option<&Path>, endpoints: &str) -> String {
+    match etcdctl {
+        Some(etcdctl) => format!("{} --endpoints={endpoints} put a b", etcdctl.display()),
+        None => format!(r#"curl {endpoints}/v3/kv/put -d '{{"key":"YQ==","value":"Yg=="}}'"#),
     }
-    let log = std::fs::read_to_string(path.with_extension("log")).unwrap_or_default();
-    let last = log.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("it is not being built").trim();
-    (called, format!("   (not there yet: {last})"))
 }
 
 fn is_ready(status: &ConsistentClusterStatus) -> bool {
@@ -253,14 +250,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_etcdctl_that_is_still_built_is_told_with_how_far_it_is() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("etcdctl");
-        std::fs::write(path.with_extension("log"), "[tools] building etcdctl 3.6.4 … \n\n").expect("written");
-        let (called, note) = tool(&path);
-        assert!(called.ends_with("/etcdctl") && note.contains("building etcdctl 3.6.4"), "{called} {note}");
-        std::fs::write(&path, "").expect("written");
-        assert_eq!(tool(&path), (called, String::new()));
+    fn the_suggested_put_uses_curl_without_etcdctl() {
+        assert_eq!(put_command(Some(Path::new("/bin/etcdctl")), "h:1,h:2"), "/bin/etcdctl --endpoints=h:1,h:2 put a b");
+        assert_eq!(put_command(None, "h:1"), r#"curl h:1/v3/kv/put -d '{"key":"YQ==","value":"Yg=="}'"#);
     }
 
     #[test]

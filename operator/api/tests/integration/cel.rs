@@ -1,6 +1,7 @@
 //! The CRD's rules refuse what they should, with a message that names the field and the remedy, and nothing else.
 
-use kube::core::cel::{validate_cel, validate_cel_update};
+use kube_cel::{ValidationErrors, Validator};
+use kube_core::CustomResourceExt;
 use quorate_api::{
     CertManager, ChangePolicy, ConsistentCluster, ConsistentClusterSpec, IssuerRef, Labels, NetworkPeer, SecretRef,
     Timing, TimingProfile, TlsMode,
@@ -19,6 +20,24 @@ fn custom(heartbeat: Option<&str>, election: Option<&str>) -> impl FnOnce(&mut C
         election: election.map(str::to_owned),
     };
     |spec| spec.timing = timing
+}
+
+fn validate(new: &ConsistentCluster, old: Option<&ConsistentCluster>) -> Result<(), ValidationErrors> {
+    let crd = serde_json::to_value(ConsistentCluster::crd()).expect("a CRD is JSON");
+    let json = |cluster| serde_json::to_value(cluster).expect("a cluster is JSON");
+    Validator::new().validate(
+        &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"],
+        &json(new),
+        old.map(json).as_ref(),
+    )
+}
+
+fn validate_cel(cluster: &ConsistentCluster) -> Result<(), ValidationErrors> {
+    validate(cluster, None)
+}
+
+fn validate_cel_update(new: &ConsistentCluster, old: &ConsistentCluster) -> Result<(), ValidationErrors> {
+    validate(new, Some(old))
 }
 
 fn refused(cluster: &ConsistentCluster, words: &[&str]) {

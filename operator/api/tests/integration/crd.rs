@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use kube::CustomResourceExt;
+use kube_core::CustomResourceExt;
 use quorate_api::{ConsistentCluster, GeneratedCrd};
 use serde_json::Value;
 
