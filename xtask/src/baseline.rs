@@ -5,30 +5,39 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cmd::{self, Programs};
+use crate::build::{BuildProfile, Programs};
+use crate::cmd;
 use crate::kind::{copy, fresh_dir};
-use crate::tools::run::Run;
+use crate::tools::run::{Run, step};
 
 /// A commit that the current version must stay compatible with.
 #[derive(Debug)]
 pub struct Baseline {
     commit: &'static str,
-    packages: &'static [&'static str],
+    pub version: &'static str,
 }
 
-/// Release 0.1.
-pub const PREVIOUS_RELEASE: Baseline = Baseline {
-    commit: "de912f3a59c99a65d9a64488c6340b290d706548",
-    packages: &["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-audit"],
-};
-
+/// The latest release.
+pub const RELEASE_0_3: Baseline = Baseline { commit: "e9a9ecd58d24b0e90d2006cb46ef43a835d0ed9a", version: "0.3" };
+pub const RELEASE_0_1: Baseline = Baseline { commit: "de912f3a59c99a65d9a64488c6340b290d706548", version: "0.1" };
 /// A development build from before 0.1. Its data must open, but it cannot share a cluster with a release.
-pub const PRERELEASE: Baseline =
-    Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", packages: &["quorate-node"] };
+pub const PRERELEASE: Baseline = Baseline { commit: "c8fc396dec649e1545cb5490d81d0abcae69e4a8", version: "pre-0.1" };
+
+/// The optimized member of the release with this version or short commit. `None` if there is no such release.
+pub fn optimized_member(name: &str) -> Result<Option<PathBuf>> {
+    let release =
+        [RELEASE_0_3, RELEASE_0_1].into_iter().find(|release| [release.version, release.name()].contains(&name));
+    release.map(|release| Ok(release.cached(BuildProfile::Release, &["quorate-node"])?.node())).transpose()
+}
 
 impl Baseline {
     pub fn name(&self) -> &'static str {
         &self.commit[..7]
+    }
+
+    pub fn is_in_history(&self) -> bool {
+        let lookup = Run::new("git", "looking for a commit").dir(cmd::root()).args(["cat-file", "-e", self.commit]);
+        lookup.end().is_ok_and(|ended| ended.success())
     }
 
     fn dir(&self) -> PathBuf {
@@ -51,28 +60,35 @@ impl Baseline {
         if let Some(programs) = Programs::prebuilt(&format!("QUORATE_PROGRAMS_{}", self.name()))? {
             return Ok(programs);
         }
-        let dir = self.dir().join("bin");
-        if !names.iter().all(|name| dir.join(name).exists()) {
-            self.build(names, &dir)?;
-        }
-        Ok(Programs { dir })
+        self.cached(BuildProfile::Quick, names)
     }
 
-    fn build(&self, names: &[&str], bin: &Path) -> Result<()> {
+    fn cached(&self, profile: BuildProfile, names: &[&str]) -> Result<Programs> {
+        let is_static = profile == BuildProfile::Release;
+        let dir = self.dir().join(if is_static { "optimized" } else { "bin" });
+        let _lock = crate::tools::lock(&format!("baseline-{}", self.name()))?;
+        if !names.iter().all(|name| dir.join(name).exists()) {
+            let what = format!("{} of {}", names.join(", "), self.version);
+            step("build", &what, || self.build(profile, names, &dir))?;
+        }
+        Ok(Programs { dir, is_static })
+    }
+
+    /// Reuses the checkout's compiled dependencies, but keeps the programs apart from the checkout's.
+    fn build(&self, profile: BuildProfile, names: &[&str], bin: &Path) -> Result<()> {
         let work = self.dir().join("build");
         self.extract(&cmd::root(), &work)?;
-        eprintln!("[build] {} at {} (cached after the first time) …", names.join(", "), self.name());
-        let target = work.join("target");
-        let mut command = cmd::static_build(self.packages)?;
-        command.current_dir(&work).env("CARGO_TARGET_DIR", &target);
-        // The tests check behavior, not speed, and optimization would take most of the build time.
-        for setting in ["opt-level=0", "debug=false", "codegen-units=16", "package.crc32c.opt-level=2"] {
-            command.args(["--config", &format!("profile.release.{setting}")]);
+        if profile != BuildProfile::Release {
+            let [old, current] = [&work, &cmd::root()].map(|dir| fs::read_to_string(dir.join("Cargo.toml")));
+            fs::write(work.join("Cargo.toml"), with_profiles_of(&old?, &current?))?;
         }
-        cmd::run(command.args(names.iter().flat_map(|name| ["--bin", name])))?;
+        let target = work.join("target");
+        let mut command = profile.cargo("build")?;
+        command.current_dir(&work).env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", cmd::target_dir());
+        cmd::run(command.arg("--quiet").args(names.iter().flat_map(|name| ["--bin", name])))?;
         for name in names {
             let partial = bin.join(name).with_extension("partial");
-            copy(&target.join(cmd::host_triple()?).join("release").join(name), &partial)?;
+            copy(&target.join(profile.output_dir()?).join(name), &partial)?;
             fs::rename(&partial, bin.join(name))?;
         }
         fs::remove_dir_all(&work).with_context(|| format!("cannot remove {}", work.display()))
@@ -95,6 +111,12 @@ impl Baseline {
     }
 }
 
+/// Replaces the profiles of a workspace manifest. In every commit they are its last tables.
+fn with_profiles_of(manifest: &str, other: &str) -> String {
+    let profiles = |text: &str| text.find("\n[profile.").unwrap_or(text.len());
+    [&manifest[..profiles(manifest)], &other[profiles(other)..]].concat()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,7 +125,7 @@ mod tests {
     fn a_missing_commit_is_reported_with_the_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let into = dir.path().join("source");
-        let error = PREVIOUS_RELEASE.extract(dir.path(), &into).unwrap_err().to_string();
+        let error = RELEASE_0_1.extract(dir.path(), &into).unwrap_err().to_string();
         assert!(error.contains("de912f3") && error.contains("git fetch --unshallow"), "{error}");
         assert!(!into.exists());
     }

@@ -36,7 +36,8 @@ fn source(path: &str) -> PathBuf {
 }
 
 /// Installs the pinned Python tools once, and returns the directory of their programs.
-fn python_tools() -> Result<PathBuf> {
+pub fn python_tools() -> Result<PathBuf> {
+    let _lock = tools::lock("python")?;
     let requirements = source("requirements.txt");
     let venv = cmd::cache_dir().join(format!("python-{}", tools::content_hash([&fs::read(&requirements)?[..]])));
     if !venv.join("complete").exists() {

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::baseline::{Baseline, PRERELEASE, PREVIOUS_RELEASE};
+use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
 use crate::suite;
@@ -14,14 +14,14 @@ use crate::suite;
 pub const PREVIOUS_PROGRAMS: [&str; 3] = ["quorate-node", "quorate-backup", "quorate-operator"];
 
 pub fn rolling_upgrade(programs: &Programs) -> Result<()> {
-    let previous = PREVIOUS_RELEASE.programs(&PREVIOUS_PROGRAMS)?;
+    let previous = RELEASE_0_1.programs(&PREVIOUS_PROGRAMS)?;
     cmd::run(driver(programs, "upgrade", programs)?.arg("--previous").arg(previous.dir))
 }
 
 /// Checks the committed fixtures. This does not need git history.
 pub fn check_fixtures(programs: &Programs) -> Result<()> {
     cmd::run(stored_data(programs, &PRERELEASE, programs)?.arg("--keys-only"))?;
-    cmd::run(&mut stored_data(programs, &PREVIOUS_RELEASE, programs)?)?;
+    cmd::run(&mut stored_data(programs, &RELEASE_0_1, programs)?)?;
     cmd::run(public_names(programs, programs)?.arg("--source").arg(cmd::root()))
 }
 
@@ -29,10 +29,10 @@ pub fn record_fixtures() -> Result<()> {
     let current = cmd::build_programs(&suite::PROGRAMS)?;
     let prerelease = PRERELEASE.programs(&["quorate-node"])?;
     let tools = ["quorate-tx", "kubectl-quorate", "quorate-audit"];
-    let previous = PREVIOUS_RELEASE.programs(&[PREVIOUS_PROGRAMS, tools].concat())?;
+    let previous = RELEASE_0_1.programs(&[PREVIOUS_PROGRAMS, tools].concat())?;
     cmd::run(stored_data(&current, &PRERELEASE, &prerelease)?.args(["--keys-only", "--record"]))?;
-    cmd::run(stored_data(&current, &PREVIOUS_RELEASE, &previous)?.arg("--record"))?;
-    cmd::run(public_names(&current, &previous)?.args(["--record", "--source"]).arg(PREVIOUS_RELEASE.source()?))
+    cmd::run(stored_data(&current, &RELEASE_0_1, &previous)?.arg("--record"))?;
+    cmd::run(public_names(&current, &previous)?.args(["--record", "--source"]).arg(RELEASE_0_1.source()?))
 }
 
 fn fixture_dir(baseline: &Baseline) -> PathBuf {
@@ -47,7 +47,7 @@ fn stored_data(current: &Programs, baseline: &Baseline, subject: &Programs) -> R
 
 fn public_names(current: &Programs, subject: &Programs) -> Result<Command> {
     let mut command = driver(current, "public-names", subject)?;
-    command.arg("--list").arg(fixture_dir(&PREVIOUS_RELEASE).join("public-names.txt"));
+    command.arg("--list").arg(fixture_dir(&RELEASE_0_1).join("public-names.txt"));
     Ok(command)
 }
 

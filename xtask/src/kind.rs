@@ -19,7 +19,7 @@ mod node_image;
 
 use engine::Engine;
 use node_image::NodeImage;
-pub use node_image::{BUSYBOX, copy, fresh_dir};
+pub use node_image::{BUSYBOX, copy, copy_libraries, fresh_dir};
 
 const NAME: &str = "quorate";
 /// The nodes in kind's naming, in the order of their zones a, b and c.
@@ -68,6 +68,28 @@ pub fn up() -> Result<KindCluster> {
         eprintln!("[kind] the nodes are containers of DOCKER_HOST={host}");
     }
     Ok(cluster)
+}
+
+/// Does the network-bound part of [`up`] ahead of time: installs packages and unpacks the nodes' base system.
+pub fn download() -> Result<()> {
+    if node_image::is_built_here(&Engine::ensure()?)? {
+        node_image::root_file_system()?;
+    }
+    Ok(())
+}
+
+/// Does the CPU-bound part of [`up`] ahead of time.
+pub fn build_tools() -> Result<()> {
+    tools::kind()?;
+    if node_image::is_built_here(&Engine::ensure()?)? {
+        node_image::programs()?;
+    }
+    Ok(())
+}
+
+/// Whether a Docker engine answers, so that none has to be installed.
+pub fn has_engine() -> bool {
+    Engine::answering().is_some()
 }
 
 /// Removes the cluster and, if it was started here, the Docker engine. The cache stays.
@@ -372,7 +394,15 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
         let context = image_context(programs)?;
         let path = root().join("Dockerfile");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
-        write(&context.join("Dockerfile"), without_compiling(&text)?)?;
+        let mut dockerfile = without_compiling(&text)?;
+        if !programs.is_static {
+            fs::create_dir(context.join("libraries"))?;
+            for name in crate::release::IMAGE_PROGRAMS {
+                copy_libraries(&programs.dir.join(name), &context.join("libraries"))?;
+            }
+            dockerfile += "COPY libraries /\n";
+        }
+        write(&context.join("Dockerfile"), dockerfile)?;
         engine
             .docker(format!("building {image}"))
             .args(["build", "-q", "--build-arg", "PROGRAMS=prebuilt", "-t", image])
@@ -414,7 +444,8 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
     step("kind", &format!("building {image}"), || {
         let tree = cache_dir().join("build/driver");
         fresh_dir(&tree)?;
-        copy(driver, &tree.join("quorate-e2e"))?;
+        copy_stripped(driver, &tree.join("quorate-e2e"))?;
+        copy_libraries(driver, &tree)?;
         for tool in tools {
             copy(tool, &tree.join(tool.file_name().context("a tool has a name")?))?;
         }
@@ -424,12 +455,17 @@ pub fn build_driver_image(driver: &Path, tools: &[PathBuf], image: &str) -> Resu
     })
 }
 
+/// Symbols make up half of an unoptimized program, and every image is copied to three nodes.
+fn copy_stripped(program: &Path, to: &Path) -> Result<()> {
+    Run::new("strip", format!("stripping {}", program.display())).arg("-o").arg(to).arg(program).run()
+}
+
 /// A directory with what the Dockerfile's `prebuilt` stage copies.
 fn image_context(programs: &Programs) -> Result<PathBuf> {
     let context = cache_dir().join("build/image");
     fresh_dir(&context)?;
     for name in crate::release::IMAGE_PROGRAMS {
-        copy(&programs.dir.join(name), &context.join(name))?;
+        copy_stripped(&programs.dir.join(name), &context.join(name))?;
     }
     let certificates = Path::new("/etc/ssl/certs/ca-certificates.crt");
     copy(certificates, &context.join("ca-certificates.crt")).context("is the package ca-certificates installed?")?;

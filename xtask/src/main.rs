@@ -5,9 +5,10 @@
 
 mod baseline;
 mod bench;
+mod build;
 mod chaos;
+mod chores;
 mod clients;
-mod clones;
 mod cmd;
 mod compatibility;
 mod conformance;
@@ -16,6 +17,7 @@ mod kind;
 mod mutants;
 mod release;
 mod suite;
+mod test;
 mod tools;
 mod up;
 
@@ -40,9 +42,9 @@ enum Command {
     /// Removes what `up --kubernetes` brought up
     Down,
     /// Builds `kubectl-quorate`, the kubectl plugin, and prints where it is
-    Plugin(suite::PluginArgs),
+    Plugin(chores::PluginArgs),
     /// Runs what a change must pass: format, lints, unit and script tests, simulated seeds, real processes, real kind
-    Test(TestArgs),
+    Test(test::TestArgs),
     /// Runs the end-to-end suites alone
     E2e(suite::E2eArgs),
     /// Runs seeds of the whole-cluster simulation; further flags go to quorate-sim (`cargo xtask sim -- --help`)
@@ -57,30 +59,24 @@ enum Command {
     Bench(bench::BenchArgs),
     /// Runs third-party suites and kube-apiserver against etcd and Quorate, and explains every difference
     Conformance(conformance::ConformanceArgs),
-    /// Writes crds/ and the chart's copy from the API types
-    Crds,
+    /// Rewrites generated files: protobuf code, CRDs, golden objects and reference pages
+    #[command(alias = "crds")]
+    Generate,
     /// Builds the release files: programs, image, chart, install.yaml, krew manifest, SBOM and checksums
     Release(release::ReleaseArgs),
     /// Regenerates e2e/fixtures by building and running earlier versions
     Fixtures,
-    /// Only reads: formatting and lints, as CI runs them
+    /// Checks formatting and lints without building
     Verify,
-    /// Writes: formatting and machine-made fixes
+    /// Formats the code and applies automatic lint fixes
     Fix,
-    /// Builds and installs foreign tools into the cache and prints their paths
-    Tools(suite::ToolsArgs),
+    /// Installs third-party tools into the cache and prints their paths
+    Tools(tools::command::ToolsArgs),
     /// Brings up the kind cluster alone, with nothing of ours in it
     #[command(hide = true)]
     Kind,
     /// Prints a completion script for a shell
     Completions { shell: clap_complete::Shell },
-}
-
-#[derive(Args, Debug)]
-struct TestArgs {
-    /// Leave out what needs more than a few minutes: kind and most seeds
-    #[arg(long)]
-    fast: bool,
 }
 
 #[derive(Args, Debug)]
@@ -90,28 +86,24 @@ struct PassArgs {
 }
 
 fn main() -> anyhow::Result<()> {
-    let command = Cli::parse().command;
-    if !matches!(command, Command::Down | Command::Tools(_) | Command::Kind | Command::Completions { .. }) {
-        clones::claim_target_dir()?;
-    }
-    match command {
+    match Cli::parse().command {
         Command::Up(args) => up::up(&args),
         Command::Down => kind::down(),
-        Command::Plugin(args) => suite::plugin(&args),
-        Command::Test(args) => suite::test(args.fast),
+        Command::Plugin(args) => chores::plugin(&args),
+        Command::Test(args) => test::test(&args),
         Command::E2e(args) => suite::e2e(&args),
-        Command::Sim(pass) => suite::sim(&pass.args),
+        Command::Sim(pass) => chores::sim(&pass.args),
         Command::Mutants => mutants::mutants(),
         Command::Fuzz(args) => fuzz::fuzz(&args),
         Command::Chaos(args) => chaos::chaos(&args),
         Command::Bench(args) => bench::bench(&args),
         Command::Conformance(args) => conformance::conformance(&args),
-        Command::Crds => suite::crds(),
+        Command::Generate => chores::generate(),
         Command::Release(args) => release::release(&args),
         Command::Fixtures => compatibility::record_fixtures(),
-        Command::Verify => suite::verify(),
-        Command::Fix => suite::fix(),
-        Command::Tools(args) => suite::tools(&args),
+        Command::Verify => chores::verify(),
+        Command::Fix => chores::fix(),
+        Command::Tools(args) => tools::command::install(&args),
         Command::Kind => kind::up().map(|cluster| println!("KUBECONFIG={}", cluster.kubeconfig.display())),
         Command::Completions { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "cargo-xtask", &mut std::io::stdout());

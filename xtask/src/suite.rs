@@ -1,12 +1,12 @@
-//! What `cargo xtask test` and its parts run, in order, with progress.
+//! The end-to-end suites, and `cargo xtask e2e`, which runs one of them with options.
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 
+use crate::baseline::{Baseline, RELEASE_0_3};
 use crate::cmd::{self, Programs};
 use crate::{compatibility, kind, release, tools};
 
@@ -18,17 +18,16 @@ pub const DRIVER_IMAGE: &str = "quorate-e2e:dev";
 pub const NAMESPACE: &str = "quorate-system";
 /// Where the end-to-end suite works; it makes and removes it.
 pub const TEST_NAMESPACE: &str = "quorate-e2e";
-/// Seeds of the simulation that a change must pass.
-const SEEDS_PER_CHANGE: u32 = 1_000;
-const SEEDS_FAST: u32 = 100;
 
-/// What suites, faults and measurements run. Built together, so that what they share is compiled once.
-pub const PROGRAMS: [&str; 8] = [
+/// Every program of the workspace but xtask.
+pub const PROGRAMS: [&str; 10] = [
     "quorate-node",
-    "quorate-ctl",
+    "quoratectl",
+    "quorate-backup",
+    "quorate-tx",
     "quorate-postgres",
     "quorate-operator",
-    "quorate-kubectl",
+    "kubectl-quorate",
     "quorate-e2e",
     "quorate-sim",
     "quorate-audit",
@@ -51,6 +50,9 @@ pub struct E2eArgs {
     /// On Kubernetes only scenarios whose name contains one of these words, comma separated
     #[arg(long)]
     only: Option<String>,
+    /// Test optimized, statically linked programs
+    #[arg(long)]
+    release: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,139 +75,41 @@ enum Which {
 }
 
 impl E2eArgs {
-    /// The part that `cargo xtask test` runs.
-    fn on_kind() -> E2eArgs {
-        E2eArgs { which: Which::Kubernetes, current_context: false, keep: false, all: false, only: None }
+    /// The options of `cargo xtask test`, which takes kind down after its last part.
+    pub fn on_kind(all: bool) -> E2eArgs {
+        E2eArgs { which: Which::Kubernetes, current_context: false, keep: true, all, only: None, release: false }
     }
-}
-
-/// One numbered part of a run: prints its name, its result and its time, and remembers failures.
-struct Parts {
-    passed: u32,
-    failed: Vec<String>,
-    started: Instant,
-}
-
-impl Parts {
-    fn new() -> Self {
-        Parts { passed: 0, failed: Vec::new(), started: Instant::now() }
-    }
-
-    fn part(&mut self, name: &str, body: impl FnOnce() -> Result<()>) {
-        let started = Instant::now();
-        eprintln!("\n=== {name} (at {} s)", self.started.elapsed().as_secs());
-        match body() {
-            Ok(()) => {
-                self.passed += 1;
-                eprintln!("=== {name}: ok in {} s", started.elapsed().as_secs());
-            }
-            Err(error) => {
-                eprintln!("=== {name}: FAILED after {} s: {error:#}", started.elapsed().as_secs());
-                self.failed.push(name.to_owned());
-            }
-        }
-    }
-
-    fn finish(self) -> Result<()> {
-        eprintln!("\ntotal time: {} s", self.started.elapsed().as_secs());
-        println!("{} passed, {} failed", self.passed, self.failed.len());
-        if !self.failed.is_empty() {
-            bail!("failed: {}", self.failed.join(", "));
-        }
-        Ok(())
-    }
-}
-
-pub fn test(fast: bool) -> Result<()> {
-    let mut parts = Parts::new();
-    parts.part("format", || cmd::run(cmd::cargo().args(["fmt", "--all", "--check"])));
-    parts.part("lints", lints);
-    parts.part("unit, script and property tests", || {
-        // The tutorial test runs curl.
-        tools::apt(&[("curl", "curl")])?;
-        cmd::run(cmd::cargo().args(["test", "--workspace", "--locked", "--no-fail-fast"]))
-    });
-    let mut programs = None;
-    parts.part("release build", || {
-        programs = Some(cmd::build_programs(&PROGRAMS)?);
-        Ok(())
-    });
-    if let Some(programs) = programs {
-        let seeds = if fast { SEEDS_FAST } else { SEEDS_PER_CHANGE };
-        parts.part("simulated seeds", || {
-            let mut command = Command::new(programs.sim());
-            // The ledger records the commit.
-            if cmd::root().join(".git").exists() {
-                command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
-            }
-            cmd::run(command.args(["--seeds", &seeds.to_string()]))
-        });
-        parts.part("end to end, local processes", || local_suite(&programs));
-        parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs));
-        if !fast {
-            parts.part("client libraries", || crate::clients::suite(&programs));
-            parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs));
-            release_parts(&mut parts, &programs, false);
-            parts.part("end to end, kind", || kubernetes_suite(&programs, &E2eArgs::on_kind()));
-        }
-    }
-    parts.finish()
-}
-
-fn release_parts(parts: &mut Parts, programs: &Programs, all: bool) {
-    parts.part("workflows", release::check::workflows);
-    parts.part("chart values", release::check::chart);
-    parts.part("release files and chart upgrade, kind", || release::check::on_kind(programs, all));
 }
 
 pub fn e2e(args: &E2eArgs) -> Result<()> {
     if args.which == Which::Release && args.current_context {
         bail!("the release suite deletes Quorate's CRDs, so it runs only on kind; remove --current-context");
     }
-    let programs = cmd::build_programs(&PROGRAMS)?;
-    let mut parts = Parts::new();
-    if matches!(args.which, Which::Local | Which::Both) {
-        parts.part("end to end, local processes", || local_suite(&programs));
-    }
+    let programs = if args.release { cmd::release_programs(&PROGRAMS) } else { cmd::build_programs(&PROGRAMS) }?;
     match args.which {
-        Which::Local => {}
-        Which::Kubernetes | Which::Both => parts.part("end to end, Kubernetes", || kubernetes_suite(&programs, args)),
-        Which::Monitoring => parts.part("end to end, monitoring", || monitoring_suite(&programs)),
-        Which::Hosted => parts.part("end to end, a hundred clusters", || hosted_suite(&programs, args)),
-        Which::Clients => parts.part("client libraries", || crate::clients::suite(&programs)),
-        Which::Fixtures => {
-            parts.part("data and names of earlier versions", || compatibility::check_fixtures(&programs))
-        }
-        Which::Upgrade => parts.part("rolling upgrade", || compatibility::rolling_upgrade(&programs)),
+        Which::Local => local_suite(&programs),
+        Which::Kubernetes => kubernetes_suite(&programs, args),
+        Which::Both => local_suite(&programs).and_then(|()| kubernetes_suite(&programs, args)),
+        Which::Monitoring => monitoring_suite(&programs),
+        Which::Hosted => hosted_suite(&programs, args),
+        Which::Clients => crate::clients::suite(&programs),
+        Which::Fixtures => compatibility::check_fixtures(&programs),
+        Which::Upgrade => compatibility::rolling_upgrade(&programs),
         Which::Release => {
-            release_parts(&mut parts, &programs, args.all);
+            let result = release_suite(&programs, &RELEASE_0_3, args.all);
             take_down(args);
+            result
         }
     }
-    parts.finish()
 }
 
-#[derive(Args, Debug)]
-pub struct PluginArgs {
-    /// Copies it into this directory, which should be in PATH
-    #[arg(long, value_name = "DIR")]
-    to: Option<PathBuf>,
+pub fn release_suite(programs: &Programs, _from: &Baseline, all: bool) -> Result<()> {
+    release::check::workflows()?;
+    release::check::chart()?;
+    release::check::on_kind(programs, all)
 }
 
-pub fn plugin(args: &PluginArgs) -> Result<()> {
-    let built = cmd::build_programs(&["quorate-kubectl"])?.plugin();
-    let Some(dir) = &args.to else {
-        println!("{}", built.display());
-        return Ok(());
-    };
-    let path = dir.join("kubectl-quorate");
-    std::fs::create_dir_all(dir).with_context(|| format!("--to {}: cannot make it", dir.display()))?;
-    std::fs::copy(&built, &path).with_context(|| format!("--to {}: cannot write there", dir.display()))?;
-    println!("{}", path.display());
-    Ok(())
-}
-
-fn local_suite(programs: &Programs) -> Result<()> {
+pub fn local_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("local");
     command.arg("--operator").arg(programs.operator()).arg("--node").arg(programs.node());
@@ -214,7 +118,7 @@ fn local_suite(programs: &Programs) -> Result<()> {
     cmd::run(&mut command)
 }
 
-fn monitoring_suite(programs: &Programs) -> Result<()> {
+pub fn monitoring_suite(programs: &Programs) -> Result<()> {
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("monitoring");
     command.arg("--operator").arg(programs.operator()).arg("--node").arg(programs.node());
@@ -224,7 +128,7 @@ fn monitoring_suite(programs: &Programs) -> Result<()> {
     cmd::run(&mut command)
 }
 
-fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
+pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let mut tools = vec![tools::etcdctl()?];
     if args.all {
         tools.push(tools::etcd_benchmark()?);
@@ -252,7 +156,7 @@ fn take_down(args: &E2eArgs) {
     }
 }
 
-fn hosted_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
+pub fn hosted_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     let target = TestCluster::bring_up(programs, &[programs.node()], args.current_context)?;
     let mut command = Command::new(programs.e2e());
     command.current_dir(cmd::root()).arg("hosted").env("KUBECONFIG", &target.kubeconfig);
@@ -356,72 +260,4 @@ impl TestCluster {
         }
         cmd::run(&mut command)
     }
-}
-
-pub fn sim(args: &[String]) -> Result<()> {
-    let programs = cmd::build_programs(&["quorate-sim"])?;
-    cmd::run(Command::new(programs.sim()).args(args))
-}
-
-pub fn crds() -> Result<()> {
-    cmd::run(cmd::cargo().args(["test", "--locked", "-p", "quorate-api", "-p", "quorate-operator"]).env("UPDATE", "1"))
-}
-
-fn lints() -> Result<()> {
-    cmd::run(cmd::cargo().args(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]))
-}
-
-pub fn verify() -> Result<()> {
-    cmd::run(cmd::cargo().args(["fmt", "--all", "--check"]))?;
-    lints()
-}
-
-pub fn fix() -> Result<()> {
-    cmd::run(cmd::cargo().args([
-        "clippy",
-        "--workspace",
-        "--all-targets",
-        "--fix",
-        "--allow-dirty",
-        "--allow-staged",
-    ]))?;
-    cmd::run(cmd::cargo().args(["fmt", "--all"]))
-}
-
-#[derive(Args, Debug)]
-pub struct ToolsArgs {
-    /// Which; all of them when absent
-    #[arg(value_enum)]
-    names: Vec<Tool>,
-}
-
-#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-enum Tool {
-    Etcdctl,
-    Etcd,
-    Etcdutl,
-    EtcdBenchmark,
-    Kubectl,
-    Helm,
-    Kind,
-    Actionlint,
-}
-
-pub fn tools(args: &ToolsArgs) -> Result<()> {
-    let names = if args.names.is_empty() { Tool::value_variants() } else { &args.names };
-    // One after the other, so that each can be used as soon as it is there.
-    for name in names {
-        let path = match name {
-            Tool::Etcdctl => tools::etcdctl(),
-            Tool::Etcd => tools::etcd(),
-            Tool::Etcdutl => tools::etcdutl(),
-            Tool::EtcdBenchmark => tools::etcd_benchmark(),
-            Tool::Kubectl => tools::kubectl(),
-            Tool::Helm => tools::helm(),
-            Tool::Kind => tools::kind(),
-            Tool::Actionlint => tools::actionlint(),
-        };
-        println!("{}", path?.display());
-    }
-    Ok(())
 }

@@ -1,9 +1,8 @@
-//! Foreign programs the rig needs: etcd and its tools, kubectl, helm, kind and the Kubernetes control plane.
+//! Third-party programs that the tests run: etcd and its tools, kubectl, Helm, kind, MinIO and the Kubernetes control plane.
 //!
-//! Each is built from its published Go module, pinned by a go.mod and go.sum of ours under `e2e/rig/go/`, so that a
-//! machine with nothing but the Go toolchain and a module proxy has them all. Built once into the cache; a stamp beside
-//! the program says from what, so that a changed go.mod builds anew and anything else is a matter of milliseconds.
-//! Must not know what the programs are used for.
+//! A program is installed prebuilt from conda-forge if a recent version is published there and a conda client is available.
+//! Otherwise it is built from its Go module, which `e2e/rig/go/` pins. Either happens once: a stamp in the cache records
+//! the origin of each program.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,6 +12,8 @@ use anyhow::{Context, Result, bail};
 
 use crate::cmd::{cache_dir, root};
 
+pub mod command;
+mod prebuilt;
 pub mod run;
 
 use run::{Run, step};
@@ -52,6 +53,7 @@ const PROMTOOL: GoProgram =
     program("promtool", "prometheus", "github.com/prometheus/prometheus/cmd/promtool", PROMETHEUS_MODULE);
 const ACTIONLINT: GoProgram =
     program("actionlint", "actionlint", "github.com/rhysd/actionlint/cmd/actionlint", "github.com/rhysd/actionlint");
+const MINIO: GoProgram = program("minio", "minio", "github.com/minio/minio", "github.com/minio/minio");
 const KIND: GoProgram = program("kind", "kind", "sigs.k8s.io/kind", "sigs.k8s.io/kind");
 const COREDNS: GoProgram = program("coredns", "addons", "./coredns", "github.com/coredns/coredns");
 const LOCAL_PATH: GoProgram = program(
@@ -84,9 +86,8 @@ pub fn etcdctl() -> Result<PathBuf> {
     ETCDCTL.installed()
 }
 
-/// Where `etcdctl()` puts it.
-pub fn etcdctl_path() -> PathBuf {
-    bin_dir().join(ETCDCTL.name)
+pub fn minio() -> Result<PathBuf> {
+    MINIO.installed()
 }
 
 pub fn etcdutl() -> Result<PathBuf> {
@@ -142,9 +143,18 @@ pub fn kubernetes() -> Result<PathBuf> {
     Ok(bin_dir())
 }
 
-/// The pinned version of Kubernetes, with its `v`.
+/// The version of the Kubernetes programs, with its `v`.
 pub fn kubernetes_version() -> Result<String> {
-    KUBECTL.version()
+    prebuilt::package_of(KUBECTL.name).map_or_else(|| KUBECTL.version(), |package| Ok(format!("v{}", package.version)))
+}
+
+/// Takes a lock in the cache, so that only one thread or process builds the thing with this name.
+pub fn lock(name: &str) -> Result<fs::File> {
+    let path = cache_dir().join("locks").join(name);
+    write(&path, "")?;
+    let file = fs::File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
+    file.lock().with_context(|| format!("cannot lock {}", path.display()))?;
+    Ok(file)
 }
 
 fn bin_dir() -> PathBuf {
@@ -152,17 +162,23 @@ fn bin_dir() -> PathBuf {
 }
 
 impl GoProgram {
-    /// Path of the program, built first if it is not there as its go.mod pins it.
+    /// The path of the program, which is installed first if it is missing or outdated.
     fn installed(&self) -> Result<PathBuf> {
+        let _lock = lock(self.name)?;
         let path = bin_dir().join(self.name);
         let stamp_path = cache_dir().join("stamps").join(self.name);
-        let stamp = self.stamp()?;
+        let package = prebuilt::package_of(self.name);
+        let stamp = package.map_or_else(|| self.stamp(), |package| Ok(package.spec()))?;
         if path.exists() && fs::read_to_string(&stamp_path).is_ok_and(|found| found == stamp) {
             return Ok(path);
         }
-        require_go()?;
-        let version = self.version()?;
-        step("tools", &format!("building {} {}", self.name, version.trim_start_matches('v')), || self.build(&path))?;
+        if let Some(package) = package {
+            package.install(self.name, &path)?;
+        } else {
+            require_go()?;
+            let what = format!("building {} {}", self.name, self.version()?.trim_start_matches('v'));
+            step("tools", &what, || self.build(&path))?;
+        }
         write(&stamp_path, &stamp)?;
         Ok(path)
     }
@@ -310,6 +326,7 @@ pub fn as_root(program: &str, purpose: impl Into<String>) -> Run {
 
 /// Installs the Debian packages of those programs that are missing.
 pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
+    let _lock = lock("apt")?;
     let packages: Vec<&str> = wanted
         .iter()
         .filter(|(program, _)| found(program).is_none())
@@ -358,6 +375,7 @@ mod tests {
             &HELM,
             &ACTIONLINT,
             &KIND,
+            &MINIO,
             &COREDNS,
             &LOCAL_PATH,
             &KUBECTL,

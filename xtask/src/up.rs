@@ -1,13 +1,13 @@
-//! `cargo xtask up`: the main job.
+//! `cargo xtask up`: builds and starts a cluster.
 
-use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 
+use crate::build::BuildProfile;
 use crate::{cmd, kind, suite, tools};
 
 #[derive(Args, Debug)]
@@ -18,6 +18,9 @@ pub struct UpArgs {
     /// With --kubernetes: use the cluster of the current KUBECONFIG instead of kind (the image must be reachable there)
     #[arg(long, requires = "kubernetes")]
     current_context: bool,
+    /// Build optimized programs, as in a release. The first build takes much longer
+    #[arg(long)]
+    release: bool,
     /// Throw away the data of an earlier `up` and start over
     #[arg(long)]
     fresh: bool,
@@ -38,39 +41,57 @@ enum Example {
     Transfer,
 }
 
+impl UpArgs {
+    /// The profile to build with: `unoptimized`, unless the user asked for a release build.
+    fn profile(&self, unoptimized: BuildProfile) -> BuildProfile {
+        if self.release { BuildProfile::Release } else { unoptimized }
+    }
+
+    fn report_optimization(&self) {
+        if !self.release && std::env::var_os("QUORATE_PROGRAMS").is_none() {
+            eprintln!("[up] these members are unoptimized; to measure performance, use `cargo xtask up --release`");
+        }
+    }
+}
+
 pub fn up(args: &UpArgs) -> Result<()> {
+    ensure!(
+        std::env::var_os("CC").is_some() || tools::found("cc").is_some(),
+        "no C compiler (`cc`) is in PATH; on Debian, install build-essential"
+    );
     match args.example {
-        Some(example) => show(example, args.seconds),
+        Some(example) => show(example, args),
         None if args.kubernetes => kubernetes(args),
         None => local(args),
     }
 }
 
-fn show(example: Example, seconds: u64) -> Result<()> {
+fn show(example: Example, args: &UpArgs) -> Result<()> {
     let name = match example {
         Example::Transfer => "transfer",
     };
-    eprintln!("[up] two programs are built, which takes minutes the first time; the clusters start right after that");
-    let (node, program) = cmd::build_example(name)?;
-    let mut command = Command::new(program);
-    command.arg("--node").arg(node).args(["--seconds", &seconds.to_string()]);
+    let programs = args.profile(BuildProfile::Quick).build(&["quorate-node"], &[name])?;
+    args.report_optimization();
+    let mut command = Command::new(programs.example(name));
+    command.arg("--node").arg(programs.node()).args(["--seconds", &args.seconds.to_string()]);
     // It takes over this process, so that Ctrl-C reaches it alone.
     let error = command.exec();
     Err(error).with_context(|| format!("cannot start the example {name}"))
 }
 
 fn local(args: &UpArgs) -> Result<()> {
-    eprintln!("[up] two programs are built, which takes minutes the first time; the members start right after that");
-    let programs = cmd::build_programs(&["quorate-node", "quorate-operator"])?;
-    let etcdctl = etcdctl_beside();
+    let manifest = cmd::root().join(&args.file);
+    ensure!(manifest.is_file(), "--file {}: no such file; the path is relative to the repository", args.file.display());
+    let programs = args.profile(BuildProfile::Quick).build(&["quorate-node", "quorate-operator"], &[])?;
     let data = cmd::cache_dir().join("local");
     eprintln!("[up] starting the members of {}; their data is in {}", args.file.display(), data.display());
+    args.report_optimization();
     let mut command = Command::new(programs.operator());
     command.current_dir(cmd::root()).arg("local").arg("-f").arg(&args.file);
     command.arg("--data-dir").arg(&data).arg("--node-bin").arg(programs.node());
-    match etcdctl {
-        Ok(path) => drop(command.arg("--etcdctl").arg(path)),
-        Err(error) => eprintln!("[up] no etcdctl to try things with: {error:#}"),
+    let cached = Some(cmd::cache_dir().join("bin/etcdctl")).filter(|path| path.is_file());
+    if let Some(etcdctl) = tools::found("etcdctl").or(cached) {
+        command.arg("--etcdctl").arg(etcdctl);
     }
     if args.fresh {
         command.arg("--fresh");
@@ -80,29 +101,8 @@ fn local(args: &UpArgs) -> Result<()> {
     Err(error).context("cannot start quorate-operator")
 }
 
-/// Where etcdctl is, or will be: nobody waits for it. What is not there is built beside the cluster by a process of its own,
-/// which Ctrl-C ends too; the log beside it says how far it is.
-fn etcdctl_beside() -> Result<PathBuf> {
-    let path = tools::found("etcdctl").unwrap_or_else(tools::etcdctl_path);
-    if path.exists() {
-        return Ok(path);
-    }
-    tools::require_go()?;
-    if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
-    }
-    let log = path.with_extension("log");
-    let log = File::create(&log).with_context(|| format!("cannot write {}", log.display()))?;
-    let own = std::env::current_exe().context("cannot find this program")?;
-    // The members come first, where the machine knows how.
-    let mut build = Command::new(tools::found("nice").unwrap_or_else(|| "env".into()));
-    build.arg(own).args(["tools", "etcdctl"]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-    build.spawn().context("cannot start to build etcdctl")?;
-    Ok(path)
-}
-
 fn kubernetes(args: &UpArgs) -> Result<()> {
-    let programs = cmd::build_programs(&crate::release::IMAGE_PACKAGES)?;
+    let programs = args.profile(BuildProfile::Test).build(&crate::release::IMAGE_PROGRAMS, &[])?;
     if args.fresh && !args.current_context {
         kind::down()?;
     }
@@ -113,6 +113,7 @@ fn kubernetes(args: &UpArgs) -> Result<()> {
     eprintln!("[up] waiting for the cluster to be Ready …");
     target.kubectl(&["wait", "--for=condition=Ready", "-f", &file, "--timeout=300s"])?;
     target.kubectl(&["get", "qcc,pods,svc", "-o", "wide"])?;
+    args.report_optimization();
     println!("\nKUBECONFIG={}", target.kubeconfig.display());
     println!("kubectl is at {}", target.kubectl.display());
     println!("\nTry:");

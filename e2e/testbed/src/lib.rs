@@ -22,6 +22,14 @@ pub fn program(name: &str) -> PathBuf {
     found.unwrap_or_else(|| panic!("{name} is not built; run `cargo build --bin {name}` or `cargo test --workspace`"))
 }
 
+/// The path of a third-party program in xtask's cache.
+pub fn tool(name: &str) -> PathBuf {
+    let home = || PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache/quorate");
+    let path = std::env::var_os("QUORATE_CACHE").map_or_else(home, PathBuf::from).join("bin").join(name);
+    assert!(path.is_file(), "{name} is not installed; run `cargo xtask tools {name}`");
+    path
+}
+
 /// An unused loopback port. It is below the ephemeral range, so it stays free while its server restarts.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);

@@ -1,4 +1,4 @@
-//! A real S3 server on loopback: MinIO, installed from conda-forge on first use.
+//! A real S3 server on loopback: MinIO.
 
 use std::env::var_os;
 use std::fs::{self, File};
@@ -23,31 +23,9 @@ pub const ENVIRONMENT: [(&str, &str); 5] = [
     ("MINIO_BROWSER", "off"),
 ];
 
-const VERSION: &str = "2025.01.20.14.49.07";
-
-/// The statically linked `minio` program: `QUORATE_MINIO`, or a copy in the user's cache.
+/// The `minio` program: `QUORATE_MINIO`, or the one that xtask installs.
 pub fn program() -> PathBuf {
-    if let Some(path) = var_os("QUORATE_MINIO") {
-        return path.into();
-    }
-    let home = || PathBuf::from(var_os("HOME").expect("HOME is set")).join(".cache/quorate");
-    let cache = var_os("QUORATE_CACHE").map_or_else(home, PathBuf::from);
-    fs::create_dir_all(&cache).expect("a cache directory");
-    let lock = File::create(cache.join("minio.lock")).expect("a lock file");
-    lock.lock().expect("the installation lock");
-    let program = cache.join(format!("minio-{VERSION}"));
-    if !program.exists() {
-        let staging = tempfile::tempdir_in(&cache).expect("a temporary directory");
-        let (prefix, package) = (staging.path().join("env"), format!("minio-server={VERSION}"));
-        let flags = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
-        let install = |tool| Command::new(tool).args(flags).arg(&prefix).arg(&package).output().ok();
-        let output = ["micromamba", "mamba", "conda"].into_iter().find_map(install).expect(
-            "these tests need MinIO: put micromamba, mamba or conda on PATH, or set QUORATE_MINIO to a minio program",
-        );
-        assert!(output.status.success(), "cannot install {package}: {}", String::from_utf8_lossy(&output.stderr));
-        fs::rename(prefix.join("bin/minio"), &program).expect("the package has the program");
-    }
-    program
+    var_os("QUORATE_MINIO").map_or_else(|| crate::tool("minio"), PathBuf::from)
 }
 
 /// Dropping it kills the server and deletes its data.

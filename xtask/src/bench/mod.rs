@@ -70,8 +70,8 @@ impl BenchArgs {
 
 fn programs_in(dir: Option<&Path>) -> Result<cmd::Programs> {
     match dir {
-        Some(dir) => Ok(cmd::Programs { dir: dir.to_owned() }),
-        None => cmd::build_programs(&PROGRAMS),
+        Some(dir) => Ok(cmd::Programs { dir: dir.to_owned(), is_static: false }),
+        None => cmd::release_programs(&PROGRAMS),
     }
 }
 

@@ -58,6 +58,7 @@ impl Engine {
 
     /// An engine that answers, started if there is none.
     pub fn ensure() -> Result<Engine> {
+        let _lock = crate::tools::lock("engine")?;
         if let Some(engine) = Engine::answering() {
             return Ok(engine);
         }

@@ -1,11 +1,12 @@
 //! The image that a kind node is made from: the published one where it can be had, else one built here.
 //!
-//! The built one is Debian with systemd and containerd, Kubernetes from its Go modules, and what kind expects of a node:
+//! The built one is Debian with systemd and containerd, the Kubernetes programs, and what kind expects of a node:
 //! `/kind/version`, manifests for network and storage, and an entrypoint. Must not start or change a cluster.
 
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
 
@@ -62,26 +63,28 @@ pub struct NodeImage {
 
 /// The node image to use, pulled or built if need be.
 pub fn ensure(engine: &Engine) -> Result<NodeImage> {
-    let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
-    match choice.as_str() {
-        "" => {}
-        "local" => return local(engine),
-        "published" => return published(engine),
-        name => return Ok(NodeImage { name: name.to_owned(), local: false }),
-    }
-    if engine.has_image(&local_name()?) {
+    if is_built_here(engine)? {
         return local(engine);
     }
-    if engine.has_image(PUBLISHED) {
-        return published(engine);
+    match std::env::var(CHOICE_VARIABLE).unwrap_or_default().as_str() {
+        "" | "published" => published(engine),
+        name => Ok(NodeImage { name: name.to_owned(), local: false }),
     }
+}
+
+/// Whether the node image is built on this machine, by choice or because the published one cannot be pulled.
+pub fn is_built_here(engine: &Engine) -> Result<bool> {
+    let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
+    if !choice.is_empty() {
+        return Ok(choice == "local");
+    }
+    if engine.has_image(&local_name()?) {
+        return Ok(true);
+    }
+    static IS_PUBLISHED: OnceLock<bool> = OnceLock::new();
     let probe =
         engine.docker("asking the registry").args(["manifest", "inspect", PUBLISHED]).limit(PROBE_LIMIT_SECONDS);
-    if probe.end().is_ok_and(|ended| ended.success()) {
-        return published(engine);
-    }
-    eprintln!("[kind] no registry has {PUBLISHED} for us: the node image is built here");
-    local(engine)
+    Ok(!IS_PUBLISHED.get_or_init(|| engine.has_image(PUBLISHED) || probe.end().is_ok_and(|ended| ended.success())))
 }
 
 fn published(engine: &Engine) -> Result<NodeImage> {
@@ -141,12 +144,17 @@ fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn build(engine: &Engine, name: &str) -> Result<()> {
-    let bin = tools::kubernetes()?;
+/// Installs the programs of the node image, and returns their directory.
+pub fn programs() -> Result<PathBuf> {
     tools::kubectl()?;
     tools::etcd()?;
     tools::coredns()?;
     tools::local_path_provisioner()?;
+    tools::kubernetes()
+}
+
+fn build(engine: &Engine, name: &str) -> Result<()> {
+    let bin = programs()?;
     let rootfs = root_file_system()?;
     busybox(engine)?;
     let overlay = build_dir().join("overlay");
@@ -188,7 +196,8 @@ pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
 }
 
 /// Debian's base system with what a node needs, in a directory of the cache.
-fn root_file_system() -> Result<PathBuf> {
+pub fn root_file_system() -> Result<PathBuf> {
+    let _lock = tools::lock("rootfs")?;
     let hash = content_hash([DEBIAN_RELEASE.as_bytes(), PACKAGES.as_bytes()]);
     let dir = build_dir().join(format!("rootfs-{}", &hash[..12]));
     if dir.exists() {
@@ -312,15 +321,20 @@ fn program_image(
 
 /// Copies a dynamically linked program and its libraries out of a root file system.
 fn copy_dynamic(rootfs: &Path, program: &str, tree: &Path) -> Result<()> {
-    let libraries =
-        as_root("chroot", format!("asking for the libraries of {program}")).arg(rootfs).args(["ldd", program]);
-    let libraries = libraries.output()?;
-    let paths = libraries.split_whitespace().filter(|word| word.starts_with('/'));
-    for path in paths.chain([program]) {
-        let relative = path.trim_start_matches('/');
-        copy(&rootfs.join(relative), &tree.join(relative))?;
-    }
-    Ok(())
+    let ldd = as_root("chroot", format!("asking for the libraries of {program}")).arg(rootfs).args(["ldd", program]);
+    copy_listed(&format!("{}\n{program}", ldd.output()?), rootfs, tree)
+}
+
+/// Copies the shared libraries and the loader of a program into the tree of an image. A static program has none.
+pub fn copy_libraries(program: &Path, tree: &Path) -> Result<()> {
+    // ldd fails for a static program, and then lists no path.
+    let listing = Run::new("ldd", format!("asking for the libraries of {}", program.display())).arg(program).end()?;
+    copy_listed(&listing.stdout, Path::new("/"), tree)
+}
+
+fn copy_listed(listing: &str, rootfs: &Path, tree: &Path) -> Result<()> {
+    let mut paths = listing.split_whitespace().filter_map(|word| word.strip_prefix('/'));
+    paths.try_for_each(|path| copy(&rootfs.join(path), &tree.join(path)))
 }
 
 /// Everything that makes the base system a kind node.

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::manifests::helm;
 use super::{CHECKSUMS, INSTALL_YAML, PLUGIN, ReleaseArgs, VERSION, chart_name, image, image_name, platform_name};
-use crate::baseline::{PRERELEASE, PREVIOUS_RELEASE};
+use crate::baseline::{PRERELEASE, RELEASE_0_1};
 use crate::cmd::{self, Programs};
 use crate::compatibility::PREVIOUS_PROGRAMS;
 use crate::suite::{DRIVER_IMAGE, NAMESPACE, TEST_NAMESPACE};
@@ -39,7 +39,7 @@ pub fn chart() -> Result<()> {
     }
     let work = tempfile::tempdir()?;
     Run::new("cp", "copying the chart").arg("-RT").arg(&chart).arg(work.path()).run()?;
-    for baseline in [PRERELEASE, PREVIOUS_RELEASE] {
+    for baseline in [PRERELEASE, RELEASE_0_1] {
         kind::copy(&baseline.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
         ensure!(
             render(work.path())?.output()? == expected,
@@ -60,8 +60,8 @@ pub fn on_kind(programs: &Programs, all: bool) -> Result<()> {
     )?;
     Run::new("sha256sum", "verifying checksums").args(["--check", CHECKSUMS]).dir(dir).run()?;
     Run::new("tar", "extracting the plugin").args(["-xf", &platform_name(PLUGIN, "tar.gz")?]).dir(dir).run()?;
-    let (old_bin, old_image, old_tag) = (dir.join("previous"), dir.join("previous.tar"), PREVIOUS_RELEASE.name());
-    super::stage(&PREVIOUS_RELEASE.programs(&PREVIOUS_PROGRAMS)?, &PREVIOUS_PROGRAMS, &old_bin)?;
+    let (old_bin, old_image, old_tag) = (dir.join("previous"), dir.join("previous.tar"), RELEASE_0_1.name());
+    super::stage(&RELEASE_0_1.programs(&PREVIOUS_PROGRAMS)?, &PREVIOUS_PROGRAMS, &old_bin)?;
     image::build(&old_bin, &PREVIOUS_PROGRAMS, REPOSITORY, old_tag, &old_image)?;
 
     kind::down_if_left(TEST_NAMESPACE)?;
@@ -72,7 +72,7 @@ pub fn on_kind(programs: &Programs, all: bool) -> Result<()> {
     kind::build_driver_image(&programs.e2e(), &[], DRIVER_IMAGE)?;
     cluster.load_image(DRIVER_IMAGE)?;
 
-    let source = PREVIOUS_RELEASE.source()?;
+    let source = RELEASE_0_1.source()?;
     let mut command = Command::new(programs.e2e());
     command.current_dir(dir).env("KUBECONFIG", &cluster.kubeconfig);
     command.args(["install", "--image", DRIVER_IMAGE, "--namespace", TEST_NAMESPACE]);

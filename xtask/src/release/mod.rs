@@ -53,7 +53,7 @@ fn parse_url(url: &str) -> Result<String> {
 
 pub fn release(args: &ReleaseArgs) -> Result<()> {
     earlier_release(&args.out)?;
-    package(&cmd::build_programs(&suite::PROGRAMS)?, args)?;
+    package(&cmd::release_programs(&suite::PROGRAMS)?, args)?;
     for name in file_names(&args.out)? {
         println!("{}", args.out.join(name).display());
     }

@@ -177,10 +177,11 @@ fn last_lines(stdout: &str, stderr: &str) -> String {
 /// Prints what is being done, does it and prints how long it took.
 pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     let started = Instant::now();
-    eprint!("[{area}] {what} … ");
+    // Whole lines, because steps of different threads overlap.
+    eprintln!("[{area}] {what} …");
     let result = body();
-    let end = if result.is_ok() { "" } else { "FAILED after " };
-    eprintln!("{end}{:.1} s", started.elapsed().as_secs_f64());
+    let outcome = if result.is_ok() { "done in" } else { "FAILED after" };
+    eprintln!("[{area}] {what}: {outcome} {:.1} s", started.elapsed().as_secs_f64());
     result
 }
 

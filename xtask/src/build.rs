@@ -1,0 +1,164 @@
+//! Builds the workspace's programs.
+//!
+//! Every build selects the whole workspace and then names its targets. Cargo therefore resolves the same features each
+//! time, and compiles each dependency once for `up`, the tests and the earlier releases.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+
+use crate::{cmd, tools};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BuildProfile {
+    /// The fastest first build: unoptimized, with the system allocator and without the operator's Kubernetes client.
+    Quick,
+    /// What the tests run. Only the crates that the simulator exercises are optimized.
+    Test,
+    /// Optimized and statically linked.
+    Release,
+}
+
+impl BuildProfile {
+    /// A cargo subcommand for the whole workspace.
+    pub fn cargo(self, subcommand: &str) -> Result<Command> {
+        let mut command = cmd::cargo();
+        command.args([subcommand, "--workspace", "--locked"]);
+        match self {
+            BuildProfile::Quick => command.arg("--no-default-features").env("CARGO_INCREMENTAL", "0"),
+            // Clippy lints while it compiles. A separate `cargo clippy` would analyze every crate and dependency again.
+            BuildProfile::Test => command.arg("--profile=test").env("RUSTC_WORKSPACE_WRAPPER", clippy_driver()?),
+            // Without `--target`, the static flag would also apply to procedural macros, which must be dynamic.
+            BuildProfile::Release => command
+                .args(["--release", "--target", &host_triple()?])
+                .env("RUSTFLAGS", "-C target-feature=+crt-static"),
+        };
+        Ok(command)
+    }
+
+    /// Where the programs are, relative to the target directory.
+    pub fn output_dir(self) -> Result<PathBuf> {
+        Ok(match self {
+            BuildProfile::Quick | BuildProfile::Test => PathBuf::from("debug"),
+            BuildProfile::Release => PathBuf::from(host_triple()?).join("release"),
+        })
+    }
+
+    /// Builds the named programs and examples. `QUORATE_PROGRAMS` names a directory to use instead.
+    pub fn build(self, programs: &[&str], examples: &[&str]) -> Result<Programs> {
+        if let Some(programs) = Programs::prebuilt("QUORATE_PROGRAMS")? {
+            return Ok(programs);
+        }
+        let started = Instant::now();
+        let optimization = if self == BuildProfile::Release { "optimized" } else { "unoptimized" };
+        eprintln!("[build] {} ({optimization}) …", [programs, examples].concat().join(", "));
+        let mut command = self.cargo("build")?;
+        command.args(programs.iter().flat_map(|name| ["--bin", name]));
+        cmd::run(command.args(examples.iter().flat_map(|name| ["--example", name])))?;
+        eprintln!("[build] done in {} s", started.elapsed().as_secs());
+        Ok(Programs { dir: cmd::target_dir().join(self.output_dir()?), is_static: self == BuildProfile::Release })
+    }
+}
+
+pub fn clippy_driver() -> Result<PathBuf> {
+    let sysroot = cmd::output(Command::new("rustc").args(["--print", "sysroot"]))?;
+    let bundled = Some(PathBuf::from(sysroot.trim()).join("bin/clippy-driver")).filter(|path| path.exists());
+    bundled.or_else(|| tools::found("clippy-driver")).context("Clippy is missing: run `rustup component add clippy`")
+}
+
+/// A directory of built programs.
+#[derive(Debug)]
+pub struct Programs {
+    pub dir: PathBuf,
+    /// Whether the programs are known to need no shared library.
+    pub is_static: bool,
+}
+
+impl Programs {
+    /// The programs in the directory that an environment variable names, if it is set.
+    pub fn prebuilt(variable: &str) -> Result<Option<Programs>> {
+        let Some(dir) = std::env::var_os(variable).filter(|dir| !dir.is_empty()).map(PathBuf::from) else {
+            return Ok(None);
+        };
+        if !dir.is_dir() {
+            bail!("{variable} is {dir:?}: name a directory of built programs, or unset it to build them");
+        }
+        eprintln!("[build] using the programs in {} ({variable})", dir.display());
+        Ok(Some(Programs { dir: std::path::absolute(dir)?, is_static: false }))
+    }
+
+    pub fn node(&self) -> PathBuf {
+        self.dir.join("quorate-node")
+    }
+    pub fn backup(&self) -> PathBuf {
+        self.dir.join("quorate-backup")
+    }
+    pub fn operator(&self) -> PathBuf {
+        self.dir.join("quorate-operator")
+    }
+    pub fn plugin(&self) -> PathBuf {
+        self.dir.join("kubectl-quorate")
+    }
+    pub fn e2e(&self) -> PathBuf {
+        self.dir.join("quorate-e2e")
+    }
+    pub fn sim(&self) -> PathBuf {
+        self.dir.join("quorate-sim")
+    }
+    pub fn example(&self, name: &str) -> PathBuf {
+        self.dir.join("examples").join(name)
+    }
+}
+
+/// Builds the named programs (not packages) for tests.
+pub fn build_programs(names: &[&str]) -> Result<Programs> {
+    BuildProfile::Test.build(names, &[])
+}
+
+/// Builds the named programs (not packages) optimized and statically linked.
+pub fn release_programs(names: &[&str]) -> Result<Programs> {
+    BuildProfile::Release.build(names, &[])
+}
+
+/// Builds the member and one of `node/examples` for tests, and returns the paths of both.
+pub fn build_example(name: &str) -> Result<(PathBuf, PathBuf)> {
+    let programs = BuildProfile::Test.build(&["quorate-node"], &[name])?;
+    Ok((programs.node(), programs.example(name)))
+}
+
+pub fn host_triple() -> Result<String> {
+    let version = cmd::output(Command::new("rustc").arg("-vV"))?;
+    let line = version.lines().find_map(|l| l.strip_prefix("host: ")).context("`rustc -vV` names no host")?;
+    Ok(line.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// Each third-party crate of a selection, with its features.
+    fn dependencies(selection: &[&str]) -> BTreeSet<String> {
+        let mut tree = cmd::cargo();
+        tree.args(["tree", "--locked", "--prefix=none", "--format={p} {f}"]).args(selection);
+        let tree = cmd::output(&mut tree).unwrap();
+        tree.lines().filter(|line| !line.contains("(/")).map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    }
+
+    #[test]
+    fn every_build_resolves_the_same_features() {
+        let tests = dependencies(&["--workspace"]);
+        for selection in [&["--package=xtask"][..], &["--workspace", "--no-default-features"]] {
+            let build = dependencies(&[selection, &["--edges=no-dev"]].concat());
+            let different: Vec<_> = build.difference(&tests).collect();
+            assert!(build.len() > 20, "cargo tree printed {build:?}");
+            assert!(
+                different.is_empty(),
+                "{selection:?} and the tests would each compile these crates; enable the same features for both: {different:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Small commands: formatting, lints, generated files, the plugin and the simulator.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde_json::Value;
+
+use crate::build::BuildProfile;
+use crate::cmd;
+
+pub fn check_format() -> Result<()> {
+    cmd::run(cmd::cargo().args(["fmt", "--all", "--check"]))
+}
+
+/// Fails on any warning of the test build, which Clippy compiles. Cargo repeats the warnings of crates that are up to date.
+pub fn lints() -> Result<()> {
+    let mut build = BuildProfile::Test.cargo("build")?;
+    let messages = cmd::output(build.args(["--all-targets", "--message-format=json"]).stderr(Stdio::inherit()))?;
+    let warnings = diagnostics(&messages);
+    warnings.iter().for_each(|warning| eprint!("{warning}"));
+    ensure!(warnings.is_empty(), "the compiler or Clippy reported {} warnings", warnings.len());
+    Ok(())
+}
+
+/// The distinct compiler messages in Cargo's JSON output.
+fn diagnostics(messages: &str) -> std::collections::BTreeSet<String> {
+    let rendered = |line| {
+        let message: Value = serde_json::from_str(line).ok()?;
+        message["message"]["rendered"].as_str().map(str::to_owned)
+    };
+    messages.lines().filter_map(rendered).collect()
+}
+
+pub fn verify() -> Result<()> {
+    check_format()?;
+    cmd::run(cmd::cargo().args(["clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]))
+}
+
+pub fn fix() -> Result<()> {
+    cmd::run(cmd::cargo().args([
+        "clippy",
+        "--workspace",
+        "--all-targets",
+        "--fix",
+        "--allow-dirty",
+        "--allow-staged",
+    ]))?;
+    cmd::run(cmd::cargo().args(["fmt", "--all"]))
+}
+
+/// Runs the tests that compare generated files with their sources, and lets them rewrite the files.
+pub fn generate() -> Result<()> {
+    let update = |targets: &[&str], filters: &[&str]| {
+        cmd::run(BuildProfile::Test.cargo("test")?.args(targets).arg("--").args(filters).env("UPDATE", "1"))
+    };
+    // First and alone, because the other crates compile only with current protobuf code.
+    update(&["--test", "generated"], &[])?;
+    update(&["--tests"], &["crd::", "chart::", "objects::", "network::", "reference"])
+}
+
+pub fn sim(args: &[String]) -> Result<()> {
+    cmd::run(Command::new(cmd::release_programs(&["quorate-sim"])?.sim()).args(args))
+}
+
+#[derive(Args, Debug)]
+pub struct PluginArgs {
+    /// Copies it into this directory, which should be in PATH
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+}
+
+pub fn plugin(args: &PluginArgs) -> Result<()> {
+    let built = cmd::release_programs(&["kubectl-quorate"])?.plugin();
+    let Some(dir) = &args.to else {
+        println!("{}", built.display());
+        return Ok(());
+    };
+    let path = dir.join("kubectl-quorate");
+    std::fs::create_dir_all(dir).with_context(|| format!("--to {}: cannot make it", dir.display()))?;
+    std::fs::copy(&built, &path).with_context(|| format!("--to {}: cannot write there", dir.display()))?;
+    println!("{}", path.display());
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_of_a_library_and_its_tests_counts_once() {
+        let warning = r#"{"reason":"compiler-message","message":{"rendered":"warning: unused"}}"#;
+        let artifact = r#"{"reason":"compiler-artifact","fresh":true}"#;
+        assert_eq!(Vec::from_iter(diagnostics(&[warning, artifact, warning].join("\n"))), ["warning: unused"]);
+        assert!(diagnostics(artifact).is_empty());
+    }
+}

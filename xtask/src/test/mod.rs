@@ -1,0 +1,176 @@
+//! `cargo xtask test`: selects parts, runs them in order, and reports their results.
+
+mod parts;
+mod prerequisites;
+
+use std::sync::Mutex;
+use std::time::Instant;
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+
+use crate::kind;
+use parts::{Needs, PARTS, TestPart, TestRun, Tier};
+
+#[derive(Args, Debug)]
+pub struct TestArgs {
+    /// Run only these parts
+    parts: Vec<String>,
+    /// Leave out kind, upgrades, the Go and Python clients and most simulation seeds
+    #[arg(long, conflicts_with = "full")]
+    fast: bool,
+    /// Also run the long suites, which take hours
+    #[arg(long)]
+    full: bool,
+    /// Print the names of the selected parts instead of running them
+    #[arg(long)]
+    list: bool,
+}
+
+impl TestArgs {
+    fn tier(&self) -> Tier {
+        match (self.fast, self.full) {
+            (true, _) => Tier::Fast,
+            (_, true) => Tier::Full,
+            _ => Tier::Default,
+        }
+    }
+
+    fn selected(&self) -> Result<Vec<&'static TestPart>> {
+        if let Some(unknown) = self.parts.iter().find(|name| PARTS.iter().all(|part| part.name != *name)) {
+            let known: Vec<&str> = PARTS.iter().map(|part| part.name).collect();
+            bail!("there is no part named {unknown:?}; choose from {}", known.join(", "));
+        }
+        let is_selected = |part: &&TestPart| {
+            if self.parts.is_empty() {
+                part.tier <= self.tier()
+            } else {
+                self.parts.iter().any(|name| name == part.name)
+            }
+        };
+        Ok(PARTS.iter().filter(is_selected).collect())
+    }
+}
+
+struct PartResult {
+    name: &'static str,
+    seconds: u64,
+    has_passed: bool,
+}
+
+struct TestReport {
+    started: Instant,
+    results: Mutex<Vec<PartResult>>,
+}
+
+impl TestReport {
+    /// Runs a part and returns whether it passed.
+    fn run(&self, name: &'static str, body: impl FnOnce() -> Result<()>) -> bool {
+        let started = Instant::now();
+        eprintln!("\n=== {name} (at {} s)", self.started.elapsed().as_secs());
+        let result = body();
+        let (seconds, has_passed) = (started.elapsed().as_secs(), result.is_ok());
+        match result {
+            Ok(()) => eprintln!("=== {name}: ok in {seconds} s"),
+            Err(error) => eprintln!("=== {name}: FAILED after {seconds} s: {error:#}"),
+        }
+        self.results.lock().expect("no holder panics").push(PartResult { name, seconds, has_passed });
+        has_passed
+    }
+
+    fn finish(self) -> Result<()> {
+        let results = self.results.into_inner().expect("no holder panics");
+        eprintln!();
+        for PartResult { name, seconds, has_passed } in &results {
+            eprintln!("{name:<20} {seconds:>5} s  {}", if *has_passed { "ok" } else { "FAILED" });
+        }
+        eprintln!("total time: {} s", self.started.elapsed().as_secs());
+        let failed: Vec<&str> = results.iter().filter(|result| !result.has_passed).map(|result| result.name).collect();
+        println!("{} passed, {} failed", results.len() - failed.len(), failed.len());
+        ensure!(failed.is_empty(), "failed: {}; `cargo xtask test PART` repeats one part", failed.join(", "));
+        Ok(())
+    }
+}
+
+pub fn test(args: &TestArgs) -> Result<()> {
+    let selected = args.selected()?;
+    if args.list {
+        selected.iter().for_each(|part| println!("{}", part.name));
+        return Ok(());
+    }
+    let needs: Vec<Needs> = selected.iter().flat_map(|part| part.needs).copied().collect();
+    prerequisites::check(&needs)?;
+    let report = TestReport { started: Instant::now(), results: Mutex::default() };
+    let run = TestRun::new(args.tier());
+    if report.run("setup", || set_up(&run, &needs)) {
+        let (idle, timed): (Vec<&TestPart>, _) = selected.into_iter().partition(|part| part.is_background);
+        let run_all = |parts: Vec<&TestPart>| {
+            for part in parts {
+                report.run(part.name, || (part.run)(&run));
+            }
+        };
+        // Tests with real processes mostly wait. CPU-bound work fills their idle time at the lowest priority.
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // On Linux this applies to the calling thread and its children. Without it the work only competes more.
+                let _ = rustix::process::nice(19);
+                // A part that needs one of these repeats the step and reports the error.
+                needs.iter().for_each(|need| drop(need.build_ahead()));
+                run_all(idle);
+            });
+            run_all(timed);
+        });
+    }
+    if needs.contains(&Needs::Kind)
+        && let Err(error) = kind::down()
+    {
+        eprintln!("[kind] not taken down (`cargo xtask down` tries again): {error:#}");
+    }
+    report.finish()
+}
+
+/// Compiles the workspace while the tools are downloaded.
+fn set_up(run: &TestRun, needs: &[Needs]) -> Result<()> {
+    let mut distinct = needs.to_vec();
+    distinct.sort();
+    distinct.dedup();
+    std::thread::scope(|scope| {
+        let installed = scope.spawn(|| distinct.iter().try_for_each(|need| need.install()));
+        let built = if needs.contains(&Needs::Build) { run.build() } else { Ok(()) };
+        built.and(installed.join().expect("the installer does not panic"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(parts: &[&str], fast: bool, full: bool) -> Result<Vec<&'static str>> {
+        let args = TestArgs { parts: parts.iter().map(|&name| name.into()).collect(), fast, full, list: false };
+        Ok(args.selected()?.iter().map(|part| part.name).collect())
+    }
+
+    #[test]
+    fn each_tier_includes_the_smaller_ones() {
+        let [fast, default, full] =
+            [(true, false), (false, false), (false, true)].map(|(a, b)| names(&[], a, b).unwrap());
+        assert!(fast.iter().all(|name| default.contains(name)) && !fast.contains(&"kubernetes"));
+        assert!(["kubernetes", "upgrade"].iter().all(|name| default.contains(name)) && !default.contains(&"chaos"));
+        assert_eq!(full.len(), PARTS.len());
+    }
+
+    #[test]
+    fn named_parts_run_alone_and_unknown_names_are_refused() {
+        assert_eq!(names(&["chaos", "format"], false, false).unwrap(), ["format", "chaos"]);
+        let error = names(&["chaoss"], false, true).unwrap_err().to_string();
+        assert!(error.contains("\"chaoss\"") && error.contains("chaos,"), "{error}");
+    }
+
+    #[test]
+    fn the_manual_describes_every_part() {
+        let page = std::fs::read_to_string(crate::cmd::root().join("docs/internals/testing.md")).unwrap();
+        for part in &PARTS {
+            assert!(page.contains(&format!("| `{}` |", part.name)), "docs/internals/testing.md lacks {}", part.name);
+        }
+    }
+}

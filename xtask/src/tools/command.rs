@@ -1,0 +1,46 @@
+//! `cargo xtask tools`.
+
+use anyhow::Result;
+use clap::{Args, ValueEnum};
+
+use crate::tools;
+
+#[derive(Args, Debug)]
+pub struct ToolsArgs {
+    /// The tools to install [default: all]
+    #[arg(value_enum)]
+    names: Vec<Tool>,
+}
+
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+enum Tool {
+    Etcdctl,
+    Etcd,
+    Etcdutl,
+    EtcdBenchmark,
+    Kubectl,
+    Helm,
+    Kind,
+    Actionlint,
+    Minio,
+}
+
+pub fn install(args: &ToolsArgs) -> Result<()> {
+    let names = if args.names.is_empty() { Tool::value_variants() } else { &args.names };
+    // One after the other, so that each can be used as soon as it is there.
+    for name in names {
+        let path = match name {
+            Tool::Etcdctl => tools::etcdctl(),
+            Tool::Etcd => tools::etcd(),
+            Tool::Etcdutl => tools::etcdutl(),
+            Tool::EtcdBenchmark => tools::etcd_benchmark(),
+            Tool::Kubectl => tools::kubectl(),
+            Tool::Helm => tools::helm(),
+            Tool::Kind => tools::kind(),
+            Tool::Actionlint => tools::actionlint(),
+            Tool::Minio => tools::minio(),
+        };
+        println!("{}", path?.display());
+    }
+    Ok(())
+}

@@ -1,0 +1,78 @@
+//! Installs prebuilt tools from conda-forge, if the machine has a conda client.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use super::run::{Run, step};
+use super::{found, lock};
+use crate::cmd::cache_dir;
+
+/// If set, every tool is built from its Go module.
+const FROM_SOURCE_VARIABLE: &str = "QUORATE_TOOLS_FROM_SOURCE";
+const INSTALL_LIMIT_SECONDS: u64 = 15 * 60;
+const KUBERNETES_VERSION: &str = "1.34.3";
+
+#[derive(Debug)]
+pub struct CondaPackage {
+    name: &'static str,
+    pub version: &'static str,
+    programs: &'static [&'static str],
+}
+
+const PACKAGES: [CondaPackage; 5] = [
+    CondaPackage { name: "actionlint", version: "1.7.12", programs: &["actionlint"] },
+    CondaPackage { name: "kubernetes-client", version: KUBERNETES_VERSION, programs: &["kubectl"] },
+    CondaPackage { name: "kubernetes-helm", version: "4.2.0", programs: &["helm"] },
+    CondaPackage {
+        name: "kubernetes-server",
+        version: KUBERNETES_VERSION,
+        programs: &["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubeadm", "kubelet"],
+    },
+    CondaPackage { name: "minio-server", version: "2025.01.20.14.49.07", programs: &["minio"] },
+];
+
+/// The pinned versions are known to be published for this platform only.
+fn client() -> Option<PathBuf> {
+    let is_wanted = cfg!(all(target_os = "linux", target_arch = "x86_64"))
+        && std::env::var_os(FROM_SOURCE_VARIABLE).is_none_or(|value| value.is_empty());
+    ["micromamba", "mamba", "conda"].into_iter().filter(|_| is_wanted).find_map(found)
+}
+
+/// The package that provides a program, if it can be installed on this machine.
+pub fn package_of(program: &str) -> Option<&'static CondaPackage> {
+    PACKAGES.iter().find(|package| package.programs.contains(&program)).filter(|_| client().is_some())
+}
+
+impl CondaPackage {
+    pub fn spec(&self) -> String {
+        format!("{}={}", self.name, self.version)
+    }
+
+    pub fn install(&self, program: &str, path: &Path) -> Result<()> {
+        let partial = path.with_extension("partial");
+        crate::kind::copy(&environment()?.join("bin").join(program), &partial)?;
+        fs::rename(&partial, path).with_context(|| format!("cannot move {} into place", path.display()))
+    }
+}
+
+/// One environment has all packages, because each run of the client spends seconds reading the channel's index.
+fn environment() -> Result<PathBuf> {
+    let specs = PACKAGES.each_ref().map(CondaPackage::spec);
+    let dir = cache_dir().join(format!("conda-{}", super::content_hash(specs.iter().map(String::as_bytes))));
+    let _lock = lock("conda")?;
+    if !dir.join("complete").exists() {
+        if dir.exists() {
+            fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
+        }
+        let create = Run::new(client().context("no conda client is in PATH")?, "installing from conda-forge")
+            .args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"])
+            .arg(&dir)
+            .args(&specs);
+        step("tools", &format!("installing {}", specs.join(", ")), || create.limit(INSTALL_LIMIT_SECONDS).run())
+            .with_context(|| format!("set {FROM_SOURCE_VARIABLE}=1 to build these tools with Go instead"))?;
+        super::write(&dir.join("complete"), "")?;
+    }
+    Ok(dir)
+}
