@@ -201,9 +201,13 @@ impl ForwardedSignals {
     }
 }
 
-/// `None` on systems without procfs. The lowest bit of the mask is SIGHUP.
+/// `None` if it cannot be determined. The lowest bit of the mask is SIGHUP.
 fn hangup_is_ignored() -> Option<bool> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
+        // macOS has no procfs. A child inherits an ignored signal, and then survives it.
+        let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).output();
+        return probe.ok().map(|probe| probe.status.success());
+    };
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
     u128::from_str_radix(mask.trim(), 16).ok().map(|mask| (mask & 1) == 1)
 }

@@ -10,6 +10,8 @@ use std::io::{self, ErrorKind, Write};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
+const MACOS_OPEN_MAX: u64 = 10_240;
+
 /// Files of this process are readable by its user alone, whatever it was started under. Limits that it may raise by itself are
 /// raised: service managers and shells keep the one on open files at 1024 for the sake of old programs.
 pub fn prepare() {
@@ -18,6 +20,11 @@ pub fn prepare() {
         let limit = getrlimit(resource);
         // Without the right to do so it goes on under the limit it has.
         let _ = setrlimit(resource, Rlimit { current: limit.maximum, maximum: limit.maximum });
+    }
+    // macOS starts at 256 open files, and may refuse its own unlimited maximum.
+    let limit = getrlimit(Resource::Nofile);
+    if cfg!(target_os = "macos") && limit.current.is_some_and(|current| current < MACOS_OPEN_MAX) {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(MACOS_OPEN_MAX), ..limit });
     }
 }
 

@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Advice, FlockOperation, fadvise, fdatasync, flock};
+use rustix::fs::{FlockOperation, flock};
 
 use crate::disk::{Disk, FileId};
 
@@ -95,6 +95,17 @@ impl RealDisk {
     }
 }
 
+#[cfg(target_os = "linux")]
+fn fdatasync(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::fdatasync(file)?)
+}
+
+/// macOS has no `fdatasync`. The standard library uses `F_FULLFSYNC` there.
+#[cfg(not(target_os = "linux"))]
+fn fdatasync(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
 impl Disk for RealDisk {
     fn list(&mut self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
@@ -151,7 +162,7 @@ impl Disk for RealDisk {
     }
 
     fn datasync(&mut self, file: FileId) -> io::Result<()> {
-        Ok(fdatasync(self.file(file)?)?)
+        fdatasync(self.file(file)?)
     }
 
     fn sync_and_forget(&mut self, file: FileId) -> io::Result<()> {
@@ -161,7 +172,10 @@ impl Disk for RealDisk {
         }
         let handle = self.file(file)?;
         fdatasync(handle)?;
-        Ok(fadvise(handle, 0, None, Advice::DontNeed)?)
+        // Other systems keep the cached pages. Only tools run there, not members.
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(handle, 0, None, rustix::fs::Advice::DontNeed)?;
+        Ok(())
     }
 
     fn close(&mut self, file: FileId) {
