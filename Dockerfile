@@ -12,6 +12,8 @@ FROM docker.io/library/rust:1.95-bookworm AS compiled
 WORKDIR /source
 COPY . .
 ENV RUSTFLAGS="-C target-feature=+crt-static"
+# jemalloc aborts on a kernel with larger pages than it was compiled for. arm64 kernels use up to 64 KiB.
+ENV AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE=16
 # Naming the target keeps the static flag away from procedural macros, which must stay dynamic.
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
     && cargo build --release --locked --target "$target" -p quorate-operator -p quorate-node -p quorate-kubectl -p quorate-ctl -p quorate-postgres \

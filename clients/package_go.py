@@ -1,6 +1,5 @@
-"""Write the Go client as a module zip into a directory that GOPROXY can name, and print its version."""
+"""Write the Go client as a module zip into a directory that GOPROXY can name."""
 
-import hashlib
 import json
 import sys
 import zipfile
@@ -13,8 +12,7 @@ SOURCE = Path(__file__).resolve().parent / "go"
 def main(proxy: str, release: str) -> None:
     paths = sorted(path for path in SOURCE.rglob("*") if path.is_file())
     files = {path.relative_to(SOURCE).as_posix(): path.read_bytes() for path in paths}
-    # Go caches a version forever, so the version must change with the content.
-    version = f"v{release}-h{hashlib.sha256(repr(files).encode()).hexdigest()[:12]}"
+    version = f"v{release}"
     out = Path(proxy, MODULE, "@v")
     out.mkdir(parents=True, exist_ok=True)
     (out / "list").write_text(f"{version}\n")
@@ -22,8 +20,10 @@ def main(proxy: str, release: str) -> None:
     (out / f"{version}.mod").write_bytes(files["go.mod"])
     with zipfile.ZipFile(out / f"{version}.zip", "w") as archive:
         for name, content in files.items():
-            archive.writestr(f"{MODULE}@{version}/{name}", content)
-    print(version)
+            # A fixed timestamp keeps the zip reproducible.
+            entry = zipfile.ZipInfo(f"{MODULE}@{version}/{name}", date_time=(2000, 1, 1, 0, 0, 0))
+            entry.external_attr = 0o644 << 16
+            archive.writestr(entry, content)
 
 
 if __name__ == "__main__":

@@ -9,12 +9,12 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use crate::cmd::{self, Programs};
+use crate::release::packages::{self, CRATES, python_tools};
 use crate::tools;
 use crate::tools::run::step;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const GO_MODULE: &str = "quorate.dev/client";
-const CRATES: [&str; 2] = ["quorate-proto", "quorate-client"];
 
 pub fn suite(programs: &Programs) -> Result<()> {
     let suite = ClientSuite::new(programs)?;
@@ -33,23 +33,6 @@ pub fn suite(programs: &Programs) -> Result<()> {
 
 fn source(path: &str) -> PathBuf {
     cmd::root().join("clients").join(path)
-}
-
-/// Installs the pinned Python tools once, and returns the directory of their programs.
-pub fn python_tools() -> Result<PathBuf> {
-    let _lock = tools::lock("python")?;
-    let requirements = source("requirements.txt");
-    let venv = cmd::cache_dir().join(format!("python-{}", tools::content_hash([&fs::read(&requirements)?[..]])));
-    if !venv.join("complete").exists() {
-        if cmd::output(Command::new("python3").args(["-c", "import ensurepip"])).is_err() {
-            tools::apt(&[("ensurepip", "python3-venv")])?;
-        }
-        cmd::run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&venv))?;
-        let install = ["install", "-q", "--no-compile", "--disable-pip-version-check", "-r"];
-        cmd::run(Command::new(venv.join("bin/pip")).args(install).arg(requirements))?;
-        tools::write(&venv.join("complete"), "")?;
-    }
-    Ok(venv.join("bin"))
 }
 
 struct ClientSuite {
@@ -105,39 +88,39 @@ impl ClientSuite {
     }
 
     fn install_wheel(&self) -> Result<()> {
-        let pip = |line: &str| self.command(self.apps.path(), &format!("pip -q --disable-pip-version-check {line}"));
-        cmd::run(pip("wheel --no-index --no-deps --no-build-isolation").arg(source("python")))?;
-        cmd::run(&mut pip(&format!("install --no-index --no-deps --target site quorate-{VERSION}-py3-none-any.whl")))?;
+        let install = "pip -q --disable-pip-version-check install --no-index --no-deps --target site";
+        cmd::run(self.command(self.apps.path(), install).arg(packages::python(self.apps.path())?))?;
         ensure!(self.app("site/quorate/py.typed").exists(), "the wheel lacks py.typed");
         fs::copy(source("python/examples/inventory.py"), self.app("inventory.py"))?;
         Ok(())
     }
 
     fn install_go_module(&self) -> Result<()> {
-        let (dir, proxy) = (self.app("go"), self.app("proxy"));
-        let version = cmd::output(self.command(&source(""), "python package_go.py").arg(&proxy).arg(VERSION))?;
+        let dir = self.app("go");
+        cmd::run(self.command(self.apps.path(), "tar -xzf").arg(packages::go(self.apps.path())?))?;
         // Starting from the client's requirements avoids resolving versions over the network.
         let manifest = fs::read_to_string(source("go/go.mod"))?.replace(GO_MODULE, "inventory");
-        tools::write(&dir.join("go.mod"), format!("{manifest}\nrequire {GO_MODULE} {version}"))?;
+        tools::write(&dir.join("go.mod"), format!("{manifest}\nrequire {GO_MODULE} v{VERSION}\n"))?;
         fs::copy(source("go/go.sum"), dir.join("go.sum"))?;
         fs::copy(source("go/examples/inventory/main.go"), dir.join("main.go"))?;
-        let mut build = self.command(&dir, "go build -mod=mod -o ../inventory-go");
-        cmd::run(build.env("GOPROXY", format!("file://{}", proxy.display())).env("GONOSUMDB", GO_MODULE))
+        // Go caches a version forever, so the build gets its own module cache, and reads dependencies from the usual one.
+        let settings = cmd::output(&mut self.command(&source("go"), "go env GOMODCACHE GOPROXY"))?;
+        let (cache, upstream) = settings.trim().split_once('\n').context("go env printed too few lines")?;
+        let proxies =
+            format!("file://{},file://{cache}/cache/download,{upstream}", self.app("quorate-goproxy").display());
+        let mut build = self.command(&dir, "go build -mod=mod -modcacherw -o ../inventory-go");
+        cmd::run(build.env("GOMODCACHE", self.app("modules")).env("GOPROXY", proxies).env("GONOSUMDB", GO_MODULE))
     }
 
     fn install_crates(&self) -> Result<()> {
         let (dir, target) = (self.app("rust"), cmd::target_dir().join("packaged"));
-        let mut package = cmd::cargo();
-        package.args(["package", "-q", "--no-verify", "--allow-dirty", "--exclude-lockfile", "--target-dir"]);
-        cmd::run(package.arg(&target).args(CRATES.iter().flat_map(|name| ["-p", name])))?;
         let mut manifest = format!(
             "[package]\nname = 'inventory'\nedition = '2024'\n[workspace]\n\
              [profile.dev]\ndebug = false\nincremental = false\n\
              [dependencies]\nquorate-client = '{VERSION}'\ntokio = {{ version = '1', features = ['full'] }}\n\
              [patch.crates-io]\n"
         );
-        for name in CRATES {
-            let archive = target.join(format!("package/{name}-{VERSION}.crate"));
+        for (name, archive) in CRATES.iter().zip(packages::crates(self.apps.path())?) {
             cmd::run(self.command(self.apps.path(), "tar -xzmf").arg(archive))?;
             manifest += &format!("{name} = {{ path = '../{name}-{VERSION}' }}\n");
         }

@@ -103,10 +103,10 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
     }
 }
 
-pub fn release_suite(programs: &Programs, _from: &Baseline, all: bool) -> Result<()> {
+pub fn release_suite(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
     release::check::workflows()?;
     release::check::chart()?;
-    release::check::on_kind(programs, all)
+    release::check::on_kind(programs, from, all)
 }
 
 pub fn local_suite(programs: &Programs) -> Result<()> {

@@ -7,11 +7,19 @@ use anyhow::{Context, Result};
 use crate::tools::run::Run;
 
 const LIMIT_SECONDS: u64 = 600;
+pub const DEFAULT_LEVEL: u8 = 6;
+pub const FASTEST_LEVEL: u8 = 1;
 
 /// Archives the contents of `dir`, with gzip if the name ends in `gz`. The result does not depend on
 /// timestamps, owners or the umask.
 pub fn create(dir: &Path, archive: &Path) -> Result<()> {
-    let compress = archive.to_string_lossy().ends_with("gz").then_some("--use-compress-program=gzip -n");
+    create_at_level(dir, archive, DEFAULT_LEVEL)
+}
+
+/// As [`create`], with a gzip compression level.
+pub fn create_at_level(dir: &Path, archive: &Path, level: u8) -> Result<()> {
+    let compress =
+        archive.to_string_lossy().ends_with("gz").then(|| format!("--use-compress-program=gzip -n -{level}"));
     Run::new("tar", format!("writing {}", archive.display()))
         .args(["--create", "--format=ustar", "--sort=name", "--mtime=2000-01-01T00:00:00Z"])
         .args(["--owner=0", "--group=0", "--numeric-owner", "--mode=u=rwX,go=rX,a-s"])

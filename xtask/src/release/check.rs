@@ -6,8 +6,9 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use super::manifests::helm;
-use super::{CHECKSUMS, INSTALL_YAML, PLUGIN, ReleaseArgs, VERSION, chart_name, image, image_name, platform_name};
-use crate::baseline::{PRERELEASE, RELEASE_0_1};
+use super::platform::ReleasePlatform;
+use super::{CHECKSUMS, INSTALL_YAML, PLUGIN, Packaging, ReleaseArgs, VERSION, chart_name, image, programs};
+use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3};
 use crate::cmd::{self, Programs};
 use crate::compatibility::PREVIOUS_PROGRAMS;
 use crate::suite::{DRIVER_IMAGE, NAMESPACE, TEST_NAMESPACE};
@@ -39,7 +40,7 @@ pub fn chart() -> Result<()> {
     }
     let work = tempfile::tempdir()?;
     Run::new("cp", "copying the chart").arg("-RT").arg(&chart).arg(work.path()).run()?;
-    for baseline in [PRERELEASE, RELEASE_0_1] {
+    for baseline in [PRERELEASE, RELEASE_0_1, RELEASE_0_3] {
         kind::copy(&baseline.source()?.join("charts/quorate/values.yaml"), &work.path().join("values.yaml"))?;
         ensure!(
             render(work.path())?.output()? == expected,
@@ -50,29 +51,42 @@ pub fn chart() -> Result<()> {
     Ok(())
 }
 
-/// Packages a release outside the checkout, then installs, upgrades and rolls back on kind from those files.
-pub fn on_kind(programs: &Programs, all: bool) -> Result<()> {
-    let work = tempfile::tempdir()?;
-    let dir = work.path();
-    super::package(
-        programs,
-        &ReleaseArgs { out: dir.into(), image_repository: REPOSITORY.into(), download_url: None },
-    )?;
+/// Packages a release of the host's programs into `dir`, and extracts the plugin there.
+fn package(programs: &Programs, dir: &Path) -> Result<()> {
+    let packaging = if programs.is_static { Packaging::Release } else { Packaging::Test };
+    let args = ReleaseArgs {
+        out: dir.into(),
+        image_repository: REPOSITORY.into(),
+        download_url: None,
+        signing_key: None,
+        programs_from: None,
+        programs_to: None,
+    };
+    let staged = tempfile::tempdir()?;
+    super::stage(programs, staged.path(), packaging)?;
+    super::package(staged.path(), &args, packaging)?;
     Run::new("sha256sum", "verifying checksums").args(["--check", CHECKSUMS]).dir(dir).run()?;
-    Run::new("tar", "extracting the plugin").args(["-xf", &platform_name(PLUGIN, "tar.gz")?]).dir(dir).run()?;
-    let (old_bin, old_image, old_tag) = (dir.join("previous"), dir.join("previous.tar"), RELEASE_0_1.name());
-    super::stage(&RELEASE_0_1.programs(&PREVIOUS_PROGRAMS)?, &PREVIOUS_PROGRAMS, &old_bin)?;
-    image::build(&old_bin, &PREVIOUS_PROGRAMS, REPOSITORY, old_tag, &old_image)?;
+    Run::new("tar", "extracting the plugin").args(["-xf", &ReleasePlatform::host()?.plugin_archive()]).dir(dir).run()
+}
+
+/// Packages a release outside the checkout, then installs it on kind, upgrades to it from `from` and rolls back.
+pub fn on_kind(programs: &Programs, from: &Baseline, all: bool) -> Result<()> {
+    let (work, host) = (tempfile::tempdir()?, ReleasePlatform::host()?);
+    let dir = work.path();
+    package(programs, dir)?;
+    let (old_bin, old_image, old_tag) = (dir.join("previous"), dir.join("previous.tar"), from.name());
+    programs::strip(&from.programs(&PREVIOUS_PROGRAMS)?, &PREVIOUS_PROGRAMS, &old_bin, Packaging::Test)?;
+    image::build(host, &old_bin, &PREVIOUS_PROGRAMS, REPOSITORY, old_tag, &old_image)?;
 
     kind::down_if_left(TEST_NAMESPACE)?;
     kind::down_if_left(NAMESPACE)?;
     let cluster = kind::up()?;
-    cluster.load_archive(&dir.join(image_name()?))?;
+    cluster.load_archive(&dir.join(host.image_archive()))?;
     cluster.load_archive(&old_image)?;
     kind::build_driver_image(&programs.e2e(), &[], DRIVER_IMAGE)?;
     cluster.load_image(DRIVER_IMAGE)?;
 
-    let source = RELEASE_0_1.source()?;
+    let source = from.source()?;
     let mut command = Command::new(programs.e2e());
     command.current_dir(dir).env("KUBECONFIG", &cluster.kubeconfig);
     command.args(["install", "--image", DRIVER_IMAGE, "--namespace", TEST_NAMESPACE]);
@@ -82,5 +96,6 @@ pub fn on_kind(programs: &Programs, all: bool) -> Result<()> {
         .arg(format!("--release-image={REPOSITORY}:{VERSION}"))
         .arg(format!("--baseline-image={REPOSITORY}:{old_tag}"));
     command.arg("--manifest").arg(source.join("examples/orders.yaml")).arg("--baseline-source").arg(source);
+    command.args(["--previous-version", from.version]);
     cmd::run(command.args(all.then_some("--extended")))
 }

@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::{architecture, archive};
-use crate::kind::copy;
+use super::platform::ReleasePlatform;
+use super::{archive, header};
+use crate::kind::{copy, copy_libraries};
 use crate::tools::write;
 
 const BIN: &str = "usr/local/bin";
@@ -47,11 +48,22 @@ fn qualified(repository: &str) -> String {
     }
 }
 
-pub fn build(bin: &Path, programs: &[&str], repository: &str, tag: &str, out: &Path) -> Result<()> {
+/// Dynamically linked programs, which only tests package, get the host's libraries.
+pub fn build(
+    platform: ReleasePlatform,
+    bin: &Path,
+    programs: &[&str],
+    repository: &str,
+    tag: &str,
+    out: &Path,
+) -> Result<()> {
     let work = tempfile::tempdir()?;
     let (rootfs, layout, blob) = (work.path().join("rootfs"), work.path().join("layout"), work.path().join("blob"));
     for name in programs {
         copy(&bin.join(name), &rootfs.join(BIN).join(name))?;
+        if header::read(&bin.join(name))?.needs_loader {
+            copy_libraries(&bin.join(name), &rootfs)?;
+        }
     }
     copy(&Path::new("/").join(CA_BUNDLE), &rootfs.join(CA_BUNDLE)).context("install the package ca-certificates")?;
     fs::create_dir_all(layout.join("blobs/sha256"))?;
@@ -59,8 +71,8 @@ pub fn build(bin: &Path, programs: &[&str], repository: &str, tag: &str, out: &P
     archive::create(&rootfs, &blob)?;
     let (layer, layer_path) = add_blob(&layout, &blob, "application/vnd.oci.image.layer.v1.tar")?;
     let config = json!({
-        "architecture": architecture()?,
-        "os": "linux",
+        "architecture": platform.arch,
+        "os": platform.os,
         "config": {
             "User": USER,
             "Env": [format!("PATH=/{BIN}")],
@@ -77,6 +89,7 @@ pub fn build(bin: &Path, programs: &[&str], repository: &str, tag: &str, out: &P
     let (config, config_path) = add_blob(&layout, &blob, "application/vnd.oci.image.config.v1+json")?;
     write(&blob, json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [layer]}).to_string())?;
     let (mut manifest, _) = add_blob(&layout, &blob, MANIFEST)?;
+    manifest["platform"] = json!({"architecture": platform.arch, "os": platform.os});
     manifest["annotations"] = json!({
         "io.containerd.image.name": format!("{}:{tag}", qualified(repository)),
         "org.opencontainers.image.ref.name": tag,

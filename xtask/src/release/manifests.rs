@@ -5,7 +5,8 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use super::{PLUGIN, VERSION, architecture, archive};
+use super::platform::ReleasePlatform;
+use super::{PLUGIN, VERSION, archive};
 use crate::cmd::root;
 use crate::suite::NAMESPACE;
 use crate::tools::run::Run;
@@ -43,9 +44,9 @@ pub fn install_yaml(chart: &Path) -> Result<String> {
     Ok(format!("# Quorate {VERSION}\napiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n{objects}"))
 }
 
-pub fn krew(uri: &str, sha256: &str) -> Result<String> {
-    let architecture = architecture()?;
-    Ok(format!(
+/// The manifest for the plugin archives in `dist`, which will be published under `url`.
+pub fn krew(platforms: &[ReleasePlatform], dist: &Path, url: &str) -> Result<String> {
+    let mut manifest = format!(
         "\
 apiVersion: krew.googlecontainertools.github.com/v1alpha2
 kind: Plugin
@@ -56,13 +57,21 @@ spec:
   shortDescription: Inspect and operate Quorate clusters
   description: Shows cluster status, previews spec changes, and requests maintenance, backups and restores.
   platforms:
-    - selector:
+"
+    );
+    for platform in platforms {
+        let (name, os, arch) = (platform.plugin_archive(), platform.os, platform.arch);
+        let (uri, sha256) = (format!("{url}/{name}"), archive::sha256(&dist.join(&name))?);
+        manifest += &format!(
+            "    - selector:
         matchLabels:
-          os: linux
-          arch: {architecture}
+          os: {os}
+          arch: {arch}
       uri: {uri:?}
       sha256: {sha256:?}
       bin: {PLUGIN}
 "
-    ))
+        );
+    }
+    Ok(manifest)
 }

@@ -2,8 +2,13 @@
 
 mod archive;
 pub mod check;
+mod checksums;
+mod header;
 mod image;
 mod manifests;
+pub mod packages;
+mod platform;
+mod programs;
 mod sbom;
 
 use std::fs;
@@ -12,20 +17,20 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 
+use self::checksums::{CHECKSUMS, SIGNATURE};
+use self::platform::ReleasePlatform;
 use crate::cmd::{self, Programs};
 use crate::kind::copy;
-use crate::suite;
-use crate::tools::run::{Run, step};
+use crate::tools::run::step;
 use crate::tools::write;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PLUGIN: &str = "kubectl-quorate";
-const CHECKSUMS: &str = "SHA256SUMS";
 const INSTALL_YAML: &str = "install.yaml";
 pub const IMAGE_PROGRAMS: [&str; 7] =
     ["quorate-operator", "quorate-node", "quorate-tx", "quorate-backup", PLUGIN, "quoratectl", "quorate-postgres"];
 /// The packages that build [`IMAGE_PROGRAMS`].
-pub const IMAGE_PACKAGES: [&str; 5] =
+const IMAGE_PACKAGES: [&str; 5] =
     ["quorate-node", "quorate-operator", "quorate-kubectl", "quorate-ctl", "quorate-postgres"];
 /// The program and package that is released, but not in the image.
 const AUDIT: &str = "quorate-audit";
@@ -41,6 +46,23 @@ pub struct ReleaseArgs {
     /// URL under which the files will be published, for the krew manifest [default: the file URL of --out]
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     download_url: Option<String>,
+    /// SSH private key that signs SHA256SUMS. Without it, the release is unsigned
+    #[arg(long, value_name = "FILE", env = "QUORATE_SIGNING_KEY")]
+    signing_key: Option<PathBuf>,
+    /// Package the programs in DIR/PLATFORM, such as DIR/darwin-arm64, instead of building for the host
+    #[arg(long, value_name = "DIR")]
+    programs_from: Option<PathBuf>,
+    /// Only build the host's programs, into DIR/PLATFORM, for a later --programs-from
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "image_repository", "download_url", "programs_from"])]
+    programs_to: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Packaging {
+    /// Refuses dynamically linked programs.
+    Release,
+    /// Accepts them, and favors speed over symbols and size.
+    Test,
 }
 
 fn parse_url(url: &str) -> Result<String> {
@@ -52,66 +74,98 @@ fn parse_url(url: &str) -> Result<String> {
 }
 
 pub fn release(args: &ReleaseArgs) -> Result<()> {
+    let host = ReleasePlatform::host()?;
+    if let Some(dir) = &args.programs_to {
+        return stage(&cmd::release_programs(&host.programs())?, dir, Packaging::Release);
+    }
+    // Report a bad directory or key before the long build.
     earlier_release(&args.out)?;
-    package(&cmd::release_programs(&suite::PROGRAMS)?, args)?;
+    if let Some(key) = &args.signing_key {
+        checksums::sign(key, "")?;
+    }
+    let staged = tempfile::tempdir()?;
+    match &args.programs_from {
+        Some(dir) => import(dir, staged.path())?,
+        None => stage(&cmd::release_programs(&host.programs())?, staged.path(), Packaging::Release)?,
+    }
+    package(staged.path(), args, Packaging::Release)?;
     for name in file_names(&args.out)? {
         println!("{}", args.out.join(name).display());
+    }
+    if args.signing_key.is_none() {
+        eprintln!("[release] {CHECKSUMS} is not signed; pass --signing-key to sign it");
+    }
+    Ok(())
+}
+
+/// Strips the host's programs into `staged/PLATFORM` and checks them.
+fn stage(built: &Programs, staged: &Path, packaging: Packaging) -> Result<()> {
+    let host = ReleasePlatform::host()?;
+    let dir = staged.join(host.to_string());
+    programs::check_headers(host, &built.dir, packaging)?;
+    step("release", "stripping programs", || programs::strip(built, &host.programs(), &dir, packaging))?;
+    programs::check_native(&dir, packaging)
+}
+
+/// Copies the programs of every platform in `from` into `staged/PLATFORM` and checks them.
+fn import(from: &Path, staged: &Path) -> Result<()> {
+    for platform in programs::platforms_in(from)? {
+        let dir = staged.join(platform.to_string());
+        programs::import(platform, &from.join(platform.to_string()), &dir)?;
+        if platform == ReleasePlatform::host()? {
+            programs::check_native(&dir, Packaging::Release)?;
+        }
     }
     Ok(())
 }
 
 /// Leaves the output directory unchanged unless every file could be built.
-fn package(programs: &Programs, args: &ReleaseArgs) -> Result<()> {
+fn package(staged: &Path, args: &ReleaseArgs, packaging: Packaging) -> Result<()> {
     let work = tempfile::tempdir()?;
-    let (bin, plugin, dist) = (work.path().join("bin"), work.path().join("plugin"), work.path().join("dist"));
-    fs::create_dir(&dist)?;
-    let (chart, plugin_archive) = (dist.join(chart_name()), platform_name(PLUGIN, "tar.gz")?);
+    let (dist, platforms) = (work.path(), programs::platforms_in(staged)?);
     step("release", "chart and install.yaml", || {
+        let chart = dist.join(chart_name());
         manifests::package_chart(&args.image_repository, &chart)?;
         write(&dist.join(INSTALL_YAML), manifests::install_yaml(&chart)?)
     })?;
-    step("release", "programs", || {
-        stage(programs, &[&IMAGE_PROGRAMS[..], &[AUDIT]].concat(), &bin)?;
-        let version = Run::new(bin.join("quorate-node"), "reading the version").arg("--version").output()?;
-        ensure!(version.contains(VERSION), "{} is not version {VERSION}: {version}", programs.node().display());
-        copy(&bin.join(PLUGIN), &plugin.join(PLUGIN))?;
-        for (dir, name) in [(&bin, &platform_name("quorate", "tar.gz")?), (&plugin, &plugin_archive)] {
-            copy(&cmd::root().join("LICENSE"), &dir.join("LICENSE"))?;
-            archive::create(dir, &dist.join(name))?;
-        }
-        Ok(())
+    step("release", "client packages", || {
+        packages::python(dist)?;
+        packages::go(dist)?;
+        packages::crates(dist)
     })?;
-    step("release", "image", || {
-        image::build(&bin, &IMAGE_PROGRAMS, &args.image_repository, VERSION, &dist.join(image_name()?))
-    })?;
-    step("release", "SBOM", || write(&dist.join(platform_name("quorate", "cdx.json")?), sbom::generate()?))?;
-    let base = args.download_url.clone().unwrap_or(format!("file://{}", std::path::absolute(&args.out)?.display()));
-    let krew = manifests::krew(&format!("{base}/{plugin_archive}"), &archive::sha256(&dist.join(&plugin_archive))?)?;
-    write(&dist.join("krew.yaml"), krew)?;
-    write(
-        &dist.join(CHECKSUMS),
-        Run::new("sha256sum", "computing checksums").args(file_names(&dist)?).dir(&dist).output()?,
-    )?;
+    for &platform in &platforms {
+        step("release", &platform.to_string(), || {
+            package_platform(platform, &staged.join(platform.to_string()), &args.image_repository, dist, packaging)?;
+            write(&dist.join(platform.file_name("quorate", "cdx.json")), sbom::generate(platform)?)
+        })?;
+    }
+    let url = args.download_url.clone().unwrap_or(format!("file://{}", std::path::absolute(&args.out)?.display()));
+    write(&dist.join("krew.yaml"), manifests::krew(&platforms, dist, &url)?)?;
+    checksums::create(dist, args.signing_key.as_deref())?;
 
     for name in earlier_release(&args.out)? {
         fs::remove_file(args.out.join(name))?;
     }
-    file_names(&dist)?.iter().try_for_each(|name| copy(&dist.join(name), &args.out.join(name)))
+    file_names(dist)?.iter().try_for_each(|name| copy(&dist.join(name), &args.out.join(name)))
 }
 
-/// Copies programs without their debug sections. Symbols stay, so backtraces still name functions.
-fn stage(programs: &Programs, names: &[&str], into: &Path) -> Result<()> {
-    fs::create_dir_all(into)?;
-    for name in names {
-        let program = programs.dir.join(name);
-        let headers =
-            Run::new("readelf", format!("inspecting {name}")).arg("--program-headers").arg(&program).output()?;
-        ensure!(!headers.contains("INTERP"), "{} is dynamically linked; build it with +crt-static", program.display());
-        Run::new("strip", format!("stripping {name}"))
-            .args(["--strip-debug", "-o"])
-            .arg(into.join(name))
-            .arg(program)
-            .run()?;
+/// Writes the two program archives and, for Linux, the image.
+fn package_platform(
+    platform: ReleasePlatform,
+    bin: &Path,
+    repository: &str,
+    dist: &Path,
+    packaging: Packaging,
+) -> Result<()> {
+    let level = if packaging == Packaging::Release { archive::DEFAULT_LEVEL } else { archive::FASTEST_LEVEL };
+    let plugin = tempfile::tempdir()?;
+    copy(&bin.join(PLUGIN), &plugin.path().join(PLUGIN))?;
+    for (dir, name) in [(bin, platform.file_name("quorate", "tar.gz")), (plugin.path(), platform.plugin_archive())] {
+        copy(&cmd::root().join("LICENSE"), &dir.join("LICENSE"))?;
+        archive::create_at_level(dir, &dist.join(name), level)?;
+    }
+    if platform.is_linux() {
+        image::build(platform, bin, &IMAGE_PROGRAMS, repository, VERSION, &dist.join(platform.image_archive()))?;
     }
     Ok(())
 }
@@ -124,10 +178,9 @@ fn earlier_release(out: &Path) -> Result<Vec<String>> {
     let names = file_names(out).context("--out must name a directory")?;
     let checksums = fs::read_to_string(out.join(CHECKSUMS)).unwrap_or_default();
     let listed: Vec<&str> = checksums.lines().filter_map(|line| Some(line.split_once("  ")?.1)).collect();
-    let is_release = listed.iter().any(|name| name.starts_with("quorate-image-"));
-    if let Some(other) =
-        names.iter().find(|name| !is_release || (*name != CHECKSUMS && !listed.contains(&name.as_str())))
-    {
+    let is_release = listed.iter().any(|name| name.starts_with(PLUGIN));
+    let is_part = |name: &str| is_release && (listed.contains(&name) || [CHECKSUMS, SIGNATURE].contains(&name));
+    if let Some(other) = names.iter().find(|name| !is_part(name)) {
         bail!("--out {} contains {other}, which is not part of a release; choose an empty directory", out.display());
     }
     Ok(names)
@@ -140,30 +193,51 @@ fn file_names(dir: &Path) -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// The host's architecture as OCI and krew name it.
-fn architecture() -> Result<&'static str> {
-    match (std::env::consts::OS, std::env::consts::ARCH) {
-        ("linux", "x86_64") => Ok("amd64"),
-        ("linux", "aarch64") => Ok("arm64"),
-        (os, arch) => bail!("cannot build a release on {os}/{arch}; use Linux on x86_64 or aarch64"),
-    }
-}
-
-fn platform_name(stem: &str, extension: &str) -> Result<String> {
-    Ok(format!("{stem}-{VERSION}-linux-{}.{extension}", architecture()?))
-}
-
-fn image_name() -> Result<String> {
-    platform_name("quorate-image", "tar")
-}
-
 fn chart_name() -> String {
     format!("quorate-{VERSION}.tgz")
 }
 
 #[cfg(test)]
 mod tests {
+    use super::platform::{DARWIN_AMD64, DARWIN_ARM64, LINUX_AMD64, LINUX_ARM64};
     use super::*;
+    use crate::tools::run::Run;
+
+    #[test]
+    fn programs_of_other_platforms_are_packaged_under_their_own_platform() {
+        let work = tempfile::tempdir().unwrap();
+        let [from, staged, dist] = ["from", "staged", "dist"].map(|name| work.path().join(name));
+        let linux = if ReleasePlatform::host().unwrap() == LINUX_AMD64 { LINUX_ARM64 } else { LINUX_AMD64 };
+        let platforms = [linux, DARWIN_AMD64, DARWIN_ARM64];
+        for platform in platforms {
+            programs::tests::write_examples(platform, &from.join(platform.to_string()));
+        }
+        import(&from, &staged).unwrap();
+        fs::create_dir(&dist).unwrap();
+        for platform in platforms {
+            let bin = staged.join(platform.to_string());
+            package_platform(platform, &bin, "quorate", &dist, Packaging::Release).unwrap();
+        }
+
+        let tar = |args: &[&str]| Run::new("tar", "reading an archive").args(args).dir(&dist).output().unwrap();
+        let krew = manifests::krew(&platforms, &dist, "https://example.com").unwrap();
+        for platform in platforms {
+            let listing = tar(&["-tvzf", &platform.file_name("quorate", "tar.gz")]);
+            let executables = listing.lines().filter(|line| line.starts_with("-rwxr-xr-x")).count();
+            assert!(executables == platform.programs().len() && listing.contains("LICENSE"), "{listing}");
+            let selector = format!("os: {}\n          arch: {}\n", platform.os, platform.arch);
+            let entry = krew.split("- selector:").find(|entry| entry.contains(&selector)).unwrap();
+            let name = platform.plugin_archive();
+            assert!(entry.contains(&format!("https://example.com/{name}")), "{entry}");
+            assert!(entry.contains(&archive::sha256(&dist.join(name)).unwrap()), "{entry}");
+        }
+        let json = |file: &str| -> serde_json::Value {
+            serde_json::from_str(&tar(&["-xOf", &linux.image_archive(), file])).unwrap()
+        };
+        assert_eq!(json(json("manifest.json")[0]["Config"].as_str().unwrap())["architecture"], linux.arch);
+        assert_eq!(json("index.json")["manifests"][0]["platform"]["architecture"], linux.arch);
+        assert!(!dist.join(DARWIN_ARM64.image_archive()).exists());
+    }
 
     #[test]
     fn only_an_earlier_release_is_replaced() {
@@ -171,9 +245,10 @@ mod tests {
         let add = |name, content| write(&dir.path().join(name), content).unwrap();
         add(CHECKSUMS, "00  another-project.tar\n");
         assert!(earlier_release(dir.path()).is_err());
-        add(CHECKSUMS, "00  quorate-image-1.tar\n");
-        add("quorate-image-1.tar", "");
-        assert_eq!(earlier_release(dir.path()).unwrap().len(), 2);
+        add(CHECKSUMS, "00  kubectl-quorate-1.tar.gz\n");
+        add("kubectl-quorate-1.tar.gz", "");
+        add(SIGNATURE, "");
+        assert_eq!(earlier_release(dir.path()).unwrap().len(), 3);
         add("notes.txt", "");
         assert!(earlier_release(dir.path()).unwrap_err().to_string().contains("notes.txt"));
     }

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{AUDIT, IMAGE_PACKAGES, VERSION};
+use super::VERSION;
+use super::platform::ReleasePlatform;
 use crate::cmd;
 
 const ROOT: &str = "quorate";
 
-pub fn generate() -> Result<String> {
+pub fn generate(platform: ReleasePlatform) -> Result<String> {
     let mut tree = cmd::cargo();
     tree.args([
         "tree",
@@ -20,12 +21,21 @@ pub fn generate() -> Result<String> {
         "--prefix=depth",
         "--format=|{p}|{l}|",
     ]);
-    let tree = cmd::output(tree.args(IMAGE_PACKAGES.into_iter().chain([AUDIT]).flat_map(|package| ["-p", package])))?;
+    tree.args(["--target", platform.triple]);
+    // Select what the build selects, because the selection decides the features of shared dependencies.
+    let packages = platform.packages();
+    if platform.is_linux() {
+        tree.arg("--workspace");
+    } else {
+        tree.args(packages.iter().flat_map(|package| ["-p", package]));
+    }
+    let tree = cmd::output(&mut tree)?;
     let lock = std::fs::read_to_string(cmd::root().join("Cargo.lock"))?;
-    Ok(format!("{:#}\n", document(&tree, &lock)?))
+    Ok(format!("{:#}\n", document(&tree, &lock, &packages)?))
 }
 
-fn document(tree: &str, lock: &str) -> Result<Value> {
+/// Describes `packages` and everything that they depend on.
+fn document(tree: &str, lock: &str, packages: &[&str]) -> Result<Value> {
     let mut components = BTreeMap::new();
     let mut edges = BTreeMap::<String, BTreeSet<String>>::new();
     let mut ancestors = vec![ROOT.to_owned()];
@@ -43,10 +53,20 @@ fn document(tree: &str, lock: &str) -> Result<Value> {
         }
         components.insert(purl.clone(), component);
         ancestors.truncate(depth + 1);
-        edges.entry(ancestors[depth].clone()).or_default().insert(purl.clone());
+        if depth > 0 || packages.contains(&name) {
+            edges.entry(ancestors[depth].clone()).or_default().insert(purl.clone());
+        }
         edges.entry(purl.clone()).or_default();
         ancestors.push(purl);
     }
+    let (mut linked, mut pending) = (BTreeSet::new(), vec![ROOT.to_owned()]);
+    while let Some(purl) = pending.pop() {
+        if linked.insert(purl.clone()) {
+            pending.extend(edges.get(&purl).into_iter().flatten().cloned());
+        }
+    }
+    components.retain(|purl, _| linked.contains(purl));
+    edges.retain(|purl, _| linked.contains(purl));
     Ok(json!({
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
@@ -77,10 +97,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shared_dependency_is_listed_once_with_every_edge() {
+    fn a_shared_dependency_is_listed_once_with_every_edge_and_an_unshipped_one_is_omitted() {
         let tree = "0|a v1.0.0 (/checkout/a)|MIT|\n1|b v2.0.0|MIT/Apache-2.0|\n2|c v3.0.0||\n1|c v3.0.0|| (*)\n";
         let lock = "name = \"a\"\nversion = \"1.0.0\"\n\nname = \"b\"\nversion = \"2.0.0\"\nchecksum = \"ff\"\n";
-        let sbom = document(tree, lock).unwrap();
+        let sbom = document(&format!("{tree}0|tests v1.0.0||\n1|d v4.0.0||\n"), lock, &["a"]).unwrap();
         let [a, b, _] = sbom["components"].as_array().unwrap().as_slice() else { panic!("{sbom}") };
         assert_eq!((&a["hashes"], &b["hashes"][0]["content"]), (&Value::Null, &json!("ff")));
         assert_eq!(b["licenses"][0]["expression"], "MIT OR Apache-2.0");

@@ -40,7 +40,7 @@ impl Needs {
                 super::prerequisites::install_servers()?;
                 tools::minio().and_then(|_| tools::etcdctl()).map(drop)
             }
-            Needs::Python => clients::python_tools().map(drop),
+            Needs::Python => crate::release::packages::python_tools().map(drop),
             Needs::Kind => kind::download(),
             Needs::Rustfmt | Needs::Build | Needs::Go | Needs::History | Needs::Root => Ok(()),
         }
