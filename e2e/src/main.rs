@@ -57,6 +57,8 @@ enum Command {
     PublicNames(upgrade::names::PublicNamesArgs),
     /// Installs from release files and upgrades the previous chart, on the Kubernetes cluster that KUBECONFIG names
     Install(upgrade::kubernetes::InstallArgs),
+    /// Runs a benchmark (used by `cargo xtask bench`)
+    Bench(Box<bench::BenchmarkArgs>),
     /// Puts load on an etcd-compatible cluster and prints rate and latency as JSON (used by `cargo xtask bench`)
     Load(bench::load::LoadArgs),
     /// Lets a member lead and changes settings, before something is measured (used by `cargo xtask bench`)
@@ -88,6 +90,7 @@ async fn main() -> anyhow::Result<()> {
         Command::Fixture(args) => upgrade::fixtures::run(args).await,
         Command::PublicNames(args) => upgrade::names::run(args).await,
         Command::Install(args) => upgrade::kubernetes::run(args).await,
+        Command::Bench(args) => bench::run(&args),
         Command::Load(args) => bench::load::run(args).await,
         Command::Prepare(args) => bench::prepare::run(args).await,
         Command::PutLoad(args) => bench::put_load::run(args).await,

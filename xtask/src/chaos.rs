@@ -1,4 +1,4 @@
-//! `cargo xtask chaos` and `cargo xtask bench failover`: real processes under faults, and what they cost clients.
+//! `cargo xtask chaos`: real processes under faults.
 //!
 //! Everything runs inside fresh namespaces for processes, network and mounts: ports collide with nobody's, and whatever a
 //! broken run leaves behind (members, mounts, namespaces of members, filters) goes away with its last process.
@@ -32,43 +32,18 @@ pub struct ChaosCommandArgs {
     args: Vec<String>,
 }
 
-#[derive(Args, Debug)]
-pub struct FailoverArgs {
-    /// Flags of `quorate-e2e probe`: --events N, --kinds kill,move,term, --load CLIENTS, --out FILE, --node PATH
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    args: Vec<String>,
-    /// Leave etcd out
-    #[arg(long)]
-    alone: bool,
-}
-
 pub fn chaos(args: &ChaosCommandArgs) -> Result<()> {
-    cmd::run(driver("chaos", &args.args)?.args(&args.args))
-}
-
-pub fn failover(args: &FailoverArgs) -> Result<()> {
-    let mut command = driver("probe", &args.args)?;
-    if !args.alone {
-        command.arg("--etcd").arg(tools::etcd()?);
+    let programs = cmd::build_programs(&PROGRAMS)?;
+    let mut command = isolated(&programs.e2e())?;
+    command.arg("chaos");
+    if !args.args.iter().any(|flag| flag == "--node" || flag.starts_with("--node=")) {
+        command.arg("--node").arg(programs.node());
     }
     cmd::run(command.args(&args.args))
 }
 
-/// The driver with a member to run: the one that `--node` among its flags names, or one built now.
-fn driver(what: &str, flags: &[String]) -> Result<Command> {
-    if flags.iter().any(|flag| flag == "--node" || flag.starts_with("--node=")) {
-        let mut command = isolated(&cmd::build_programs(&PROGRAMS)?.e2e())?;
-        command.arg(what);
-        return Ok(command);
-    }
-    let programs = cmd::build_programs(&PROGRAMS)?;
-    let mut command = isolated(&programs.e2e())?;
-    command.arg(what).arg("--node").arg(programs.node());
-    Ok(command)
-}
-
 /// Starts a program in namespaces of its own, with a loopback that is up.
-fn isolated(program: &Path) -> Result<Command> {
+pub fn isolated(program: &Path) -> Result<Command> {
     tools::apt(&SYSTEM_TOOLS)?;
     if !tools::is_root() {
         bail!("faults on processes, disks and networks need root: run `sudo -E cargo xtask …`");

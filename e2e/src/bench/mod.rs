@@ -1,9 +1,105 @@
-//! What `cargo xtask bench` runs beside the members: load, distance between them, and the state from which a measurement begins.
+//! The benchmarks of `cargo xtask bench`, and the load generators and the relay that they start.
 
-mod call;
+mod archive;
+mod auth;
+mod backup;
+mod beside;
+mod clients;
+mod cluster;
+mod control_plane;
+mod costs;
 pub mod load;
-mod logins;
+mod measure;
 pub mod prepare;
+mod programs;
 pub mod put_load;
 pub mod relay;
-mod workloads;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use clap::{Args, Subcommand};
+
+use costs::{CostArgs, levels, policies};
+use programs::BenchPrograms;
+
+#[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
+pub struct BenchmarkArgs {
+    #[command(subcommand)]
+    what: Option<Subject>,
+    /// Rounds for each row; the table shows medians
+    #[arg(long, default_value_t = 5)]
+    rounds: usize,
+    /// Length of one round [default: 3, with --policies and --levels 1]
+    #[arg(long)]
+    seconds: Option<f64>,
+    /// Concurrent clients, one row each
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
+    clients: Vec<usize>,
+    #[command(flatten)]
+    other: OtherServerArgs,
+    /// Directory with the programs to measure [default: that of this program]
+    #[arg(long, value_name = "DIR", global = true)]
+    programs: Option<PathBuf>,
+    /// Also write the table to this file
+    #[arg(long)]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    costs: CostArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum Subject {
+    /// The cost and lag of log archiving under load, and the speed of replay
+    Archive(archive::ArchiveBenchOptions),
+    /// Put latency and member memory during a backup, compared with the same load alone
+    Backup(backup::BackupBenchOptions),
+    /// Put throughput with and without authentication, and put latency during concurrent logins
+    Auth(auth::AuthBenchOptions),
+    /// The put rate of the Rust and Go clients, compared with a plain stub and with etcd's client
+    Clients(clients::ClientBenchOptions),
+    /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
+    ControlPlane(control_plane::ControlPlaneOptions),
+}
+
+/// The server on the other side of a comparison.
+#[derive(Args, Debug)]
+struct OtherServerArgs {
+    /// Compare with this build of quorate-node instead of etcd; `cargo xtask bench` also accepts a release, such as 0.3
+    #[arg(long, value_name = "PROGRAM")]
+    against: Option<PathBuf>,
+    /// The etcd to compare with; `cargo xtask bench` provides it
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "against")]
+    etcd: Option<PathBuf>,
+}
+
+impl OtherServerArgs {
+    fn program(&self) -> Result<&Path> {
+        let program = self.against.as_deref().or(self.etcd.as_deref()).context("give --etcd or --against")?;
+        ensure!(program.is_file(), "cannot compare with {}: no such file", program.display());
+        Ok(program)
+    }
+}
+
+pub fn run(args: &BenchmarkArgs) -> Result<()> {
+    let programs = &BenchPrograms::new(args.programs.clone())?;
+    match &args.what {
+        Some(Subject::Archive(options)) => archive::run(options, programs),
+        Some(Subject::Backup(options)) => backup::run(options, programs),
+        Some(Subject::Auth(options)) => auth::run(options, programs),
+        Some(Subject::Clients(options)) => clients::run(options, programs),
+        Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
+        None if args.costs.redraw => costs::redraw(&args.costs),
+        None if args.costs.policies || args.costs.levels => {
+            if args.costs.policies {
+                policies::run(args, programs)?;
+            }
+            if args.costs.levels {
+                levels::run(args, programs)?;
+            }
+            Ok(())
+        }
+        None => beside::run(args, programs),
+    }
+}

@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn pages_and_pictures_show_the_figures_that_are_kept() {
-        let root = crate::cmd::root();
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for list in PRICE_LISTS {
             let costs = list.figures(&root).expect("figures are kept");
             for (file, text) in list.shown(&costs, &root).expect("the pages have room for them") {

@@ -3,7 +3,6 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,8 @@ use clap::Args;
 use serde_json::Value;
 
 use super::cluster::{BenchCluster, BenchSetup};
-use super::load::{median, wait_for};
-use crate::cmd::{self, Programs};
+use super::measure::{median, wait_for};
+use super::programs::{BenchPrograms, output};
 
 const BASE_PORT: u16 = 22_790;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,9 +39,6 @@ pub struct ArchiveBenchOptions {
     /// Number of paired rounds; the output shows medians
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
-    /// Use the programs in this directory instead of building them
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
 }
 
 struct BenchArchiver {
@@ -82,11 +78,11 @@ fn number(json: &Value, name: &str) -> Result<f64> {
     json[name].as_f64().with_context(|| format!("no {name} in {json}"))
 }
 
-pub fn run(options: &ArchiveBenchOptions) -> Result<()> {
-    let (programs, mut rounds) = (super::programs_in(options.programs.as_deref())?, Vec::new());
+pub fn run(options: &ArchiveBenchOptions, programs: &BenchPrograms) -> Result<()> {
+    let mut rounds = Vec::new();
     for _ in 0..options.rounds.get() {
-        let [base_rate, base_p99, base_rss, ..] = measure(options, &programs, false)?;
-        let [rate, p99, rss, lag, failover_lag, replay] = measure(options, &programs, true)?;
+        let [base_rate, base_p99, base_rss, ..] = measure(options, programs, false)?;
+        let [rate, p99, rss, lag, failover_lag, replay] = measure(options, programs, true)?;
         rounds.push([rate / base_rate, p99 / base_p99, rss - base_rss, lag, failover_lag, replay]);
     }
     println!("3 members, {} clients, median of {} rounds", options.clients, options.rounds);
@@ -97,7 +93,7 @@ pub fn run(options: &ArchiveBenchOptions) -> Result<()> {
 }
 
 /// The absolute values of [`FIGURES`] on a new cluster.
-fn measure(options: &ArchiveBenchOptions, programs: &Programs, archives: bool) -> Result<[f64; 6]> {
+fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bool) -> Result<[f64; 6]> {
     let dir = tempfile::tempdir()?;
     let cluster = BenchCluster::start(&BenchSetup {
         program: &programs.node(),
@@ -142,7 +138,7 @@ fn measure(options: &ArchiveBenchOptions, programs: &Programs, archives: bool) -
     drop((archiver, cluster));
     if archives {
         let started = Instant::now();
-        let fetched = serde_json::from_str(&cmd::output(backup("fetch").arg(dir.path().join("fetched.db")))?)?;
+        let fetched = serde_json::from_str(&output(backup("fetch").arg(dir.path().join("fetched.db")))?)?;
         replay_rate = number(&fetched, "revision")? / started.elapsed().as_secs_f64();
     }
     Ok([number(&result, "ratePerSecond")?, number(&result, "p99Us")?, rss, lag, failover_lag, replay_rate])

@@ -107,7 +107,7 @@ impl BenchCluster {
 
     /// `signal` is an option of `kill`, such as `-STOP`.
     pub fn signal(&self, member: usize, signal: &str) -> Result<()> {
-        crate::cmd::run(Command::new("kill").arg(signal).arg(self.members.0[member].id().to_string()))
+        super::programs::output(Command::new("kill").arg(signal).arg(self.members.0[member].id().to_string())).map(drop)
     }
 
     pub fn rss_mib(&self) -> Result<f64> {

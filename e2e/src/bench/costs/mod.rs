@@ -8,16 +8,16 @@ mod page;
 mod picture;
 pub mod policies;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::BenchArgs;
+use super::BenchmarkArgs;
 use super::cluster::{BenchCluster, BenchSetup, Distance};
-use super::load::{Measurement, measure, median, wait_for};
-use crate::cmd;
+use super::measure::{Measurement, measure, median, wait_for};
+use super::programs::{BenchPrograms, output};
 use page::PriceList;
 
 const BASE_PORT: u16 = 26_000;
@@ -48,14 +48,12 @@ pub struct CostArgs {
     /// With --policies and --levels: clients that call at the same time, beside a lone one
     #[arg(long, default_value_t = 32)]
     crowd: usize,
+    /// The checkout whose docs/costs.md is updated
+    #[arg(long, default_value = ".", value_name = "DIR")]
+    checkout: PathBuf,
 }
 
 impl CostArgs {
-    pub fn is_asked(&self) -> bool {
-        self.policies || self.levels
-    }
-
-    /// What can be wrong at once is told before anything is built.
     fn check(&self, writes_pages: bool) -> Result<()> {
         const MEMBERS_MAX: usize = 9;
         const DELAY_MAX_MS: f64 = 200.0;
@@ -137,15 +135,15 @@ struct Choice {
 
 /// The programs, and how they are to be used.
 struct Laboratory<'a> {
-    programs: cmd::Programs,
-    args: &'a BenchArgs,
+    programs: &'a BenchPrograms,
+    args: &'a BenchmarkArgs,
     cores_busy: Vec<f64>,
 }
 
-impl Laboratory<'_> {
-    fn open(args: &BenchArgs) -> Result<Laboratory<'_>> {
+impl<'a> Laboratory<'a> {
+    fn open(args: &'a BenchmarkArgs, programs: &'a BenchPrograms) -> Result<Laboratory<'a>> {
         args.costs.check(args.out.is_none())?;
-        Ok(Laboratory { programs: args.programs()?, args, cores_busy: Vec::new() })
+        Ok(Laboratory { programs, args, cores_busy: Vec::new() })
     }
 
     /// A cluster whose members are called `zone-a` and so on; the first leads, and the second is the slow one if one is.
@@ -234,7 +232,7 @@ impl Laboratory<'_> {
             let mut prepare = std::process::Command::new(self.programs.e2e());
             prepare.args(["prepare", "--admin", &cluster.admin, "--endpoints", &cluster.endpoints.join(",")]);
             prepare.args(choice.settings.iter().flat_map(|setting| ["--setting", setting]));
-            cmd::output(&mut prepare)?;
+            output(&mut prepare)?;
             measure(&self.programs.e2e(), cluster, &choice.call, clients, seconds)
         };
         let mut last = measured();
@@ -263,10 +261,10 @@ impl Laboratory<'_> {
         match &self.args.out {
             Some(out) => std::fs::write(out, text).with_context(|| format!("cannot write {}", out.display())),
             None => {
-                let file = list.figures_file(&cmd::root());
+                let file = list.figures_file(&self.args.costs.checkout);
                 std::fs::create_dir_all(file.parent().context("it is in a directory")?)?;
                 std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
-                list.write(&costs, &cmd::root())
+                list.write(&costs, &self.args.costs.checkout)
             }
         }
     }
@@ -296,9 +294,9 @@ fn cores_busy() -> Result<f64> {
 }
 
 /// Tables and pictures from the figures that are kept.
-pub fn redraw() -> Result<()> {
+pub fn redraw(args: &CostArgs) -> Result<()> {
     for list in page::PRICE_LISTS {
-        list.write(&list.figures(&cmd::root())?, &cmd::root())?;
+        list.write(&list.figures(&args.checkout)?, &args.checkout)?;
     }
     Ok(())
 }

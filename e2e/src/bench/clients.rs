@@ -1,15 +1,15 @@
 //! `cargo xtask bench clients`: the put rate of the libraries, with request IDs, relative to clients without them.
 
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use clap::Args;
 
 use super::cluster::{BenchCluster, BenchSetup};
-use super::load::{median, wait_for};
-use crate::{cmd, tools};
+use super::measure::{median, wait_for};
+use super::programs::{BenchPrograms, output};
 
 const BASE_PORT: u16 = 19_300;
 const TARGET: f64 = 0.9;
@@ -27,9 +27,9 @@ pub struct ClientBenchOptions {
     writers: Vec<NonZeroUsize>,
     #[arg(long, value_delimiter = ',', default_value = "rust,go", value_parser = ["rust", "go"])]
     languages: Vec<String>,
-    /// Take quorate-node and quorate-e2e from this directory instead of building them
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
+    /// A build of clients/go/internal/putload; `cargo xtask bench` provides it
+    #[arg(long, value_name = "PROGRAM")]
+    go_load: Option<PathBuf>,
 }
 
 struct PutGenerator {
@@ -39,21 +39,13 @@ struct PutGenerator {
 }
 
 impl PutGenerator {
-    fn build_go(dir: &Path) -> Result<PutGenerator> {
-        tools::require_go()?;
-        let (program, mut go) = (dir.join("putload"), Command::new("go"));
-        go.current_dir(cmd::root().join("clients/go")).env("CGO_ENABLED", "0");
-        cmd::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(&program).arg("./internal/putload"))?;
-        Ok(PutGenerator { program, subcommand: None, baseline: "etcd" })
-    }
-
     /// Returns the rate and the members' CPU time per put. Both clients use the same member.
     fn measure(&self, cluster: &BenchCluster, client: &str, writers: NonZeroUsize, seconds: f64) -> Result<(f64, f64)> {
         let mut command = Command::new(&self.program);
         command.args(self.subcommand).args(["--endpoints", &cluster.endpoints[0], "--client", client]);
         command.args([format!("--writers={writers}"), format!("--duration={seconds}s")]);
         let before = cluster.cpu_us()?;
-        let result: serde_json::Value = serde_json::from_str(&cmd::output(&mut command)?)?;
+        let result: serde_json::Value = serde_json::from_str(&output(&mut command)?)?;
         let number = |name: &str| result[name].as_f64().with_context(|| format!("no {name} in {result}"));
         Ok((number("rate")?, (cluster.cpu_us()? - before) / number("puts")?))
     }
@@ -75,13 +67,15 @@ impl PutGenerator {
     }
 }
 
-pub fn run(options: &ClientBenchOptions) -> Result<()> {
-    let programs = super::programs_in(options.programs.as_deref())?;
+pub fn run(options: &ClientBenchOptions, programs: &BenchPrograms) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
     println!("client baseline writers   puts/s rate ratio member CPU ratio  target {TARGET}");
     for language in &options.languages {
         let generator = match language.as_str() {
-            "go" => PutGenerator::build_go(&dir)?,
+            "go" => {
+                let program = options.go_load.clone().context("give --go-load, or --languages rust")?;
+                PutGenerator { program, subcommand: None, baseline: "etcd" }
+            }
             _ => PutGenerator { program: programs.e2e(), subcommand: Some("put-load"), baseline: "stub" },
         };
         for &writers in &options.writers {

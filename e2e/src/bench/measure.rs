@@ -1,4 +1,4 @@
-//! The load generator, and what it measures.
+//! Runs the load generator and collects its figures.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use super::cluster::BenchCluster;
-use crate::cmd;
+use super::programs::output;
 
 /// What one round measured.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ pub fn measure(
     let before = cluster.cpu_us()?;
     let mut command = Command::new(load);
     command.arg("load").args(call).args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]);
-    let line = cmd::output(&mut command)?;
+    let line = output(&mut command)?;
     let after = cluster.cpu_us()?;
     let figures: serde_json::Value = serde_json::from_str(&line)?;
     let number = |name: &str| figures[name].as_f64().with_context(|| format!("no {name} in {line}"));

@@ -8,8 +8,8 @@ use anyhow::Result;
 use clap::Args;
 
 use super::cluster::{BenchCluster, BenchSetup};
-use super::load::{Measurement, measure, median, wait_for};
-use crate::{cmd, tools};
+use super::measure::{Measurement, measure, median, wait_for};
+use super::programs::{BenchPrograms, output};
 
 const OPEN_PORT: u16 = 21_790;
 const SECURED_PORT: u16 = 21_890;
@@ -39,17 +39,16 @@ pub struct AuthBenchOptions {
     /// Length of one measurement
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Use quorate-node and quorate-e2e from this directory instead of building them
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
+    /// The etcdctl that creates the users; `cargo xtask bench` provides it
+    #[arg(long, value_name = "PROGRAM")]
+    etcdctl: PathBuf,
 }
 
 fn load_flags(cluster: &BenchCluster, more: &str) -> Vec<String> {
     format!("--endpoints {} {more}", cluster.endpoints.join(",")).split_whitespace().map(str::to_owned).collect()
 }
 
-pub fn run(options: &AuthBenchOptions) -> Result<()> {
-    let (programs, etcdctl) = (super::programs_in(options.programs.as_deref())?, tools::etcdctl()?);
+pub fn run(options: &AuthBenchOptions, programs: &BenchPrograms) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
     let start = |name: &str, base_port| {
         let (program, names) = (&programs.node(), (0..3).map(|n| format!("m{n}")).collect());
@@ -65,7 +64,7 @@ pub fn run(options: &AuthBenchOptions) -> Result<()> {
     };
     let (open, secured) = (start("open", OPEN_PORT)?, start("secured", SECURED_PORT)?);
     for words in SETUP {
-        cmd::output(Command::new(&etcdctl).args(["--endpoints", &secured.endpoints[0]]).args(words.split(' ')))?;
+        output(Command::new(&options.etcdctl).args(["--endpoints", &secured.endpoints[0]]).args(words.split(' ')))?;
     }
     let user = "--user bench:bench";
     let logins = format!("{user} --logins {}", options.logins);

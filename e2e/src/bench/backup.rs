@@ -11,8 +11,8 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use super::cluster::{BenchCluster, BenchSetup};
-use super::load::{median, wait_for};
-use crate::cmd;
+use super::measure::{median, wait_for};
+use super::programs::{BenchPrograms, output};
 
 const BASE_PORT: u16 = 22_890;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -42,9 +42,6 @@ pub struct BackupBenchOptions {
     /// Also measure the verification, which runs a scratch member on this machine
     #[arg(long)]
     verify: bool,
-    /// Use the programs in this directory instead of building them
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
 }
 
 struct LoadPeriod {
@@ -55,8 +52,8 @@ struct LoadPeriod {
     growth_mib: f64,
 }
 
-pub fn run(options: &BackupBenchOptions) -> Result<()> {
-    let (programs, dir) = (super::programs_in(options.programs.as_deref())?, tempfile::tempdir()?);
+pub fn run(options: &BackupBenchOptions, programs: &BenchPrograms) -> Result<()> {
+    let dir = tempfile::tempdir()?;
     let parent = options.storage_dir.as_deref().unwrap_or(dir.path());
     let storage = tempfile::tempdir_in(parent)
         .with_context(|| format!("--storage-dir {}: name a writable directory", parent.display()))?;
@@ -77,7 +74,7 @@ pub fn run(options: &BackupBenchOptions) -> Result<()> {
         command
     };
     let keys = bytes.div_ceil(options.value_bytes.get() as u64);
-    cmd::output(&mut load(&format!("--workload=fill --keys={keys} --value-bytes={}", options.value_bytes)))?;
+    output(&mut load(&format!("--workload=fill --keys={keys} --value-bytes={}", options.value_bytes)))?;
     std::thread::sleep(SETTLING * options.size_mib);
     let key = dir.path().join("key");
     std::fs::write(&key, "0".repeat(32))?;
@@ -93,7 +90,7 @@ pub fn run(options: &BackupBenchOptions) -> Result<()> {
         command.arg("--repository").arg(storage.path()).arg("--scratch-dir").arg(storage.path());
         command.arg("--encryption-key-file").arg(&key);
         let round = |_| {
-            let during = under_load(&cluster, &mut writers, || cmd::output(&mut command).map(drop))?;
+            let during = under_load(&cluster, &mut writers, || output(&mut command).map(drop))?;
             let baseline = under_load(&cluster, &mut writers, || {
                 std::thread::sleep(during.elapsed);
                 Ok(())

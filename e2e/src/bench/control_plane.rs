@@ -3,16 +3,17 @@
 //! Each round starts new clusters, one at a time and in alternating order, so that neither pays for the other's background work.
 
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::Args;
 
+use super::OtherServerArgs;
 use super::cluster::{BenchCluster, BenchSetup};
-use super::load::{median, wait_for};
-use crate::{cmd, tools};
+use super::measure::{median, wait_for};
+use super::programs::{BenchPrograms, output};
 
 /// The workloads of `quorate-e2e load`, in the order in which they run, with [`WATCHER_COST`] and [`MEMORY`].
 const ROWS: [&str; 11] = [
@@ -51,21 +52,15 @@ pub struct ControlPlaneOptions {
     /// Number of paired rounds; the table shows medians
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
-    /// Compare with this build of quorate-node instead of etcd
-    #[arg(long, value_name = "PROGRAM")]
-    against: Option<PathBuf>,
-    /// Use quorate-node and quorate-e2e from this directory instead of building them
-    #[arg(long, value_name = "DIR")]
-    programs: Option<PathBuf>,
+    #[command(flatten)]
+    other: OtherServerArgs,
 }
 
 /// The result of one row, and the CPU milliseconds that all members used for it, including its setup.
 type RowSample = [f64; 2];
 
-pub fn run(options: &ControlPlaneOptions) -> Result<()> {
-    let other = options.against.clone().map_or_else(tools::etcd, Ok)?;
-    ensure!(other.is_file(), "--against {}: no such file; build quorate-node there first", other.display());
-    let programs = super::programs_in(options.programs.as_deref())?;
+pub fn run(options: &ControlPlaneOptions, programs: &BenchPrograms) -> Result<()> {
+    let other = options.other.program()?.to_owned();
     let is_default = |row: &&str| options.rows.is_empty() && ![WATCHER_COST, MEMORY].contains(row);
     let is_selected = |row: &&str| options.rows.iter().any(|name| name == row) || is_default(row);
     let rows: Vec<&str> = ROWS.into_iter().filter(is_selected).collect();
@@ -116,8 +111,7 @@ fn measure(program: &Path, load: &Path, rows: &[&str], options: &ControlPlaneOpt
         let (mut command, before) = (Command::new(load), cluster.cpu_us()?);
         command.args(["load", "--endpoints", &endpoints, "--workload", workload]);
         command.args(["--keys", &keys.to_string(), "--value-bytes", value_bytes]);
-        let output =
-            cmd::output(&mut command).with_context(|| format!("the members' logs are in {}", dir.display()))?;
+        let output = output(&mut command).with_context(|| format!("the members' logs are in {}", dir.display()))?;
         Ok([output.trim().parse()?, (cluster.cpu_us()? - before) / 1e3])
     };
     let [_, fill_cpu] = run("fill")?;

@@ -5,12 +5,12 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 
-use super::BenchArgs;
+use super::BenchmarkArgs;
 use super::cluster::{BenchCluster, BenchSetup};
-use super::load::{Measurement, measure, median, wait_for};
-use crate::tools;
+use super::measure::{Measurement, measure, median, wait_for};
+use super::programs::BenchPrograms;
 
 /// Base of the ports of the two clusters on loopback.
 const OTHER_PORT: u16 = 23_790;
@@ -28,17 +28,10 @@ fn call(cluster: &BenchCluster, operation: &str) -> Vec<String> {
     ["--endpoints", &cluster.endpoints.join(","), "--operation", operation].map(str::to_owned).to_vec()
 }
 
-pub fn run(args: &BenchArgs) -> Result<()> {
-    // What can be wrong at once is told before anything is built.
-    if let Some(program) = args.against.as_ref().filter(|program| !program.is_file()) {
-        bail!("--against {}: there is no such program; build quorate-node there first", program.display());
-    }
-    let programs = args.programs()?;
+pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
-    let (name, theirs) = match &args.against {
-        Some(program) => ("the other build", start(program, OTHER_PORT, &dir.join("other"))?),
-        None => ("etcd", start(&tools::etcd()?, OTHER_PORT, &dir.join("other"))?),
-    };
+    let name = if args.other.against.is_some() { "the other build" } else { "etcd" };
+    let theirs = start(args.other.program()?, OTHER_PORT, &dir.join("other"))?;
     let ours = start(&programs.node(), QUORATE_PORT, &dir.join("quorate"))?;
     let load = programs.e2e();
     wait_for(&load, &theirs, &call(&theirs, "put"), name)?;
@@ -83,7 +76,7 @@ fn row(
     theirs: &BenchCluster,
     operation: &str,
     clients: usize,
-    args: &BenchArgs,
+    args: &BenchmarkArgs,
 ) -> Result<String> {
     let seconds = args.seconds.unwrap_or(SECONDS_DEFAULT);
     let (mut mine, mut ratios) = (Vec::new(), Vec::new());

@@ -3,10 +3,10 @@
 use anyhow::Result;
 
 use super::{Choice, Circumstance, Laboratory, flags_of, page};
-use crate::bench::BenchArgs;
+use crate::bench::{BenchPrograms, BenchmarkArgs};
 
-pub fn run(args: &BenchArgs) -> Result<()> {
-    let mut laboratory = Laboratory::open(args)?;
+pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
+    let mut laboratory = Laboratory::open(args, programs)?;
     let dir = std::env::temp_dir().join(format!("quorate-policies-{}", std::process::id()));
     let mut figures = Vec::new();
     for &members in &args.costs.members {

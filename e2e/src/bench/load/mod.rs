@@ -1,5 +1,9 @@
 //! Closed-loop load on any cluster that answers the etcd v3 API. Prints one JSON line; compares nothing itself.
 
+mod call;
+mod logins;
+mod workloads;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -7,10 +11,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use super::call::{CallArgs, KEYS, LoadClient};
-use super::logins::LoginLoadArgs;
-use super::workloads::ControlPlaneArgs;
 use crate::chaos::members::{channel, status};
+use call::{CallArgs, KEYS, LoadClient};
+use logins::LoginLoadArgs;
+use workloads::ControlPlaneArgs;
 
 /// Clients that share one connection, as a pooled client library would.
 const CLIENTS_PER_CONNECTION: usize = 8;

@@ -1,0 +1,154 @@
+//! `cargo xtask bench`: builds the programs and tools that a benchmark needs, and runs it with `quorate-e2e`.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+
+use crate::cmd::{self, Programs};
+use crate::suite::PROGRAMS;
+use crate::{baseline, chaos, tools};
+
+const HELP: &str = "\
+Benchmarks:
+  (none)         Puts, ranges and keep-alives compared with etcd
+  --policies     The cost of writes by replication policy; updates docs/costs.md
+  --levels       The cost of reads by consistency level; updates docs/costs.md
+  --redraw       Regenerates docs/costs.md from the stored figures
+  control-plane  Large lists, sorted scans, many watchers and memory per key, compared with etcd
+  auth           The cost of authentication and of concurrent logins
+  backup         Put latency and member memory during a backup
+  archive        The cost and lag of log archiving, and the speed of replay
+  clients        The put rate of the Rust and Go clients
+  failover       The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
+
+Flags that this command handles:
+  --against <RELEASE|PROGRAM>  Compare with a release (0.1, 0.3) or a build of quorate-node instead of etcd
+  --programs <DIR>             Use the programs in this directory instead of building them
+  --alone                      With failover: leave etcd out
+
+`cargo xtask bench -- [BENCHMARK] --help` lists the other flags.";
+
+#[derive(Args, Debug)]
+#[command(after_help = HELP)]
+pub struct BenchArgs {
+    /// A benchmark and its flags
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<String>,
+}
+
+pub fn bench(args: &BenchArgs) -> Result<()> {
+    let mut words = args.args.clone();
+    let subject = if words.first().is_some_and(|word| !word.starts_with('-')) { Some(words.remove(0)) } else { None };
+    let subject = subject.as_deref();
+    let has = |flags: &[&str]| args.args.iter().any(|word| flags.contains(&word.as_str()));
+    let wants_help = has(&["--help", "-h"]);
+    let prebuilt = take_value(&mut words, "--programs")?;
+    let mut provided = if wants_help { Vec::new() } else { provide(subject, &mut words)? };
+    let programs = match prebuilt {
+        Some(dir) => Programs { dir: dir.into(), is_static: false },
+        // These measure nothing, so they need no optimized build.
+        None if wants_help || has(&["--redraw"]) => cmd::build_programs(&["quorate-e2e"])?,
+        None => cmd::release_programs(&PROGRAMS)?,
+    };
+    let mut command = Command::new(programs.e2e());
+    if subject == Some("failover") {
+        if !wants_help {
+            command = chaos::isolated(&programs.e2e())?;
+        }
+        command.arg("probe");
+        provided.push(("--node", take_value(&mut words, "--node")?.map_or_else(|| programs.node(), PathBuf::from)));
+    } else {
+        command.arg("bench").args(subject);
+        provided.push(("--programs", programs.dir));
+    }
+    for (flag, path) in provided {
+        command.arg(flag).arg(path);
+    }
+    cmd::run(command.args(words))
+}
+
+/// Builds or finds what the benchmark needs besides the current programs. Returns it as flags of `quorate-e2e`.
+fn provide(subject: Option<&str>, words: &mut Vec<String>) -> Result<Vec<(&'static str, PathBuf)>> {
+    let is_about_costs = words.iter().any(|word| ["--policies", "--levels", "--redraw"].contains(&word.as_str()));
+    Ok(match subject {
+        None if is_about_costs => vec![("--checkout", cmd::root())],
+        None | Some("control-plane") => match take_value(words, "--against")? {
+            Some(other) => vec![("--against", other_member(&other)?)],
+            None => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],
+        },
+        Some("failover") => match words.extract_if(.., |word| word == "--alone").count() {
+            0 => vec![("--etcd", given_or(words, "--etcd", tools::etcd)?)],
+            _ => Vec::new(),
+        },
+        Some("auth") => vec![("--etcdctl", given_or(words, "--etcdctl", tools::etcdctl)?)],
+        Some("clients") if wants_go(words.clone())? => vec![("--go-load", given_or(words, "--go-load", go_load)?)],
+        Some(_) => Vec::new(),
+    })
+}
+
+fn other_member(name: &str) -> Result<PathBuf> {
+    let program = baseline::optimized_member(name)?.unwrap_or_else(|| name.into());
+    ensure!(program.is_file(), "--against {name}: give a release, such as 0.3, or the path of a built quorate-node");
+    Ok(std::path::absolute(program)?)
+}
+
+fn wants_go(mut words: Vec<String>) -> Result<bool> {
+    let mut lists = Vec::new();
+    while let Some(list) = take_value(&mut words, "--languages")? {
+        lists.push(list);
+    }
+    Ok(lists.is_empty() || lists.join(",").split(',').any(|language| language == "go"))
+}
+
+/// Builds the load generator of the Go client.
+fn go_load() -> Result<PathBuf> {
+    tools::require_go()?;
+    let (program, mut go) = (std::path::absolute(cmd::target_dir().join("putload"))?, Command::new("go"));
+    go.current_dir(cmd::root().join("clients/go")).env("CGO_ENABLED", "0");
+    cmd::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(&program).arg("./internal/putload"))?;
+    Ok(program)
+}
+
+fn given_or(words: &mut Vec<String>, flag: &str, build: fn() -> Result<PathBuf>) -> Result<PathBuf> {
+    take_value(words, flag)?.map_or_else(build, |path| Ok(path.into()))
+}
+
+/// Removes the first `--flag VALUE` or `--flag=VALUE` from `words` and returns the value.
+fn take_value(words: &mut Vec<String>, flag: &str) -> Result<Option<String>> {
+    let Some(at) = words.iter().position(|word| word.split('=').next() == Some(flag)) else { return Ok(None) };
+    let inline = words.remove(at).split_once('=').map(|(_, value)| value.to_owned());
+    let value = inline.or_else(|| words.get(at).is_some_and(|next| !next.starts_with("--")).then(|| words.remove(at)));
+    value.map(Some).with_context(|| format!("{flag} needs a value"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_flag_is_taken_in_both_spellings() {
+        for line in ["--rounds 3 --against 0.3 --out x", "--rounds 3 --against=0.3 --out x"] {
+            let mut rest = words(line);
+            assert_eq!(take_value(&mut rest, "--against").unwrap().as_deref(), Some("0.3"));
+            assert_eq!(take_value(&mut rest, "--against").unwrap(), None);
+            assert_eq!(rest, words("--rounds 3 --out x"));
+        }
+        for line in ["--against", "--against --rounds 3"] {
+            assert!(take_value(&mut words(line), "--against").is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn go_is_built_only_when_it_is_measured() {
+        for line in ["", "--languages=rust,go", "--languages rust --languages go"] {
+            assert!(wants_go(words(line)).unwrap(), "{line}");
+        }
+        assert!(!wants_go(words("--languages rust")).unwrap());
+    }
+}
