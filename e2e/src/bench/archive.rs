@@ -1,20 +1,21 @@
 //! `cargo xtask bench archive`: what log archiving costs, how far it lags, and how fast the log is replayed.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::num::NonZeroUsize;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use quorate_testbed::{LOOPBACK, OwnedProcess, free_port};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::cluster::{BenchCluster, BenchSetup};
+use super::cluster::BenchCluster;
 use super::measure::{median, wait_for};
 use super::programs::{BenchPrograms, output};
 
-const BASE_PORT: u16 = 22_790;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than an election and than the archiver waits for a silent member.
@@ -42,15 +43,15 @@ pub struct ArchiveBenchOptions {
 }
 
 struct BenchArchiver {
-    child: Child,
+    _process: OwnedProcess,
     address: String,
 }
 
 impl BenchArchiver {
     fn start(mut command: Command) -> Result<BenchArchiver> {
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-        let child = command.args(["--listen-status", &address]).spawn()?;
-        let (archiver, started) = (BenchArchiver { child, address }, Instant::now());
+        let address = format!("{LOOPBACK}:{}", free_port());
+        let process = OwnedProcess::spawn(command.args(["--listen-status", &address]))?;
+        let (archiver, started) = (BenchArchiver { _process: process, address }, Instant::now());
         while !archiver.status().is_ok_and(|status| status["window"].is_object()) {
             ensure!(started.elapsed() < START_TIMEOUT, "the archiver stored no base");
             std::thread::sleep(SAMPLE_INTERVAL);
@@ -63,14 +64,6 @@ impl BenchArchiver {
         socket.write_all(b"GET /status HTTP/1.0\r\n\r\n")?;
         socket.read_to_string(&mut response)?;
         Ok(serde_json::from_str(response.split_once("\r\n\r\n").context("no status")?.1)?)
-    }
-}
-
-impl Drop for BenchArchiver {
-    fn drop(&mut self) {
-        // Both fail only if it has exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -95,14 +88,8 @@ pub fn run(options: &ArchiveBenchOptions, programs: &BenchPrograms) -> Result<()
 /// The absolute values of [`FIGURES`] on a new cluster.
 fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bool) -> Result<[f64; 6]> {
     let dir = tempfile::tempdir()?;
-    let cluster = BenchCluster::start(&BenchSetup {
-        program: &programs.node(),
-        dir: dir.path().join("members"),
-        names: (0..3).map(|n| format!("m{n}")).collect(),
-        base_port: BASE_PORT,
-        flags: &["--auto-compaction-retention=2s"],
-        distance: None,
-    })?;
+    let cluster =
+        BenchCluster::start(&programs.node(), &dir.path().join("members"), 3, &["--auto-compaction-retention=2s"])?;
     let endpoints = [format!("--endpoints={}", cluster.endpoints.join(","))];
     wait_for(&programs.e2e(), &cluster, &endpoints, "the cluster")?;
     let backup = |subcommand: &str| {
@@ -124,16 +111,14 @@ fn measure(options: &ArchiveBenchOptions, programs: &BenchPrograms, archives: bo
     let result: Value = serde_json::from_slice(&writers.wait_with_output()?.stdout)?;
     ensure!(result["failed"] == 0, "writes failed: {result}");
     if archives {
-        let mut writers = load.spawn()?;
+        let _writers = OwnedProcess::spawn(&mut load)?;
         // At least one of them is the leader.
-        for member in 0..3 {
-            cluster.signal(member, "-STOP")?;
+        for member in &cluster.members {
+            member.signal(Signal::STOP)?;
             failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
-            cluster.signal(member, "-CONT")?;
+            member.signal(Signal::CONT)?;
             failover_lag = largest_lag(archiver.as_ref(), FREEZE)?.max(failover_lag);
         }
-        writers.kill()?;
-        writers.wait()?;
     }
     drop((archiver, cluster));
     if archives {

@@ -7,12 +7,10 @@ use std::process::Command;
 use anyhow::Result;
 use clap::Args;
 
-use super::cluster::{BenchCluster, BenchSetup};
+use super::cluster::BenchCluster;
 use super::measure::{Measurement, measure, median, wait_for};
 use super::programs::{BenchPrograms, output};
 
-const OPEN_PORT: u16 = 21_790;
-const SECURED_PORT: u16 = 21_890;
 /// The load runs as a user with a prefix permission, because root skips the range checks.
 const SETUP: [&str; 8] = [
     "user add root --no-password",
@@ -50,19 +48,11 @@ fn load_flags(cluster: &BenchCluster, more: &str) -> Vec<String> {
 
 pub fn run(options: &AuthBenchOptions, programs: &BenchPrograms) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
-    let start = |name: &str, base_port| {
-        let (program, names) = (&programs.node(), (0..3).map(|n| format!("m{n}")).collect());
-        let cluster = BenchCluster::start(&BenchSetup {
-            program,
-            dir: dir.join(name),
-            names,
-            base_port,
-            flags: &[],
-            distance: None,
-        })?;
+    let start = |name: &str| {
+        let cluster = BenchCluster::start(&programs.node(), &dir.join(name), 3, &[])?;
         wait_for(&programs.e2e(), &cluster, &load_flags(&cluster, ""), name).map(|()| cluster)
     };
-    let (open, secured) = (start("open", OPEN_PORT)?, start("secured", SECURED_PORT)?);
+    let (open, secured) = (start("open")?, start("secured")?);
     for words in SETUP {
         output(Command::new(&options.etcdctl).args(["--endpoints", &secured.endpoints[0]]).args(words.split(' ')))?;
     }

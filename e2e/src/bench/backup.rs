@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use super::cluster::{BenchCluster, BenchSetup};
+use super::cluster::BenchCluster;
 use super::measure::{median, wait_for};
 use super::programs::{BenchPrograms, output};
 
-const BASE_PORT: u16 = 22_890;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 /// Time per MiB of data for the checkpoints that follow the initial writes.
 const SETTLING: Duration = Duration::from_millis(15);
@@ -58,14 +57,8 @@ pub fn run(options: &BackupBenchOptions, programs: &BenchPrograms) -> Result<()>
     let storage = tempfile::tempdir_in(parent)
         .with_context(|| format!("--storage-dir {}: name a writable directory", parent.display()))?;
     let bytes = u64::from(options.size_mib) << 20;
-    let cluster = BenchCluster::start(&BenchSetup {
-        program: &programs.node(),
-        dir: dir.path().join("members"),
-        names: (0..options.members).map(|n| format!("m{n}")).collect(),
-        base_port: BASE_PORT,
-        flags: &[&format!("--quota-backend-bytes={}", 4 * bytes + (2 << 30)), "--auto-compaction-retention=10s"],
-        distance: None,
-    })?;
+    let flags = [&format!("--quota-backend-bytes={}", 4 * bytes + (2 << 30)), "--auto-compaction-retention=10s"];
+    let cluster = BenchCluster::start(&programs.node(), &dir.path().join("members"), options.members, &flags)?;
     let endpoints = [format!("--endpoints={}", cluster.endpoints.join(","))];
     wait_for(&programs.e2e(), &cluster, &endpoints, "the cluster")?;
     let load = |flags: &str| {

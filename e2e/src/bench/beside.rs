@@ -8,21 +8,12 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 use super::BenchmarkArgs;
-use super::cluster::{BenchCluster, BenchSetup};
+use super::cluster::BenchCluster;
 use super::measure::{Measurement, measure, median, wait_for};
 use super::programs::BenchPrograms;
 
-/// Base of the ports of the two clusters on loopback.
-const OTHER_PORT: u16 = 23_790;
-const QUORATE_PORT: u16 = 24_790;
 const SECONDS_DEFAULT: f64 = 3.0;
 const PREPARE_SECONDS: f64 = 0.2;
-
-/// Both programs take the same flags.
-fn start(program: &Path, base_port: u16, dir: &Path) -> Result<BenchCluster> {
-    let names = (0..3).map(|n| format!("m{n}")).collect();
-    BenchCluster::start(&BenchSetup { program, dir: dir.to_owned(), names, base_port, flags: &[], distance: None })
-}
 
 fn call(cluster: &BenchCluster, operation: &str) -> Vec<String> {
     ["--endpoints", &cluster.endpoints.join(","), "--operation", operation].map(str::to_owned).to_vec()
@@ -31,8 +22,8 @@ fn call(cluster: &BenchCluster, operation: &str) -> Vec<String> {
 pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
     let name = if args.other.against.is_some() { "the other build" } else { "etcd" };
-    let theirs = start(args.other.program()?, OTHER_PORT, &dir.join("other"))?;
-    let ours = start(&programs.node(), QUORATE_PORT, &dir.join("quorate"))?;
+    let theirs = BenchCluster::start(args.other.program()?, &dir.join("other"), 3, &[])?;
+    let ours = BenchCluster::start(&programs.node(), &dir.join("quorate"), 3, &[])?;
     let load = programs.e2e();
     wait_for(&load, &theirs, &call(&theirs, "put"), name)?;
     wait_for(&load, &ours, &call(&ours, "put"), "quorate")?;

@@ -7,11 +7,10 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use clap::Args;
 
-use super::cluster::{BenchCluster, BenchSetup};
+use super::cluster::BenchCluster;
 use super::measure::{median, wait_for};
 use super::programs::{BenchPrograms, output};
 
-const BASE_PORT: u16 = 19_300;
 const TARGET: f64 = 0.9;
 
 #[derive(Args, Debug)]
@@ -80,22 +79,13 @@ pub fn run(options: &ClientBenchOptions, programs: &BenchPrograms) -> Result<()>
         };
         for &writers in &options.writers {
             // A new cluster for each row keeps the history below the quota.
-            let (program, names) = (&programs.node(), (0..3).map(|n| format!("m{n}")).collect());
-            let setup = BenchSetup {
-                program,
-                dir: dir.join("members"),
-                names,
-                base_port: BASE_PORT,
-                flags: &[],
-                distance: None,
-            };
-            let cluster = BenchCluster::start(&setup)?;
+            let cluster = BenchCluster::start(&programs.node(), &dir, 3, &[])?;
             let put = ["--endpoints", &cluster.endpoints.join(","), "--operation", "put"].map(str::to_owned);
             wait_for(&programs.e2e(), &cluster, &put, "quorate")?;
             println!("{language:<6} {}", generator.compare(&cluster, writers, options)?);
             drop(cluster);
-            std::fs::remove_dir_all(setup.dir)?;
+            std::fs::remove_dir_all(&dir)?;
         }
     }
-    Ok(std::fs::remove_dir_all(dir)?)
+    Ok(())
 }

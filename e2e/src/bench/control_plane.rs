@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use super::OtherServerArgs;
-use super::cluster::{BenchCluster, BenchSetup};
+use super::cluster::BenchCluster;
 use super::measure::{median, wait_for};
 use super::programs::{BenchPrograms, output};
 
@@ -34,7 +34,6 @@ const WATCHER_COST: &str = "idle-watcher-cost";
 const WATCHER_COST_PAIRS: usize = 7;
 const MEMORY: &str = "memory";
 const MEMBERS: u8 = 3;
-const BASE_PORT: u16 = 22_790;
 /// Time for checkpoints to finish and for freed memory to return to the kernel.
 const SETTLING: Duration = Duration::from_secs(5);
 
@@ -95,15 +94,7 @@ pub fn run(options: &ControlPlaneOptions, programs: &BenchPrograms) -> Result<()
 
 fn measure(program: &Path, load: &Path, rows: &[&str], options: &ControlPlaneOptions) -> Result<Vec<RowSample>> {
     let dir = std::env::temp_dir().join(format!("quorate-bench-{}", std::process::id()));
-    let (names, flags) = ((0..MEMBERS).map(|n| format!("m{n}")).collect(), &["--quota-backend-bytes", "8000000000"]);
-    let cluster = BenchCluster::start(&BenchSetup {
-        program,
-        dir: dir.clone(),
-        names,
-        base_port: BASE_PORT,
-        flags,
-        distance: None,
-    })?;
+    let cluster = BenchCluster::start(program, &dir, MEMBERS, &["--quota-backend-bytes", "8000000000"])?;
     let endpoints = cluster.endpoints.join(",");
     wait_for(load, &cluster, &["--endpoints", &endpoints, "--operation", "put"].map(str::to_owned), "the cluster")?;
     let (keys, value_bytes) = if rows == [MEMORY] { (options.memory_keys, "256") } else { (options.keys, "1024") };

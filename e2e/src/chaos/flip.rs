@@ -102,7 +102,7 @@ async fn some(
 async fn round(campaign: &mut Campaign, rng: &mut Rng, outcomes: &mut BTreeMap<String, u32>) -> Result<u32> {
     let victim = rng.usize(..3);
     let kept = campaign.context.dir.join("kept");
-    let data_dir = campaign.members.list[victim].home.data_dir.clone();
+    let data_dir = campaign.members.list[victim].data_dir.clone();
     campaign.members.list[victim].signal(if rng.bool() { Signal::KILL } else { Signal::TERM })?;
     campaign.members.list[victim].ended(END_LIMIT).await?;
     copy(&data_dir, &kept).await?;

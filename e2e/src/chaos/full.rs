@@ -73,7 +73,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting, images: &[Image]) -
 }
 
 async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> Result<u32> {
-    let log_from: Vec<u64> = campaign.members.list.iter().map(super::members::ChaosMember::log_bytes).collect();
+    let log_from: Vec<u64> = campaign.members.list.iter().map(|member| member.log_bytes()).collect();
     let mut ballasts = Vec::new();
     for victim in victims {
         ballasts.push(ballast(&images[*victim]).await?);
@@ -144,7 +144,7 @@ async fn writes_go_on(campaign: &mut Campaign) -> Result<()> {
 
 /// With a majority left, reads are answered; so they are if all run on.
 async fn reads_go_on(campaign: &mut Campaign, victims: &[usize]) -> Result<()> {
-    let running = campaign.members.list.iter().filter(|m| m.is_running()).count();
+    let running = campaign.members.list.iter().filter(|m| m.is_started()).count();
     if victims.len() > 1 && running < 3 {
         return Ok(());
     }

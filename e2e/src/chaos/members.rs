@@ -1,17 +1,17 @@
-//! Three members as processes: started, signalled, asked. Knows nothing of faults.
+//! Async access to a cluster of testbed members: its status, its leader and the exit of its processes.
 //!
-//! The program is ours or etcd's: both take the same flags, so both can be measured by the same prober.
+//! The program is quorate-node or etcd. Both take the same flags, so the same prober can measure them.
 
-use std::ffi::OsString;
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
+use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
+use rustix::process::Signal;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::poll;
@@ -24,8 +24,6 @@ const READY_LIMIT: Duration = Duration::from_secs(30);
 const KILLED_LIMIT: Duration = Duration::from_secs(10);
 
 const CLIENT_PORT: u16 = 2379;
-const PEER_PORT: u16 = 2380;
-const ADMIN_PORT: u16 = 2381;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
@@ -58,42 +56,41 @@ pub struct Home {
 impl Home {
     /// The `n`th of a cluster whose members share one address.
     pub fn on_loopback(data_dir: PathBuf, n: u16, port_offset: u16) -> Home {
-        Home { data_dir, host: "127.0.0.1".into(), port_offset: port_offset + 10 * n, namespace: None }
+        Home { data_dir, host: LOOPBACK.into(), port_offset: port_offset + 10 * n, namespace: None }
     }
 }
 
 #[derive(Debug)]
 pub struct ChaosMember {
-    pub name: String,
-    pub home: Home,
-    pub log: PathBuf,
-    child: Option<Child>,
+    member: TestbedMember,
+    namespace: Option<String>,
+}
+
+impl Deref for ChaosMember {
+    type Target = TestbedMember;
+
+    fn deref(&self) -> &TestbedMember {
+        &self.member
+    }
+}
+
+impl DerefMut for ChaosMember {
+    fn deref_mut(&mut self) -> &mut TestbedMember {
+        &mut self.member
+    }
 }
 
 impl ChaosMember {
     pub fn client_url(&self) -> String {
-        self.url(CLIENT_PORT)
+        self.client_url.clone()
     }
 
     pub fn peer_url(&self) -> String {
-        self.url(PEER_PORT)
+        self.peer_url.clone()
     }
 
     pub fn admin_url(&self) -> String {
-        self.url(ADMIN_PORT)
-    }
-
-    fn url(&self, port: u16) -> String {
-        format!("http://{}:{}", self.home.host, port + self.home.port_offset)
-    }
-
-    pub fn pid(&self) -> Result<u32> {
-        self.child.as_ref().and_then(Child::id).with_context(|| format!("{} is not running", self.name))
-    }
-
-    pub fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = i32::try_from(self.pid()?).ok().and_then(Pid::from_raw).context("a process id is a positive i32")?;
-        kill_process(pid, signal).with_context(|| format!("cannot send {signal:?} to {}", self.name))
+        self.admin_url.clone()
     }
 
     /// Kills and reaps.
@@ -104,26 +101,9 @@ impl ChaosMember {
 
     /// Waits for the end of the process.
     pub async fn ended(&mut self, limit: Duration) -> Result<ExitStatus> {
-        let child = self.child.as_mut().with_context(|| format!("{} is not running", self.name))?;
-        let status = tokio::time::timeout(limit, child.wait())
-            .await
-            .with_context(|| format!("{} did not end within {} ms", self.name, limit.as_millis()))??;
-        self.child = None;
-        Ok(status)
-    }
-
-    /// How the process ended, if it did.
-    pub fn try_ended(&mut self) -> Result<Option<ExitStatus>> {
-        let Some(child) = self.child.as_mut() else { return Ok(None) };
-        let status = child.try_wait()?;
-        if status.is_some() {
-            self.child = None;
-        }
-        Ok(status)
-    }
-
-    pub fn is_running(&self) -> bool {
-        self.child.is_some()
+        ensure!(self.is_started(), "{} is not running", self.name);
+        let what = format!("{} to exit", self.name);
+        poll::until(&what, limit, Duration::from_millis(1), async || self.try_ended()?.context("it is running")).await
     }
 
     /// The state letter of the process in /proc: `T` is stopped.
@@ -134,24 +114,6 @@ impl ChaosMember {
 
     pub async fn status(&self) -> Result<StatusResponse> {
         status(&self.client_url()).await
-    }
-
-    /// The last lines of the member's own log.
-    pub fn log_tail(&self, lines: usize) -> String {
-        let text = std::fs::read(&self.log).map(|t| String::from_utf8_lossy(&t).into_owned()).unwrap_or_default();
-        let all: Vec<&str> = text.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
-    }
-
-    pub fn log_bytes(&self) -> u64 {
-        std::fs::metadata(&self.log).map_or(0, |m| m.len())
-    }
-
-    /// What the member logged from this length of its log on.
-    pub fn log_since(&self, bytes: u64) -> String {
-        let text = std::fs::read(&self.log).unwrap_or_default();
-        let from = usize::try_from(bytes).unwrap_or(0).min(text.len());
-        String::from_utf8_lossy(&text[from..]).into_owned()
     }
 }
 
@@ -176,8 +138,10 @@ impl Members {
     pub fn new(program: Program, homes: Vec<Home>, logs: &Path) -> Result<Members> {
         std::fs::create_dir_all(logs).with_context(|| format!("cannot make {}", logs.display()))?;
         let list = homes.into_iter().enumerate().map(|(n, home)| {
-            let name = format!("m{n}");
-            ChaosMember { log: logs.join(format!("{name}.log")), name, home, child: None }
+            let ports = MemberPorts::starting_at(CLIENT_PORT + home.port_offset);
+            let mut member = TestbedMember::new(&program.path, logs, &format!("m{n}"), &home.host, ports);
+            member.data_dir = home.data_dir;
+            ChaosMember { member, namespace: home.namespace }
         });
         Ok(Members { list: list.collect(), program })
     }
@@ -193,29 +157,15 @@ impl Members {
     }
 
     pub fn start(&mut self, at: usize) -> Result<()> {
-        let initial: Vec<_> = self.list.iter().map(|m| format!("{}={}", m.name, m.url(PEER_PORT))).collect();
-        let member = &mut self.list[at];
-        ensure!(member.child.is_none(), "{} runs already", member.name);
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(&member.log)?;
-        let mut words: Vec<OsString> = self.program.prefix.iter().map(OsString::from).collect();
-        if let Some(namespace) = &member.home.namespace {
-            words.extend(["ip", "netns", "exec", namespace].map(OsString::from));
-        }
-        words.push(self.program.path.clone().into_os_string());
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]);
-        let (client, peer) = (member.url(CLIENT_PORT), member.url(PEER_PORT));
-        command.args(["--name", &member.name, "--data-dir"]).arg(&member.home.data_dir);
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &initial.join(",")]);
-        if self.program.kind == Kind::Quorate {
-            command.args(["--listen-admin-urls", &member.url(ADMIN_PORT)]);
-        }
-        command.args(&self.program.flags).env("RUST_BACKTRACE", "1");
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
-        member.child = Some(command.spawn().with_context(|| format!("cannot start {}", self.program.path.display()))?);
-        Ok(())
+        let initial = initial_cluster(self.list.iter().map(Deref::deref));
+        let ChaosMember { member, namespace } = &mut self.list[at];
+        ensure!(!member.is_started(), "{} is already running", member.name);
+        let enter = namespace.iter().flat_map(|name| ["ip", "netns", "exec", name].map(str::to_owned));
+        member.wrapper = self.program.prefix.iter().cloned().chain(enter).collect();
+        member.program = self.program.path.clone();
+        member.serves_admin = self.program.kind == Kind::Quorate;
+        member.set_flags(&initial, &self.program.flags);
+        member.spawn(|command| command.env("RUST_BACKTRACE", "1"))
     }
 
     pub fn start_all(&mut self) -> Result<()> {
@@ -227,7 +177,7 @@ impl Members {
         for at in 0..self.list.len() {
             // A process that ended by itself counts as running until it is reaped.
             self.list[at].try_ended()?;
-            if !self.list[at].is_running() {
+            if !self.list[at].is_started() {
                 self.start(at)?;
             }
         }
@@ -295,7 +245,7 @@ impl Members {
     /// Kills what runs; for the end of a suite.
     pub async fn end(&mut self) {
         for member in &mut self.list {
-            if member.is_running() {
+            if member.is_started() {
                 // A stopped process dies of SIGKILL too; whoever is gone already needs nothing.
                 let _ = member.kill().await;
             }

@@ -1,34 +1,23 @@
-//! A cluster of member processes on loopback.
+//! A cluster on loopback for Cargo tests. Every function panics on failure.
 
-use std::fs::File;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::{TestAuthority, free_port, program, wait_for};
+use crate::{LOOPBACK, MemberPorts, TestAuthority, TestbedMember, free_port, initial_cluster, program, wait_for};
+
+/// Waiting for a CPU on a busy machine must not start an election.
+const TIMEOUTS: [&str; 2] = ["--election-timeout=1000", "--heartbeat-interval=100"];
 
 /// Dropping it kills the members and deletes their data.
 #[derive(Debug)]
 pub struct Testbed {
     pub members: Vec<TestbedMember>,
     dir: TempDir,
-}
-
-#[derive(Debug)]
-pub struct TestbedMember {
-    pub client_url: String,
-    pub admin_url: String,
-    pub data_dir: PathBuf,
-    /// The program and flags of the next start.
-    pub program: PathBuf,
-    pub flags: Vec<String>,
-    metrics_port: u16,
-    child: Option<Child>,
 }
 
 impl Testbed {
@@ -49,29 +38,17 @@ impl Testbed {
     /// Allocates ports and directories without starting any member. `scheme` is that of the client URLs.
     pub fn configure(size: usize, scheme: &str, extra: &[&str]) -> Testbed {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let url = |scheme: &str| format!("{scheme}://127.0.0.1:{}", free_port());
-        let peers: Vec<String> = (0..size).map(|_| url("http")).collect();
-        let initial: Vec<String> = peers.iter().enumerate().map(|(index, peer)| format!("m{index}={peer}")).collect();
-        let member = |(index, peer): (usize, &String)| {
-            let (client_url, admin_url, metrics_port) = (url(scheme), url("http"), free_port());
-            let mut flags = vec![
-                format!("--name=m{index}"),
-                format!("--initial-cluster={}", initial.join(",")),
-                format!("--listen-peer-urls={peer}"),
-                format!("--initial-advertise-peer-urls={peer}"),
-                format!("--listen-client-urls={client_url}"),
-                format!("--advertise-client-urls={client_url}"),
-                format!("--listen-admin-urls={admin_url}"),
-                format!("--listen-metrics-urls=http://127.0.0.1:{metrics_port}"),
-                // Waiting for a CPU on a busy machine must not start an election.
-                "--election-timeout=1000".to_owned(),
-                "--heartbeat-interval=100".to_owned(),
-            ];
-            flags.extend(extra.iter().map(|flag| (*flag).to_owned()));
-            let (data_dir, program) = (dir.path().join(format!("m{index}")), program("quorate-node"));
-            TestbedMember { client_url, admin_url, data_dir, program, flags, metrics_port, child: None }
+        let member = |index| {
+            let ports = MemberPorts { metrics: Some(free_port()), ..MemberPorts::free() };
+            TestbedMember::new(&program("quorate-node"), dir.path(), &format!("m{index}"), LOOPBACK, ports)
         };
-        Testbed { members: peers.iter().enumerate().map(member).collect(), dir }
+        let mut members: Vec<TestbedMember> = (0..size).map(member).collect();
+        let initial = initial_cluster(&members);
+        for member in &mut members {
+            member.client_url = member.client_url.replacen("http", scheme, 1);
+            member.set_flags(&initial, TIMEOUTS.iter().chain(extra));
+        }
+        Testbed { members, dir }
     }
 
     /// Starts all members and waits until they are ready.
@@ -104,45 +81,28 @@ impl Testbed {
 
 impl TestbedMember {
     pub fn start(&mut self) {
-        assert!(self.child.is_none(), "the member is already running");
-        let log = File::options().create(true).append(true).open(self.log_path()).expect("a log file");
-        let mut command = Command::new(&self.program);
-        command.arg("--data-dir").arg(&self.data_dir).args(&self.flags);
-        self.child = Some(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("a member"));
+        self.spawn(|command| command).expect("the member starts");
     }
 
     pub fn wait_ready(&mut self) {
+        assert!(self.is_started(), "the member is not running");
         wait_for("a member to be ready", || {
-            let exit = self.child.as_mut().expect("a started member").try_wait().expect("its status");
-            assert_eq!(exit, None, "the member exited");
+            assert_eq!(self.try_ended().expect("its status"), None, "the member exited");
             self.get("/readyz")
         });
     }
 
-    /// Sends SIGKILL, if the member is running.
-    pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            // Both fail only if the process is already gone.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-
     pub fn freeze(&self) {
-        self.signal(Signal::STOP);
+        self.signal(Signal::STOP).expect("the member is paused");
     }
 
     pub fn resume(&self) {
-        self.signal(Signal::CONT);
-    }
-
-    pub fn log(&self) -> String {
-        std::fs::read_to_string(self.log_path()).unwrap_or_default()
+        self.signal(Signal::CONT).expect("the member continues");
     }
 
     /// The body of a successful GET on the metrics port.
     pub fn get(&self, path: &str) -> Option<String> {
-        let mut socket = TcpStream::connect(("127.0.0.1", self.metrics_port)).ok()?;
+        let mut socket = TcpStream::connect((LOOPBACK, self.ports.metrics.expect("a metrics port"))).ok()?;
         socket.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
         socket.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
         let mut response = String::new();
@@ -158,25 +118,6 @@ impl TestbedMember {
                 ["0.0", "0.1"].iter().all(|old| !page.contains(&format!(r#""quorateCluster":"{old}""#)))
             };
             wait_for("the cluster version to rise", || self.get("/version").filter(has_risen));
-        }
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(self.child.as_ref().expect("a running member")), signal).expect("a signal");
-    }
-
-    fn log_path(&self) -> PathBuf {
-        self.data_dir.with_extension("log")
-    }
-}
-
-impl Drop for TestbedMember {
-    fn drop(&mut self) {
-        self.kill();
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("end of the log of {}:\n{}", self.client_url, lines[lines.len().saturating_sub(15)..].join("\n"));
         }
     }
 }

@@ -1,16 +1,25 @@
-//! Real member processes for the tests of clients and tools. Every function panics on failure.
+//! Starts real member processes for tests, benchmarks, fault suites and examples.
+//!
+//! [`Testbed`] is a ready cluster on loopback, and panics on failure. A caller that needs other hosts, programs or
+//! timeouts, or errors instead of panics, builds its cluster from [`TestbedMember`].
 
 mod certificates;
 mod cluster;
+mod member;
+mod ports;
+mod process;
 pub mod s3;
 
-use std::net::TcpListener;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 pub use certificates::{TestAuthority, TestIdentity};
-pub use cluster::{Testbed, TestbedMember};
+pub use cluster::Testbed;
+pub use member::{TestbedMember, initial_cluster};
+pub use ports::{MemberPorts, free_port};
+pub use process::OwnedProcess;
+
+pub const LOOPBACK: &str = "127.0.0.1";
 
 /// The path of a program of this workspace, from `QUORATE_PROGRAMS` or the directory of the running build.
 pub fn program(name: &str) -> PathBuf {
@@ -28,18 +37,6 @@ pub fn tool(name: &str) -> PathBuf {
     let path = std::env::var_os("QUORATE_CACHE").map_or_else(home, PathBuf::from).join("bin").join(name);
     assert!(path.is_file(), "{name} is not installed; run `cargo xtask tools {name}`");
     path
-}
-
-/// An unused loopback port. It is below the ephemeral range, so it stays free while its server restarts.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let offset = std::process::id().wrapping_mul(397).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = 20_000 + (offset % 10_000) as u16;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 /// Polls until `check` returns a value. The deadline only detects hangs.

@@ -80,7 +80,7 @@ async fn a_backup_makes_the_same_keys_elsewhere_whoever_is_lost_meanwhile() {
     // Its leader stands still before the first write and never comes back.
     let mut copy = Cluster::start(3, &[]);
     let leader = copy.leader().await;
-    copy.members[leader].signal("STOP");
+    copy.members[leader].freeze();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     succeeds(&copy, &others, &["restore", path]).await;
     copy.members[leader].kill();

@@ -4,34 +4,26 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{Cluster, free_port, until};
+use crate::common::{Cluster, until};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_testbed::{OwnedProcess, free_port};
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::{Channel, Endpoint};
 
 // ---- started as etcd is ----------------------------------------------------------------------------------------
 
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// A member with these flags and variables alone, in a directory that others use, too.
-fn start(dir: &Path, name: &str, flags: &[String], variables: &[(String, String)]) -> Process {
+/// Starts a member in a shared working directory with only these flags and variables, which are what the test is about.
+fn start(dir: &Path, name: &str, flags: &[String], variables: &[(String, String)]) -> OwnedProcess {
     let log = File::create(dir.join(format!("{name}.log"))).expect("a log file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-node"));
     command.args(flags).envs(variables.iter().cloned()).current_dir(dir);
-    Process(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("the member starts"))
+    OwnedProcess::spawn(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log)).expect("the member starts")
 }
 
 fn channel(port: u16) -> Channel {
@@ -62,7 +54,7 @@ async fn members_start_side_by_side_by_flags_of_etcd_alone_and_one_more_joins_by
         ];
         flags.map(|(flag, value)| format!("--{flag}={value}")).to_vec()
     };
-    let mut running: Vec<Process> = (0..3)
+    let mut running: Vec<OwnedProcess> = (0..3)
         .map(|n| {
             let (name, peer) = (format!("m{n}"), url(ports[n].1));
             let more = [

@@ -281,13 +281,13 @@ async fn a_member_that_was_paused_tells_nothing_old() {
     for round in 1..=3 {
         let paused = cluster.leader().await;
         let awake = (paused + 1) % 3;
-        cluster.members[paused].signal("STOP");
+        cluster.members[paused].freeze();
         let value = round.to_string();
         cluster.members[awake].put_surely("k", &value).await;
         // It waits in the socket of who sleeps, and is the first that it reads.
         let (read, ()) = tokio::join!(cluster.members[paused].get("k"), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            cluster.members[paused].signal("CONT");
+            cluster.members[paused].resume();
         });
         if let Ok(read) = read {
             assert_eq!(read, Some(value), "asked after the write was acknowledged");

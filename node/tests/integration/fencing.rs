@@ -204,7 +204,7 @@ async fn a_member_that_is_cut_off_answers_what_its_level_allows() {
     get(alone, "k", &[]).await.expect("a question that the leader answers");
     let answered = Instant::now();
     for member in cluster.members.iter().filter(|member| member.name != alone.name) {
-        member.signal("STOP");
+        member.freeze();
     }
     let read = async |headers: &[(&'static str, &str)]| get(alone, "k", headers).await.map(|found| found.is_some());
     assert!(read(&[(CONSISTENCY, "eventual")]).await.expect("whatever it has"));
@@ -220,7 +220,7 @@ async fn a_member_that_is_cut_off_answers_what_its_level_allows() {
     }));
     refused.await;
     for member in cluster.members.iter().filter(|member| member.name != alone.name) {
-        member.signal("CONT");
+        member.resume();
     }
     let plain = || async { get(alone, "k", &[(CONSISTENCY, "bounded=10ms")]).await.ok() };
     until("it is answered again", plain).await;
@@ -245,12 +245,12 @@ async fn the_default_level_reaches_serializable_reads_alone() {
         let request = pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
         alone.kv().range(request).await.map(|found| found.into_inner().count)
     };
-    others().for_each(|member| member.signal("STOP"));
+    others().for_each(|member| member.freeze());
     assert_eq!(read(true).await.expect("it asks for this member's state"), 1);
     assert_eq!(read(false).await.expect_err("it asks for nothing").code(), Code::Unavailable);
-    others().for_each(|member| member.signal("CONT"));
+    others().for_each(|member| member.resume());
     until("the setting is changed", || async { configure("follower-reads", "false").await.ok() }).await;
-    others().for_each(|member| member.signal("STOP"));
+    others().for_each(|member| member.freeze());
     assert_eq!(read(true).await.expect_err("followers do not answer by themselves").code(), Code::Unavailable);
-    others().for_each(|member| member.signal("CONT"));
+    others().for_each(|member| member.resume());
 }

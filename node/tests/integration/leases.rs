@@ -221,14 +221,14 @@ async fn a_second_call_of_a_lease_owns_its_place_in_line() {
     in_line(&members[leader], 2).await;
     let behind = lock(&members[leader], 3);
     in_line(&members[leader], 3).await;
-    members[first].signal("STOP");
+    members[first].freeze();
     early.abort();
     let late = lock(&members[second], 2);
     taken_over(&members[leader], 3, "l/2").await;
     LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: held.key }).await.expect("unlocked");
     assert_eq!(late.await.expect("no panic").expect("its turn").into_inner().key, "l/2");
 
-    members[first].signal("CONT");
+    members[first].resume();
     members[first].put_surely("awake", "v").await;
     // Long enough for what it would do to the place of a call that was given up meanwhile.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -241,11 +241,11 @@ async fn a_second_call_of_a_lease_owns_its_place_in_line() {
     assert_eq!(behind.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
     let early = lock(&members[first], 2);
     in_line(&members[leader], 2).await;
-    members[first].signal("STOP");
+    members[first].freeze();
     LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/3".into() }).await.expect("unlocked");
     assert_eq!(lock(&members[second], 2).await.expect("no panic").expect("its turn").into_inner().key, "l/2");
     early.abort();
-    members[first].signal("CONT");
+    members[first].resume();
     members[first].put_surely("awake", "v").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     in_line(&members[leader], 1).await;

@@ -7,6 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use rustix::process::Signal;
+
 use crate::common::{Cluster, until};
 use quorate_proto::etcdserverpb::PutRequest;
 
@@ -56,8 +58,8 @@ async fn a_member_serves_and_stops_whatever_becomes_of_its_log() {
 async fn a_signal_that_means_nothing_ends_nobody() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "before").await;
-    for name in ["USR1", "USR2"] {
-        cluster.members[0].signal(name);
+    for signal in [Signal::USR1, Signal::USR2] {
+        cluster.members[0].signal(signal).expect("the member is running");
         for n in 0..20 {
             cluster.members[0].put_surely("k", &n.to_string()).await;
         }

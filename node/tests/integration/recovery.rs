@@ -168,7 +168,7 @@ async fn a_restarted_survivor_gives_everything_back_and_old_members_are_refused(
     let refused = backup(&cluster, &[last], &["inspect", data_dir]).await;
     assert!(String::from_utf8_lossy(&refused.stderr).contains("its member is running"));
 
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.members.iter_mut().for_each(|member| member.kill());
     cluster.run(last, "new");
     until("the survivor answers", || cluster.members[last].count_here()).await;
     assert_eq!(content(&succeeds(&cluster, &[last], &["save", file, "--consistency", "eventual"]).await), whole);
@@ -308,7 +308,7 @@ async fn a_restore_is_refused_while_a_voter_could_return_with_its_old_log() {
     let mut cluster = Cluster::start(3, &[SMALL]);
     cluster.members[0].put_surely("k", "v").await;
     succeeds(&cluster, &[0], &["save", path]).await;
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.members.iter_mut().for_each(|member| member.kill());
     for at in [0, 1] {
         fs::remove_dir_all(cluster.data_dir(at)).unwrap();
         cluster.run(at, "new");

@@ -123,7 +123,7 @@ async fn registers_need_no_leader_and_survive_members_that_are_killed() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     write(&cluster.members[0], "first", "before").await.expect("written");
-    cluster.members.iter_mut().for_each(Member::kill);
+    cluster.members.iter_mut().for_each(|member| member.kill());
     // Nobody stands for election for longer than this test takes.
     cluster.election_timeout = 50_000;
     (0..3).for_each(|at| cluster.run(at, "new"));

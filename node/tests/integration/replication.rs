@@ -173,7 +173,7 @@ async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() 
         // Either all come back in time, or one stays away for longer than that.
         let comes_back = kill % 2 == 0;
         let timeout = if comes_back { "60s" } else { "1s" };
-        cluster.members[hanging].signal("STOP");
+        cluster.members[hanging].freeze();
         let before = until("it runs", || cluster.members[taker].status()).await.applied_index;
         let (is_over, was_seen) = (AtomicBool::new(false), AtomicBool::new(false));
         let headers = [("quorate-ack", "ALL"), ("quorate-ack-timeout", timeout), ("quorate-on-timeout", "rollback")];
@@ -188,7 +188,7 @@ async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() 
         })
         .await;
         cluster.members[leader].kill();
-        cluster.members[hanging].signal("CONT");
+        cluster.members[hanging].resume();
         if comes_back {
             cluster.run(leader, "new");
         }
@@ -231,7 +231,7 @@ async fn a_member_that_was_frozen_heeds_the_settings_of_today() {
     let leader = &cluster.members[cluster.leader().await];
     let follower = &cluster.members[(cluster.leader().await + 1) % 3];
     until("all acknowledge", || async { put(leader, "a", &[("quorate-ack", "ALL")]).await.ok() }).await;
-    follower.signal("STOP");
+    follower.freeze();
     // It has a while to do before it comes to the entry that changes the settings.
     for round in 0..100 {
         let puts = (0..100).map(|n| PutRequest { key: format!("{round}/{n}").into(), ..PutRequest::default() });
@@ -241,7 +241,7 @@ async fn a_member_that_was_frozen_heeds_the_settings_of_today() {
     configure(leader, &[("synchronous", "ALL"), ("synchronous-timeout", "60s")]).await;
     // What it knew two seconds ago it takes for current.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    follower.signal("CONT");
+    follower.resume();
     let put = put(follower, "b", &[]).await.expect("all are there");
     let acked = trailer(&put, "quorate-acked").expect("the settings ask for all replicas");
     assert!(["m0", "m1", "m2"].iter().all(|name| acked.contains(&format!("{name}="))), "{acked}");

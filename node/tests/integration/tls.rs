@@ -2,21 +2,22 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::common::{free_port, until};
+use crate::common::until;
 use quorate_proto::admin::v1::admin_client::AdminClient;
 use quorate_proto::admin::v1::{StatusRequest, StatusResponse};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_testbed::{Testbed, initial_cluster};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
     date_time_ymd,
 };
-use tempfile::TempDir;
+use rustix::process::Signal;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 const CLUSTER: &str = "u-1";
@@ -113,95 +114,41 @@ fn etcdctl(port: u16, scheme: &str, files: &[(&str, &PathBuf)], limit: &str) -> 
 
 // ---- members ---------------------------------------------------------------------------------------------------
 
-struct Member {
-    dir: PathBuf,
-    peer: u16,
-    client: u16,
-    admin: u16,
-    metrics: u16,
-    child: Option<Child>,
-}
-
-impl Member {
-    fn give(&self, name: &str, pair: &Pair) {
-        std::fs::write(self.dir.join(format!("{name}.crt")), &pair.cert).expect("writable");
-        std::fs::write(self.dir.join(format!("{name}.key")), &pair.key).expect("writable");
-    }
-
-    fn trust(&self, authorities: &str) {
-        std::fs::write(self.dir.join("ca.crt"), authorities).expect("writable");
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-struct Cluster {
-    dir: TempDir,
-    members: Vec<Member>,
-}
+struct Cluster(Testbed);
 
 impl Cluster {
     /// Members with certificates by `authority`, not started.
     fn new(count: usize, authority: &Authority) -> Cluster {
-        let dir = tempfile::tempdir().expect("a temporary directory");
-        let member = |n: usize| Member {
-            dir: dir.path().join(format!("m{n}")),
-            peer: free_port(),
-            client: free_port(),
-            admin: free_port(),
-            metrics: free_port(),
-            child: None,
-        };
-        let members: Vec<Member> = (0..count).map(member).collect();
-        for member in &members {
-            std::fs::create_dir_all(&member.dir).expect("a directory");
-            member.trust(&authority.pem());
-        }
-        let cluster = Cluster { dir, members };
+        let cluster = Cluster(Testbed::configure(count, "http", &[]));
+        cluster.trust(&authority.pem());
         cluster.give_leaves(authority);
         cluster
     }
 
+    /// The path of one of a member's PEM files.
+    fn file(&self, at: usize, name: &str) -> PathBuf {
+        self.0.dir().join(format!("m{at}-{name}"))
+    }
+
     fn give_leaves(&self, authority: &Authority) {
-        for member in &self.members {
-            member.give("peer", &authority.issue("peer", VALID));
-            member.give("server", &authority.issue("server", VALID));
+        for at in 0..self.0.members.len() {
+            for role in ["peer", "server"] {
+                let pair = authority.issue(role, VALID);
+                std::fs::write(self.file(at, &format!("{role}.crt")), pair.cert).expect("writable");
+                std::fs::write(self.file(at, &format!("{role}.key")), pair.key).expect("writable");
+            }
         }
     }
 
     fn trust(&self, authorities: &str) {
-        self.members.iter().for_each(|member| member.trust(authorities));
+        (0..self.0.members.len())
+            .for_each(|at| std::fs::write(self.file(at, "ca.crt"), authorities).expect("writable"));
     }
 
     fn run(&mut self, at: usize, mode: &str) {
-        let scheme = if mode == "required" { "https" } else { "http" };
-        let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
-        // What the cluster was founded with: later the scheme follows the mode by itself.
-        let named = |(n, member): (usize, &Member)| format!("m{n}=http://127.0.0.1:{}", member.peer);
-        let all: Vec<String> = self.members.iter().enumerate().map(named).collect();
-        let member = &self.members[at];
-        let file = |name: &str| member.dir.join(name).display().to_string();
-        let mut flags = vec![
-            format!("--name=m{at}"),
-            format!("--data-dir={}", file("data")),
-            format!("--initial-cluster={}", all.join(",")),
-            format!("--initial-advertise-peer-urls=http://127.0.0.1:{}", member.peer),
-            format!("--listen-peer-urls={}", url(member.peer)),
-            format!("--listen-client-urls={}", url(member.client)),
-            format!("--advertise-client-urls={}", url(member.client)),
-            format!("--listen-admin-urls={}", url(member.admin)),
-            format!("--listen-metrics-urls={}", url(member.metrics)),
-            // Tests share few cores: an election must not begin because a thread waited for one.
-            "--election-timeout=600".to_owned(),
-            "--heartbeat-interval=100".to_owned(),
-        ];
+        let file = |name: &str| self.file(at, name).display().to_string();
+        // Waiting for a CPU on a busy machine must not start an election.
+        let mut flags = vec!["--election-timeout=600".to_owned(), "--heartbeat-interval=100".to_owned()];
         if mode != "disabled" {
             for (prefix, pair) in [("", "server"), ("peer-", "peer"), ("admin-", "server")] {
                 flags.push(format!("--{prefix}cert-file={}", file(&format!("{pair}.crt"))));
@@ -211,36 +158,27 @@ impl Cluster {
             flags.extend(["client", "peer", "admin"].map(|plane| format!("--{plane}-tls-mode={mode}")));
             flags.push(format!("--tls-cluster={CLUSTER}"));
         }
-        let log = std::fs::File::options().create(true).append(true).open(self.log_path(at)).expect("a log file");
-        let child = Command::new(env!("CARGO_BIN_EXE_quorate-node"))
-            .args(&flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .expect("the member starts");
-        self.members[at].child = Some(child);
+        let initial = initial_cluster(&self.0.members);
+        let member = &mut self.0.members[at];
+        member.set_scheme(if mode == "required" { "https" } else { "http" });
+        member.set_flags(&initial, flags);
+        member.start();
     }
 
-    /// Told to stop in the ordinary way: it hands leadership over.
+    /// Stops a member gracefully, so that it transfers leadership.
     async fn stop(&mut self, at: usize) {
-        let mut child = self.members[at].child.take().expect("it runs");
-        let told = Command::new("kill").arg("-TERM").arg(child.id().to_string()).status().expect("kill runs");
-        assert!(told.success());
-        let ended = tokio::task::spawn_blocking(move || child.wait()).await.expect("no panic");
-        assert!(ended.expect("it ends").success(), "it ended well");
-    }
-
-    fn log_path(&self, at: usize) -> PathBuf {
-        self.dir.path().join(format!("m{at}.log"))
+        let member = &mut self.0.members[at];
+        member.signal(Signal::TERM).expect("the member is running");
+        let status = until("the member exits", || std::future::ready(member.try_ended().expect("its status"))).await;
+        assert!(status.success(), "the member exited with {status}");
     }
 
     fn log(&self, at: usize) -> String {
-        std::fs::read_to_string(self.log_path(at)).expect("a log")
+        self.0.members[at].log()
     }
 
     async fn await_ready(&self, at: usize, ca: Option<&str>, admin: &Pair) -> StatusResponse {
-        let port = self.members[at].admin;
+        let port = self.0.members[at].ports.admin;
         until("a member is ready", || async {
             status(port, ca, ca.is_some().then_some(admin)).await.ok().filter(|status| status.ready)
         })
@@ -249,10 +187,10 @@ impl Cluster {
 
     /// No key, and no line of one, is in any log.
     fn assert_no_key_was_told(&self) {
-        for (at, member) in self.members.iter().enumerate() {
+        for at in 0..self.0.members.len() {
             let log = self.log(at);
             for name in ["peer.key", "server.key"] {
-                let key = std::fs::read_to_string(member.dir.join(name)).expect("a key");
+                let key = std::fs::read_to_string(self.file(at, name)).expect("a key");
                 let lines: Vec<&str> = key.lines().filter(|line| !line.starts_with("-----")).collect();
                 assert!(!lines.is_empty());
                 assert!(lines.iter().all(|line| !log.contains(&line[..line.len().min(24)])), "m{at} told {name}");
@@ -341,7 +279,7 @@ async fn each_port_takes_its_own_role_and_nobody_else() {
     let admin = authority.issue("admin", VALID);
     cluster.await_ready(0, ca, &admin).await;
     let (client_port, admin_port, peer_port) =
-        (cluster.members[0].client, cluster.members[0].admin, cluster.members[0].peer);
+        (cluster.0.members[0].ports.client, cluster.0.members[0].ports.admin, cluster.0.members[0].ports.peer);
 
     let client = authority.issue("client", VALID);
     put(client_port, ca, Some(&client)).await.expect("a client is served");
@@ -371,7 +309,7 @@ async fn each_port_takes_its_own_role_and_nobody_else() {
     }
     assert!(cluster.log(0).contains("plain text, and this port TLS only"), "{}", cluster.log(0));
 
-    let dir = cluster.dir.path();
+    let dir = cluster.0.dir();
     let file = |name: &str, text: &str| {
         std::fs::write(dir.join(name), text).expect("writable");
         dir.join(name)
@@ -400,7 +338,7 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
     for at in 0..3 {
         cluster.await_ready(at, Some(&old_ca), &admin).await;
     }
-    let ports = |ca: &str| cluster.members.iter().map(|m| (m.client, Some(ca.to_owned()))).collect::<Vec<_>>();
+    let ports = |ca: &str| cluster.0.members.iter().map(|m| (m.ports.client, Some(ca.to_owned()))).collect::<Vec<_>>();
     let writer = Writer::start(Access { ports: ports(&old_ca), pair: old.issue("client", VALID) });
     writer.goes_on().await;
 
@@ -416,9 +354,9 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
         told: &mut [Vec<quorate_proto::admin::v1::TlsPlane>],
         is_new: impl Fn(&quorate_proto::admin::v1::TlsPlane, &quorate_proto::admin::v1::TlsPlane) -> bool,
     ) {
-        for (member, told) in cluster.members.iter().zip(told) {
+        for (member, told) in cluster.0.members.iter().zip(told) {
             *told = until("new files are in use", || async {
-                let now = status(member.admin, Some(ca), Some(admin)).await.ok()?.tls;
+                let now = status(member.ports.admin, Some(ca), Some(admin)).await.ok()?.tls;
                 now.iter().zip(told.iter()).all(|(now, was)| is_new(now, was)).then_some(now)
             })
             .await;
@@ -436,7 +374,7 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
     writer.goes_on().await;
 
     // A key that does not fit, and half a certificate: what is in use stays.
-    let good = cluster.members[0].dir.join("server.key");
+    let good = cluster.file(0, "server.key");
     let key = std::fs::read_to_string(&good).expect("a key");
     std::fs::write(&good, old.issue("server", VALID).key).expect("writable");
     until("it says so", || async { cluster.log(0).contains("keeping the certificate in use").then_some(()) }).await;
@@ -456,7 +394,7 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
     await_news(&cluster, &new_ca, &admin, &mut told, trust).await;
     writer.change(|access| access.ports.iter_mut().for_each(|(_, ca)| *ca = Some(new_ca.clone())));
     writer.goes_on().await;
-    assert!(put(cluster.members[1].client, Some(&new_ca), Some(&old.issue("client", VALID))).await.is_err());
+    assert!(put(cluster.0.members[1].ports.client, Some(&new_ca), Some(&old.issue("client", VALID))).await.is_err());
 
     // Every connection between members is made anew, by the new authority alone.
     for at in 0..3 {
@@ -479,7 +417,7 @@ async fn from_plain_text_to_tls_and_back_member_by_member_without_a_failed_reque
     for at in 0..3 {
         cluster.await_ready(at, None, &admin).await;
     }
-    let ports = cluster.members.iter().map(|member| (member.client, None)).collect();
+    let ports = cluster.0.members.iter().map(|member| (member.ports.client, None)).collect();
     let writer = Writer::start(Access { ports, pair: authority.issue("client", VALID) });
     for mode in ["preferred", "required", "preferred", "disabled"] {
         for at in 0..3 {

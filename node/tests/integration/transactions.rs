@@ -257,7 +257,7 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
         let refused = execute(member, shares).await.expect_err(part);
         assert!(refused.message().contains(part), "{refused:?}");
     }
-    let nowhere = ("participant/gone".to_owned(), format!("http://127.0.0.1:{}", crate::common::free_port()));
+    let nowhere = ("participant/gone".to_owned(), format!("http://127.0.0.1:{}", quorate_testbed::free_port()));
     let request = ConfigureRequest { settings: [nowhere].into() };
     member.admin().configure(request).await.expect("it is a URL");
     let shares = vec![share("a", vec![], vec![put("k0", "1")]), share("gone", vec![], vec![put("k0", "1")])];
@@ -507,7 +507,7 @@ async fn is_locked(member: &Member, key: &str) -> bool {
 /// What was decided just before may still arrive: then it is tried again.
 async fn stand_still(still: &Cluster, other: &Cluster, written: &AtomicU64) {
     until("a participant waits for a coordinator that stands still", || async {
-        still.members.iter().for_each(|member| member.signal("STOP"));
+        still.members.iter().for_each(|member| member.freeze());
         let account = |one: &pb::InDoubt| one.keys.iter().find(|key| key.starts_with(b"account/")).cloned();
         let mut has_waited = false;
         if let Some(key) = prepared_for_others(other).await.iter().find_map(account) {
@@ -517,7 +517,7 @@ async fn stand_still(still: &Cluster, other: &Cluster, written: &AtomicU64) {
                 .await;
             has_waited = is_locked(&other.members[0], &key).await;
         }
-        still.members.iter().for_each(|member| member.signal("CONT"));
+        still.members.iter().for_each(|member| member.resume());
         has_waited.then_some(())
     })
     .await;
@@ -694,10 +694,10 @@ async fn with_three_phases_participants_go_on_without_the_coordinator() {
     });
     until("some are committed", || async { (committed.load(Ordering::Relaxed) > 2).then_some(()) }).await;
     until("a participant is in doubt while the coordinator stands still", || async {
-        clusters[3].members[0].signal("STOP");
+        clusters[3].members[0].freeze();
         let in_doubt = listed(&clusters[0]).await.filter(|listed| !listed.in_doubt.is_empty());
         if in_doubt.is_none() {
-            clusters[3].members[0].signal("CONT");
+            clusters[3].members[0].resume();
         }
         in_doubt
     })

@@ -15,12 +15,11 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use super::BenchmarkArgs;
-use super::cluster::{BenchCluster, BenchSetup, Distance};
+use super::cluster::BenchCluster;
 use super::measure::{Measurement, measure, median, wait_for};
 use super::programs::{BenchPrograms, output};
 use page::PriceList;
 
-const BASE_PORT: u16 = 26_000;
 const SECONDS_DEFAULT: f64 = 1.0;
 /// Of one measurement: an election in its midst is no cost of what it measures.
 const TRIES: usize = 3;
@@ -155,7 +154,6 @@ impl<'a> Laboratory<'a> {
         has_slow: bool,
         flags: &[&str],
     ) -> Result<BenchCluster> {
-        const PORTS: u16 = 100;
         self.cores_busy.push(cores_busy()?);
         let delay_us = |n: usize| {
             let is_slow = has_slow && n == 1;
@@ -163,19 +161,12 @@ impl<'a> Laboratory<'a> {
             // From 0 to 200,000.
             (delay_ms * 1e3) as u64
         };
-        let (program, relay) = (self.programs.node(), self.programs.e2e());
-        let distance = Distance { relay: &relay, delays_us: (0..members).map(delay_us).collect() };
-        let cluster = BenchCluster::start(&BenchSetup {
-            program: &program,
-            dir: dir.join(format!("{members}-{number}")),
-            names: ('a'..).take(members).map(|letter| format!("zone-{letter}")).collect(),
-            base_port: BASE_PORT + PORTS * number,
-            flags,
-            distance: Some(distance),
-        })?;
+        let delays_us: Vec<u64> = (0..members).map(delay_us).collect();
+        let cluster =
+            BenchCluster::in_zones(self.programs, &dir.join(format!("{members}-{number}")), &delays_us, flags)?;
         // Registers come last: a leader has to say who holds them.
         wait_for(
-            &relay,
+            &self.programs.e2e(),
             &cluster,
             &flags_of(&["--operation", "register-write"], &cluster.endpoints[0]),
             "the cluster",
@@ -230,7 +221,13 @@ impl<'a> Laboratory<'a> {
         let seconds = self.args.seconds.unwrap_or(SECONDS_DEFAULT);
         let measured = || {
             let mut prepare = std::process::Command::new(self.programs.e2e());
-            prepare.args(["prepare", "--admin", &cluster.admin, "--endpoints", &cluster.endpoints.join(",")]);
+            prepare.args([
+                "prepare",
+                "--admin",
+                &cluster.members[0].admin_url,
+                "--endpoints",
+                &cluster.endpoints.join(","),
+            ]);
             prepare.args(choice.settings.iter().flat_map(|setting| ["--setting", setting]));
             output(&mut prepare)?;
             measure(&self.programs.e2e(), cluster, &choice.call, clients, seconds)

@@ -1,13 +1,11 @@
-//! Clusters of real processes on loopback, each test its own.
+//! Testbed members with gRPC clients. Each test starts its own cluster.
 
-use std::fs::File;
 use std::future::Future;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
-use std::ops::Range;
-use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::ops::{Deref, DerefMut};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use quorate_proto::admin::v1::admin_client::AdminClient;
@@ -16,6 +14,8 @@ use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_testbed::{LOOPBACK, MemberPorts, TestbedMember, initial_cluster};
+use rustix::process::Signal;
 use tempfile::TempDir;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -23,11 +23,6 @@ use tonic::transport::{Channel, Endpoint};
 /// Far above what anything here takes; only a hang reaches it.
 const LIMIT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(20);
-const PORTS: Range<u16> = 10_000..20_000;
-/// Between the first ports of two processes with neighbouring ids.
-const PORTS_APART: u32 = 61;
-/// Of each member's log, when a test fails.
-const LOG_LINES: usize = 15;
 
 /// Asks again until there is an answer.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
@@ -42,43 +37,38 @@ pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl F
     tokio::time::timeout(LIMIT, asked).await.unwrap_or_else(|_| panic!("never happened: {what}"))
 }
 
-/// Never twice the same in this process, and below the range from which systems take ports for outgoing connections: a
-/// member that is down finds its ports free again.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let at = std::process::id().wrapping_mul(PORTS_APART).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = PORTS.start + u16::try_from(at % u32::from(PORTS.end - PORTS.start)).expect("below a u16");
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
+pub struct Member(TestbedMember);
+
+impl Deref for Member {
+    type Target = TestbedMember;
+
+    fn deref(&self) -> &TestbedMember {
+        &self.0
     }
 }
 
-pub struct Member {
-    pub name: String,
-    peer: u16,
-    client: u16,
-    admin: u16,
-    child: Option<Child>,
+impl DerefMut for Member {
+    fn deref_mut(&mut self) -> &mut TestbedMember {
+        &mut self.0
+    }
 }
 
 impl Member {
     pub fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer)
+        self.peer_url.clone()
     }
 
     pub fn client_address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.client).into()
+        (Ipv4Addr::LOCALHOST, self.ports.client).into()
     }
 
     pub fn admin_address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.admin).into()
+        (Ipv4Addr::LOCALHOST, self.ports.admin).into()
     }
 
     /// It was started and has not ended by itself.
     pub fn is_running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        self.ended().is_none() && self.is_started()
     }
 
     fn channel(port: u16) -> Channel {
@@ -86,23 +76,23 @@ impl Member {
     }
 
     pub fn client_channel(&self) -> Channel {
-        Member::channel(self.client)
+        Member::channel(self.ports.client)
     }
 
     pub fn kv(&self) -> KvClient<Channel> {
-        KvClient::new(Member::channel(self.client))
+        KvClient::new(Member::channel(self.ports.client))
     }
 
     pub fn cluster(&self) -> ClusterClient<Channel> {
-        ClusterClient::new(Member::channel(self.client))
+        ClusterClient::new(Member::channel(self.ports.client))
     }
 
     pub fn maintenance(&self) -> MaintenanceClient<Channel> {
-        MaintenanceClient::new(Member::channel(self.client))
+        MaintenanceClient::new(Member::channel(self.ports.client))
     }
 
     pub fn admin(&self) -> AdminClient<Channel> {
-        AdminClient::new(Member::channel(self.admin))
+        AdminClient::new(Member::channel(self.ports.admin))
     }
 
     pub async fn status(&self) -> Option<StatusResponse> {
@@ -119,14 +109,9 @@ impl Member {
         until("a put is acknowledged", || async { self.put(key, value).await.ok() }).await;
     }
 
-    pub fn signal(&self, name: &str) {
-        let pid = self.child.as_ref().expect("it runs").id().to_string();
-        assert!(Command::new("kill").args(["-s", name, &pid]).status().expect("kill runs").success());
-    }
-
     /// Nobody can so much as connect.
     pub fn refuses_clients(&self) -> bool {
-        std::net::TcpStream::connect(("127.0.0.1", self.client)).is_err()
+        std::net::TcpStream::connect(("127.0.0.1", self.ports.client)).is_err()
     }
 
     /// Keys with a prefix "k" this member holds, without asking anybody.
@@ -147,59 +132,29 @@ impl Member {
         Ok(found.first().map(|kv| String::from_utf8(kv.value.to_vec()).expect("text")))
     }
 
-    /// As by a power cut of the process: nothing is flushed or handed over.
-    pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("it runs");
-        child.kill().expect("it can be killed");
-        child.wait().expect("it ends");
-    }
-
-    /// Told to stop in the ordinary way; gives whether it ended well.
+    /// Sends SIGTERM and returns whether the member exited successfully.
     pub fn terminate(&mut self) -> bool {
-        self.tell_to_stop();
-        self.child.take().expect("it runs").wait().expect("it ends").success()
+        self.stop().expect("the member stops").success()
     }
 
     pub fn tell_to_stop(&self) {
-        self.signal("TERM");
+        self.signal(Signal::TERM).expect("the member is running");
     }
 
-    /// None while it runs.
+    /// Returns the exit status once, if the member has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.as_mut().and_then(|child| child.try_wait().expect("it is ours"))
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.try_ended().expect("the status of the process")
     }
 }
 
 pub struct Cluster {
-    dir: TempDir,
     /// Of whoever is started next.
     pub flags: Vec<String>,
     /// In milliseconds, of whoever is started next.
     pub election_timeout: u64,
     pub members: Vec<Member>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if !std::thread::panicking() {
-            return;
-        }
-        for at in 0..self.members.len() {
-            let name = &self.members[at].name;
-            let log = std::fs::read_to_string(self.dir.path().join(format!("{name}.log"))).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("{name} said last:\n{}", lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
-        }
-    }
+    /// Declared last, so that it is deleted after the members have printed their logs.
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -224,17 +179,18 @@ impl Cluster {
     /// One more member, not started.
     pub fn add(&mut self) -> usize {
         let at = self.members.len();
-        let (peer, client, admin) = (free_port(), free_port(), free_port());
-        self.members.push(Member { name: format!("m{at}"), peer, client, admin, child: None });
+        let program = Path::new(env!("CARGO_BIN_EXE_quorate-node"));
+        let member = TestbedMember::new(program, self.dir.path(), &format!("m{at}"), LOOPBACK, MemberPorts::free());
+        self.members.push(Member(member));
         at
     }
 
     pub fn data_dir(&self, at: usize) -> PathBuf {
-        self.dir.path().join(&self.members[at].name)
+        self.members[at].data_dir.clone()
     }
 
     pub fn log(&self, at: usize) -> String {
-        std::fs::read_to_string(self.dir.path().join(format!("{}.log", self.members[at].name))).expect("a log")
+        self.members[at].log()
     }
 
     /// Of all members there ever were.
@@ -245,39 +201,36 @@ impl Cluster {
         logs.map(|path| std::fs::read_to_string(path).expect("a log")).collect()
     }
 
+    /// Starts a member with `state` as its `--initial-cluster-state`.
     pub fn run(&mut self, at: usize, state: &str) {
-        let log = self.dir.path().join(format!("{}.log", self.members[at].name));
-        let log = File::options().create(true).append(true).open(log).expect("a log file");
-        self.run_under(at, state, ":", log.into());
+        self.spawn(at, state, &[], |command| command);
     }
 
-    /// The same in a shell that has done `setup` before, and with its log elsewhere.
+    /// Like `run`, but after the shell commands in `setup`, and with `log` as standard error.
     pub fn run_under(&mut self, at: usize, state: &str, setup: &str, log: Stdio) {
-        let all: Vec<String> = self.members.iter().map(|m| format!("{}={}", m.name, m.peer_url())).collect();
-        let member = &self.members[at];
-        let (client, admin) =
-            (format!("http://127.0.0.1:{}", member.client), format!("http://127.0.0.1:{}", member.admin));
-        let child = Command::new("sh")
-            .args(["-c", &format!("{setup}; exec \"$0\" \"$@\""), env!("CARGO_BIN_EXE_quorate-node")])
-            .args(["--name", &member.name, "--initial-cluster", &all.join(","), "--initial-cluster-state", state])
-            .args(["--listen-peer-urls", &member.peer_url(), "--initial-advertise-peer-urls", &member.peer_url()])
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client, "--listen-admin-urls", &admin])
-            .args(["--election-timeout", &self.election_timeout.to_string(), "--heartbeat-interval", "100"])
-            .arg("--data-dir")
-            .arg(self.data_dir(at))
-            .args(&self.flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .expect("the member starts");
-        self.members[at].child = Some(child);
+        let shell = ["sh", "-c", &format!("{setup}; exec \"$0\" \"$@\"")];
+        self.spawn(at, state, &shell, |command| command.stdout(Stdio::null()).stderr(log));
+    }
+
+    fn spawn(&mut self, at: usize, state: &str, wrapper: &[&str], adjust: impl FnOnce(&mut Command) -> &mut Command) {
+        let initial = initial_cluster(self.members.iter().map(Deref::deref));
+        let flags = [
+            format!("--initial-cluster-state={state}"),
+            format!("--election-timeout={}", self.election_timeout),
+            "--heartbeat-interval=100".to_owned(),
+        ];
+        let member = &mut self.members[at];
+        // A process that has logged its refusal to start may not have exited yet.
+        member.kill();
+        member.wrapper = wrapper.iter().map(|word| (*word).to_owned()).collect();
+        member.set_flags(&initial, flags.iter().chain(&self.flags));
+        member.spawn(adjust).expect("the member starts");
     }
 
     /// Where the leader is, once it says of itself that it can serve.
     pub async fn leader(&self) -> usize {
         until("there is a leader", || async {
-            for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.child.is_some()) {
+            for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.is_started()) {
                 if member.status().await.is_some_and(|s| s.role == "Leader" && s.own_term_applied) {
                     return Some(at);
                 }

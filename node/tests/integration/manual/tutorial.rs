@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::{read, root};
-use crate::common::free_port;
+use quorate_testbed::free_port;
 
 const HOST: &str = "127.0.0.1:";
 /// Stops at the first failure and leaves no member running.
