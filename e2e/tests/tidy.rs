@@ -196,7 +196,6 @@ const SHARED_TYPE_NAMES: [(&str, &str); 15] = [
     ("Log", "entries in memory, entries on disk, and lines of text"),
     ("LogFormat", "a flag of the member, and the field of the spec that sets it"),
     ("MemberId", "the planner does not depend on the core"),
-    ("Mutant", "the planted bugs of each crate"),
     ("Operation", "what the operator is doing; what a client called"),
     ("Options", "a field of the spec; what a component is opened with"),
     ("Repair", "a field of the spec; the repair of a log"),

@@ -49,8 +49,8 @@ enum Command {
     E2e(suite::E2eArgs),
     /// Runs seeds of the whole-cluster simulation; further flags go to quorate-sim (`cargo xtask sim -- --help`)
     Sim(PassArgs),
-    /// Plants each known bug and prints what kills it, how fast, and which rule it breaks
-    Mutants,
+    /// Applies each known bug in e2e/mutants.txt to a copy of the source and checks that a test detects it
+    Mutants(mutants::MutantsArgs),
     /// Feeds every decoder of bytes from peers and disks with inputs that coverage leads to
     Fuzz(fuzz::FuzzArgs),
     /// Causes faults on real processes (killed, paused, cut off, powerless, full, flipped) and judges what clients saw; needs root
@@ -93,7 +93,7 @@ fn main() -> anyhow::Result<()> {
         Command::Test(args) => test::test(&args),
         Command::E2e(args) => suite::e2e(&args),
         Command::Sim(pass) => chores::sim(&pass.args),
-        Command::Mutants => mutants::mutants(),
+        Command::Mutants(args) => mutants::mutants(&args),
         Command::Fuzz(args) => fuzz::fuzz(&args),
         Command::Chaos(args) => chaos::chaos(&args),
         Command::Bench(args) => bench::bench(&args),

@@ -221,7 +221,6 @@ impl World {
         }
         let target = if is_latest { leader } else { self.rng.pick(&up).copied().unwrap_or(leader) };
         let committed = is_latest.then_some(self.oracle.committed.len() as u64);
-        let level = self.level_in_effect(level);
         let token = Token(ticket.0);
         self.ask(target, token, TokenPurpose::Read(ticket, committed));
         self.request(target, MemberInput::Read { token, level })
@@ -394,17 +393,16 @@ impl World {
 
     /// Answers the reads whose index this member has applied.
     pub(crate) fn answer_reads(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
-        let (is_hasty, sees_pending) = (planted!(self, ReadBeforeApplied), planted!(self, PendingWriteSeen));
         loop {
             let Some(process) = self.process(id) else { return Ok(()) };
             let applied = process.machine.applied();
-            let Some(at) = process.reads_ready.iter().position(|(index, _)| *index <= applied || is_hasty) else {
+            let Some(at) = process.reads_ready.iter().position(|(index, _)| *index <= applied) else {
                 return self.say_words(id);
             };
             let (_, ticket) = process.reads_ready.swap_remove(at);
             let Some(Call::Range { key, .. }) = self.calls.call(ticket).cloned() else { continue };
             let Some(process) = self.process(id) else { return Ok(()) };
-            let answer = if sees_pending { process.machine.read_pending(&key) } else { process.machine.read(&key) };
+            let answer = process.machine.read(&key);
             hold!(answer.revision() >= 1, "I3 {id} answers at revision {}", answer.revision());
             let owed = self.calls.open.get(&ticket).map_or(1, |open| open.owed);
             hold!(answer.revision() >= owed, "I8 {id} answers at revision {}, and owes {owed}", answer.revision());

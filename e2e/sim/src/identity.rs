@@ -4,7 +4,7 @@
 //! better; one that nobody can tell from the original is beyond what any member promises.
 
 use quorate_log::Boot;
-use quorate_member::{IdentityError, check_identity};
+use quorate_member::check_identity;
 use quorate_raft::types::{Index, MemberId};
 
 use crate::oracle::{BrokenPromise, hold};
@@ -16,7 +16,6 @@ const COPIES_MAX: usize = 3;
 impl World {
     /// Whether `to` listens to what comes from this start of `from`.
     pub(crate) fn admits(&mut self, to: MemberId, from: MemberId, boot: Boot) -> Result<bool, BrokenPromise> {
-        let (takes_old, takes_twins) = (planted!(self, OldCopyAdmitted), planted!(self, TwinAdmitted));
         // A connection of an earlier start is refused by its generation alone.
         let before = self.members.get(&from).and_then(|member| member.process.as_ref());
         let before = before.filter(|process| process.boot == boot).map(|process| *process.log.lineage());
@@ -27,11 +26,7 @@ impl World {
         if process.admitted.get(&from) == Some(&boot) {
             return Ok(true);
         }
-        let verdict = match check_identity(seen, boot, &before) {
-            Err(IdentityError::StaleCopy { .. }) if takes_old => Ok(()),
-            Err(IdentityError::Duplicate { .. }) if takes_twins => Ok(()),
-            verdict => verdict,
-        };
+        let verdict = check_identity(seen, boot, &before);
         let Some(sender) = self.members.get(&from) else { return Ok(false) };
         let is_current = sender.process.as_ref().is_some_and(|process| process.boot == boot);
         let is_impostor = is_current && sender.lost.is_some();
@@ -141,7 +136,7 @@ impl World {
 
     /// A second process starts on a copy taken one start ago: nobody may listen to it.
     pub fn start_twin(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
-        let (takes_twins, nonce) = (planted!(self, TwinAdmitted), self.rng.next_u64());
+        let nonce = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return Ok(false) };
         let Some(boot) = member.process.as_ref().map(|process| process.boot) else { return Ok(false) };
         let Some(at) = member.copies.iter().position(|copy| copy.generation + 1 == boot.generation) else {
@@ -156,7 +151,7 @@ impl World {
             if seen != Some(boot) {
                 continue;
             }
-            let is_refused = check_identity(seen, twin, log.lineage()).is_err() && !takes_twins;
+            let is_refused = check_identity(seen, twin, log.lineage()).is_err();
             hold!(is_refused, "I14 {other} would listen to a twin of {id}: {twin:?} beside {boot:?}");
             self.count("twin refused");
         }
@@ -165,12 +160,11 @@ impl World {
 
     /// A member is started on another member's volume, then on one of another cluster: both are refused, untouched.
     pub fn misplace_volume(&mut self, id: MemberId, other: MemberId) -> Result<(), BrokenPromise> {
-        let is_trusting = planted!(self, ForeignDiskOpened);
         let seeds = (self.rng.next_u64(), self.rng.next_u64());
         let (Some(own), Some(others)) = (self.members.get(&id), self.members.get(&other)) else { return Ok(()) };
-        let swapped = others.storage.fork(seeds.0).is_refused_as(own.storage.identity(), is_trusting);
+        let swapped = others.storage.fork(seeds.0).is_refused_as(own.storage.identity());
         hold!(swapped, "I14 {id} starts on the volume of {other}");
-        let foreign = own.storage.fork(seeds.1).is_refused_as(own.storage.foreign_identity(), is_trusting);
+        let foreign = own.storage.fork(seeds.1).is_refused_as(own.storage.foreign_identity());
         hold!(foreign, "I14 {id} starts on a volume of another cluster");
         self.count("swapped volume refused");
         self.count("foreign volume refused");

@@ -10,9 +10,6 @@ use quorate_raft::types::MemberId;
 use crate::oracle::BrokenPromise;
 use crate::world::{World, WorldEvent};
 
-/// What a queue without reserved places would hold: only a planted bug asks.
-const QUEUE_LENGTH: usize = 2;
-
 /// What waits for a driver, by how soon it is taken.
 #[derive(Default, Debug)]
 pub(crate) struct Waiting {
@@ -42,17 +39,12 @@ impl Waiting {
 impl World {
     /// Gives the event back if its receiver can take it at once; else it waits.
     pub(crate) fn on_time(&mut self, event: WorldEvent) -> Option<WorldEvent> {
-        let drops_completions = planted!(self, CompletionDropped);
         let Some(id) = event.receiver() else { return Some(event) };
         let Some(member) = self.members.get_mut(&id) else { return Some(event) };
         if !member.paused && !member.is_behind && member.handling_us == 0 {
             return Some(event);
         }
-        let is_completion =
-            matches!(event, WorldEvent::Flushed { .. } | WorldEvent::Apply { .. } | WorldEvent::Persisted { .. });
-        if !(is_completion && drops_completions && member.waiting.urgent.len() > QUEUE_LENGTH) {
-            member.waiting.push(event);
-        }
+        member.waiting.push(event);
         if !member.paused {
             self.work_off(id);
         }
@@ -82,11 +74,7 @@ impl World {
             member.is_behind = false;
             return Ok(());
         }
-        let next = member.waiting.pop();
-        if next.as_ref().is_none_or(|event| matches!(event, WorldEvent::Wake { .. })) {
-            member.read_before = None;
-        }
-        let Some(event) = next else {
+        let Some(event) = member.waiting.pop() else {
             member.is_behind = false;
             return Ok(());
         };

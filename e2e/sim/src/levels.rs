@@ -41,9 +41,4 @@ impl World {
         };
         (level, owed)
     }
-
-    /// What the member is asked for in the end.
-    pub(crate) fn level_in_effect(&self, level: ReadLevel) -> ReadLevel {
-        if planted!(self, WeakDefaultForAll) { ReadLevel::From { from: 0 } } else { level }
-    }
 }

@@ -6,20 +6,6 @@
 //! `watch`; `promises` names them), and every run ends with a healed quorum that must serve and agree. One seed in twenty runs several
 //! clusters that have transactions with each other (`transactions`), and one in ten has registers (`registers`).
 
-#[cfg(feature = "mutants")]
-macro_rules! planted {
-    ($world:expr, $variant:ident) => {
-        $world.shell_mutant == Some(crate::mutant::Mutant::$variant)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! planted {
-    ($world:expr, $variant:ident) => {{
-        let _: &crate::world::World = $world;
-        false
-    }};
-}
-
 mod bounds;
 mod clients;
 pub mod faults;
@@ -33,8 +19,6 @@ mod levels;
 mod lives;
 mod locks;
 pub mod machine;
-#[cfg(feature = "mutants")]
-pub mod mutant;
 pub mod net;
 pub mod oracle;
 mod process;

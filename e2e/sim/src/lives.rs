@@ -61,7 +61,6 @@ impl Process {
             admitted: BTreeMap::new(),
             log,
             machine,
-            is_of_snapshot: false,
             watch,
             applied_term: meta.term,
             applied_config: (meta.config_at, meta.config.clone()),
@@ -196,8 +195,6 @@ impl World {
         let (seed, nonce) = (self.rng.next_u64(), self.rng.next_u64());
         self.draw_settings(id);
         let cfg = self.cfg(id);
-        #[cfg(feature = "mutants")]
-        let member_mutant = self.member_mutant;
         let Some((log, recovered)) = self.open_log(id, nonce)? else { return Ok(()) };
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let under_way = std::mem::take(&mut member.under_way);
@@ -220,8 +217,6 @@ impl World {
         let settings = MemberSettings {
             first_token: OWN_TOKENS + (nonce >> 2),
             patience: PATIENCE,
-            #[cfg(feature = "mutants")]
-            mutant: member_mutant,
             ..MemberSettings::of(cfg.election_us.0)
         };
         let time = member.clock.read(now);
@@ -245,17 +240,10 @@ impl World {
 
     /// None: it does not start now, or never again.
     fn open_log(&mut self, id: MemberId, nonce: u64) -> Result<Option<(SimLog, Recovered)>, BrokenPromise> {
-        #[cfg(feature = "mutants")]
-        let ignores_engine = planted!(self, EngineAheadNotMarked);
         let Some(member) = self.members.get_mut(&id).filter(|member| member.process.is_none() && !member.is_dead)
         else {
             return Ok(None);
         };
-        #[cfg(feature = "mutants")]
-        {
-            member.storage.mutant = self.log_mutant;
-            member.storage.ignores_engine = ignores_engine;
-        }
         let may_fail = std::mem::take(&mut member.read_fails);
         if may_fail {
             member.storage.disk.fail_read_after(self.rng.below(READS_AT_START));
@@ -295,10 +283,8 @@ impl World {
 
     pub fn pause(&mut self, id: MemberId, for_us: u64) {
         self.disturb();
-        let now = self.now;
         if let Some(member) = self.members.get_mut(&id).filter(|m| m.process.is_some() && !m.paused) {
             member.paused = true;
-            member.read_before = Some(member.clock.read(now));
             self.at(self.now + for_us, WorldEvent::Resume { member: id });
         }
     }

@@ -173,16 +173,7 @@ impl World {
         }
         let call = Call::Put { key: STOCK.to_owned(), value: format!("{token} {number}.{writes}") };
         let request = locker.rng.chance(500).then_some(RequestId { session: locker.lease, number: writes });
-        let mut guard = Guard { fence: Some(Fence { lock_key: key.clone().into(), token }), request };
-        if planted!(self, FenceAtClient) {
-            // It looks at the lock once more, and then writes.
-            let holds =
-                |process: &mut crate::process::Process| process.machine.line(LINE).first() == Some(&(key, token));
-            if !self.process(target).is_some_and(holds) {
-                return Ok(());
-            }
-            guard = Guard::default();
-        }
+        let guard = Guard { fence: Some(Fence { lock_key: key.into(), token }), request };
         let command = machine::guarded(machine::command(&call), guard);
         self.locker_writes(number, target, call, command)
     }
@@ -238,9 +229,6 @@ impl World {
     }
 
     pub(crate) fn ask_leader(&mut self, id: MemberId, word: LeaderWord) -> Result<(), BrokenPromise> {
-        if planted!(self, KeepAliveWithoutProof) && matches!(word, LeaderWord::KeepAlive { .. }) {
-            return self.say_word(id, word);
-        }
         let token = self.token();
         self.ask(id, token, TokenPurpose::Leader(word));
         self.request(id, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
@@ -286,7 +274,7 @@ impl World {
                 let Some(Renewal { time, command }) = process.lessor.renew(lease) else { return Ok(()) };
                 let until = asked + time.remaining.unsigned_abs() * SECOND_US;
                 let promise = LeasePromise { locker, lease, until };
-                let Some(command) = command.filter(|_| !planted!(self, RenewalBesideLog)) else {
+                let Some(command) = command else {
                     self.promise(promise);
                     return Ok(());
                 };

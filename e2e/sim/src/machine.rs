@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_audit::{Answer, Call, KeyChange, Kv};
 use quorate_member::{Proposal, decode_proposal};
-use quorate_raft::types::{Entry, Index, MemberId, Payload, Term, Token};
+use quorate_raft::types::{Entry, Index, MemberId, Payload, Token};
 use quorate_state::{
     Applied, ClusterVersion, Command, Compare, CompareResult, CompareTarget, DeleteRange, Event, EventKind, Guard,
     KeyRange, KeyValue, Machine, Put, Range, Response, SortTarget, StateError, StateReader, StateWriter,
@@ -54,25 +54,6 @@ impl AppliedCommand {
             Response::Nothing { revision } => Ok(Answer::DeleteRange { revision, deleted }),
             Response::Decided(decided) => decided.outcome.map(answer),
             response => Ok(answer(response)),
-        }
-    }
-}
-
-/// What planted bugs of the store overlook. Without any, nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Lapses {
-    /// An expiry counts whatever term it was decided in.
-    pub ends_in_any_term: bool,
-    /// Nobody remembers which requests were made.
-    pub has_lost_requests: bool,
-}
-
-impl Lapses {
-    fn alter(self, command: &mut Command, applied_in: Term) {
-        match command {
-            Command::LeaseExpire { term, .. } if self.ends_in_any_term => *term = applied_in,
-            Command::Guarded { guard, .. } if self.has_lost_requests => guard.request = None,
-            _ => {}
         }
     }
 }
@@ -136,14 +117,13 @@ impl SimMachine {
     }
 
     /// Applies the next entry.
-    pub fn apply(&mut self, entry: &Entry, lapses: Lapses) -> Option<AppliedCommand> {
+    pub fn apply(&mut self, entry: &Entry) -> Option<AppliedCommand> {
         let Payload::Data(data) = &entry.payload else {
             self.change(entry, None);
             return None;
         };
         let proposal = decode_proposal(data.clone()).expect("a committed command is one that a client encoded");
-        let Proposal { origin, token, mut command } = proposal;
-        lapses.alter(&mut command, entry.term);
+        let Proposal { origin, token, command } = proposal;
         let Applied { outcome, events, .. } = self.change(entry, Some(&command));
         Some(AppliedCommand { origin, token, outcome, events })
     }
@@ -168,28 +148,6 @@ impl SimMachine {
         };
         let found = view.events(&range, from, limit).map_err(|_| view.compact_revision())?;
         Ok((found.events.iter().map(change).collect(), found.next_revision))
-    }
-
-    /// The same as if a put that waits were executed already.
-    pub(crate) fn read_pending(&self, key: &str) -> Answer {
-        let view = self.view();
-        let put_by = |write: Command| match write {
-            Command::Put(put) => Some(put),
-            Command::Guarded { write, .. } => match *write {
-                Command::Put(put) => Some(put),
-                _ => None,
-            },
-            _ => None,
-        };
-        let mut puts = view.catalog().pending_writes(0).filter_map(|(_, pending)| put_by(*pending.write));
-        let pending = puts.find(|put| put.key == key.as_bytes()).map(|put| put.value);
-        let mut answer = self.read(key);
-        if let (Answer::Range { kvs, .. }, Some(value)) = (&mut answer, pending)
-            && let Some(kv) = kvs.first_mut()
-        {
-            kv.value = text(&value);
-        }
-        answer
     }
 
     /// Answers a read of one key now.

@@ -40,7 +40,7 @@ impl std::str::FromStr for Seeds {
     }
 }
 
-#[derive(Parser, Debug, Clone)]
+#[derive(Parser, Debug)]
 #[command(
     name = "quorate-sim",
     about = "Runs whole simulated clusters from seeds and checks every promise at every step",
@@ -89,18 +89,6 @@ struct Cli {
     /// Use at most so many clients
     #[arg(long, hide = true)]
     clients_max: Option<u64>,
-    /// Plant this bug
-    #[cfg(feature = "mutants")]
-    #[arg(long)]
-    mutant: Option<quorate_sim::run::Planted>,
-    /// Plant every bug in turn, each for so many --seeds, and show what catches it
-    #[cfg(feature = "mutants")]
-    #[arg(long)]
-    mutants: bool,
-    /// Plant these bugs only
-    #[cfg(feature = "mutants")]
-    #[arg(long, value_delimiter = ',', requires = "mutants")]
-    only: Vec<String>,
 }
 
 impl Cli {
@@ -113,8 +101,6 @@ impl Cli {
             clients_max: self.clients_max,
             transactions: self.transactions,
             registers: self.registers,
-            #[cfg(feature = "mutants")]
-            mutant: self.mutant,
         }
     }
 
@@ -129,16 +115,12 @@ impl Cli {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    #[cfg(feature = "mutants")]
-    if cli.mutants {
-        return mutants(&cli);
-    }
     if let Some(seed) = cli.shrink {
         return shrunk(&cli, seed);
     }
     let (first, count) = cli.range();
     let started = Instant::now();
-    let sum = run_seeds(&cli, first, count, VIOLATIONS_MAX);
+    let sum = run_seeds(&cli, first, count);
     let seconds = started.elapsed().as_secs_f64();
     sum.print(seconds);
     if let Some(file) = &cli.ledger
@@ -219,7 +201,7 @@ impl Sum {
 }
 
 /// Runs seeds on all cores; each run is single-threaded, so the order of finishing changes nothing.
-fn run_seeds(cli: &Cli, first: u64, count: u64, violations_max: usize) -> Sum {
+fn run_seeds(cli: &Cli, first: u64, count: u64) -> Sum {
     let jobs = cli.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let sum = Mutex::new(Sum::default());
@@ -235,10 +217,10 @@ fn run_seeds(cli: &Cli, first: u64, count: u64, violations_max: usize) -> Sum {
                     let outcome = one(cli, first + offset);
                     let mut sum = sum.lock().expect("no thread panics while it holds the sum");
                     sum.add(outcome);
-                    if violations_max > 1 && sum.seeds.is_multiple_of(100) {
+                    if sum.seeds.is_multiple_of(100) {
                         eprintln!("[sim] {} of {count} seeds, {} s", sum.seeds, started.elapsed().as_secs());
                     }
-                    if sum.violations.len() >= violations_max {
+                    if sum.violations.len() >= VIOLATIONS_MAX {
                         stop.store(true, Ordering::Relaxed);
                     }
                 }
@@ -250,12 +232,6 @@ fn run_seeds(cli: &Cli, first: u64, count: u64, violations_max: usize) -> Sum {
 
 fn one(cli: &Cli, seed: u64) -> RunOutcome {
     let mut outcome = run(seed, &cli.options());
-    #[cfg(feature = "mutants")]
-    if cli.mutants && outcome.violation.is_some() {
-        // A seed that fails by itself proves nothing about a planted bug.
-        let clean = run(seed, &Options { mutant: None, ..cli.options() });
-        outcome.violation = outcome.violation.filter(|_| clean.violation.is_none());
-    }
     if cli.twice && outcome.violation.is_none() {
         let again = run(seed, &cli.options());
         if again.trace_hash != outcome.trace_hash {
@@ -333,29 +309,4 @@ fn core_and_log_commit() -> Result<String, String> {
     let commit = git(&["log", "-1", "--format=%h"])?;
     let changed = git(&["status", "--porcelain"])?;
     Ok(if changed.is_empty() { commit } else { format!("{commit}+changes") })
-}
-
-/// One line per planted bug, columns divided by tabs: name, what killed it or nothing, seconds.
-#[cfg(feature = "mutants")]
-fn mutants(cli: &Cli) -> ExitCode {
-    use quorate_sim::run::Planted;
-    std::panic::set_hook(Box::new(|_| {}));
-    let is_wanted = |one: &Planted| cli.only.is_empty() || cli.only.iter().any(|name| name == one.name());
-    let all: Vec<Planted> = Planted::all().into_iter().filter(is_wanted).collect();
-    let (first, count) = cli.range();
-    let mut survivors = 0;
-    for mutant in &all {
-        let started = Instant::now();
-        let cli = Cli { mutant: Some(*mutant), ..cli.clone() };
-        let sum = run_seeds(&cli, first, count, 1);
-        let seconds = started.elapsed().as_secs_f64();
-        let killed = sum.violations.into_iter().next().map(|outcome| {
-            let text: String = outcome.violation.unwrap_or_default().chars().take(100).collect();
-            format!("simulator, seed {}: {}", outcome.seed, text.replace(['\t', '\n'], " "))
-        });
-        survivors += u32::from(killed.is_none());
-        println!("MUTANT\t{}\t{}\t{seconds:.1}", mutant.name(), killed.unwrap_or_default());
-    }
-    println!("{} passed, {survivors} failed", all.len() - survivors as usize);
-    if survivors == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

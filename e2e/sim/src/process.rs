@@ -17,7 +17,7 @@ use quorate_raft::wire::Msg;
 use crate::clients::Ticket;
 use crate::feeding::Fed;
 use crate::locks::LeaderWord;
-use crate::machine::{Lapses, SimMachine};
+use crate::machine::SimMachine;
 use crate::net::{self, Damaged};
 use crate::oracle::{BrokenPromise, Oracle, hold};
 use crate::storage::SimLog;
@@ -79,8 +79,6 @@ pub(crate) struct Process {
     pub(crate) admitted: BTreeMap<MemberId, Boot>,
     pub(crate) log: SimLog,
     pub(crate) machine: SimMachine,
-    /// Its state came from another member.
-    pub(crate) is_of_snapshot: bool,
     pub(crate) watch: Watch,
     /// Configuration and term at the applied index, for snapshots.
     pub(crate) applied_term: Term,
@@ -177,18 +175,14 @@ impl World {
 
     /// Feeds one input and carries out what follows from it.
     pub fn input(&mut self, id: MemberId, input: MemberInput) -> Result<(), BrokenPromise> {
-        let is_batched = planted!(self, OneClockForBatch);
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
             let now = self.now;
             let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-            let mut time = member.clock.read(now);
+            let time = member.clock.read(now);
             let Some(process) = member.process.as_mut() else { return Ok(()) };
             let mut effects = Vec::new();
             process.latest = process.latest.max(time);
-            if is_batched {
-                time = member.read_before.unwrap_or(time);
-            }
             let latest = process.latest;
             process.watch.before(latest, &input, process.member.node());
             let is_tick = matches!(input, MemberInput::Tick);
@@ -224,7 +218,6 @@ impl World {
         effect: MemberEffect,
         inputs: &mut VecDeque<MemberInput>,
     ) -> Result<(), BrokenPromise> {
-        let leaves_early = planted!(self, PromiseNotHeld);
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let persisted = member.storage.engine.0.index;
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -251,7 +244,7 @@ impl World {
             }
             MemberEffect::Send { to, msg, after } => {
                 process.watch.emitted(process.latest, to, &msg, process.member.node())?;
-                if let Some(seq) = after.filter(|seq| *seq > process.written && !leaves_early) {
+                if let Some(seq) = after.filter(|seq| *seq > process.written) {
                     process.held.push_back((seq, to, msg));
                 } else if !self.send(id, to, msg)? {
                     inputs.push_back(MemberInput::Dropped { to });
@@ -400,8 +393,7 @@ impl World {
 
     /// Bytes are damaged on the way: the receiver refuses the frame and resets the connection.
     fn damaged(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), BrokenPromise> {
-        let is_trusting = planted!(self, FrameUnchecked);
-        let (damaged, read) = self.net.damage(msg, is_trusting);
+        let (damaged, read) = self.net.damage(msg, false);
         hold!(damaged != Damaged::Accepted, "I13 {to} takes damaged bytes of {msg:?} for {read:?}");
         self.count("corrupted frame");
         // Without the checksum the decoder makes of it what it may, but never panics.
@@ -456,15 +448,12 @@ impl World {
         process.is_applying = false;
         let entries: Vec<Entry> = process.to_apply.drain(..).collect();
         let (mut has_applied, mut answered, mut written) = (false, Vec::new(), Vec::new());
-        let (ends_in_any_term, loses_requests) =
-            (planted!(self, ExpiryOfAnyTerm), planted!(self, RequestsLostBySnapshot));
         for entry in entries {
             let process = self.alive(id, life).expect("it runs");
             if entry.index <= process.machine.applied() {
                 continue;
             }
-            let lapses = Lapses { ends_in_any_term, has_lost_requests: loses_requests && process.is_of_snapshot };
-            let done = process.machine.apply(&entry, lapses);
+            let done = process.machine.apply(&entry);
             process.applied_term = entry.term;
             if let Payload::Config(config) = &entry.payload {
                 let at = ConfigId { incarnation: 1, term: entry.term, index: entry.index };
@@ -554,13 +543,10 @@ impl World {
     }
 
     pub(crate) fn flushed(&mut self, id: MemberId, life: u64, flush: u64) -> Result<(), BrokenPromise> {
-        let ignores_errors = planted!(self, WriteErrorIgnored);
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let Some(process) = member.process.as_mut().filter(|p| p.flush_number == flush) else { return Ok(()) };
         let Some(batch) = process.flushing.take() else { return Ok(()) };
-        if let Err(error) = process.log.append(&batch)
-            && !ignores_errors
-        {
+        if let Err(error) = process.log.append(&batch) {
             process.flushing = Some(batch);
             return match error.verdict() {
                 ErrorVerdict::Retry => {
@@ -643,20 +629,15 @@ impl World {
     /// the member goes on meanwhile.
     fn maybe_persist(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let every = self.shape.persist_every;
-        let (is_careless, is_apart) = (planted!(self, PersistPastDurable), planted!(self, AppliedApartFromData));
         let (low, high) = self.shape.persist_us;
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         let applied = process.machine.applied();
-        let due = applied >= member.storage.engine.0.index + every
-            && (applied <= process.member.node().durable_index() || is_careless);
+        let due = applied >= member.storage.engine.0.index + every && applied <= process.member.node().durable_index();
         if !due || process.persisting || process.installing.is_some() {
             return Ok(());
         }
         let (image, life) = (process.image(), member.life);
-        if is_apart {
-            member.storage.engine.0 = image.0.clone();
-        }
         if high == 0 {
             return self.persisted(id, life, image);
         }
@@ -805,7 +786,6 @@ impl World {
         process.to_apply.retain(|entry| entry.index > index);
         process.machine.install(&image);
         let overview = process.machine.reader().overview();
-        process.is_of_snapshot = true;
         process.applied_term = meta.term;
         process.applied_config = (meta.config_at, meta.config.clone());
         let hash = image.hash();

@@ -7,7 +7,6 @@ use quorate_log::read_log;
 use quorate_member::salvage::salvage;
 use quorate_state::{KeyRange, KeyValue, Machine, Range, RestorePlan, StateError, View};
 
-use crate::machine::Lapses;
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{SimMember, World};
 
@@ -47,7 +46,7 @@ impl World {
         let checkpoint = expected.applied();
         let later = self.oracle.committed.iter().skip_while(|entry| entry.index <= checkpoint);
         for entry in later.take_while(|entry| member.holds(entry.index, entry.term)) {
-            expected.apply(entry, Lapses::default());
+            expected.apply(entry);
         }
         let (held, view) = (expected.applied(), &salvaged.view);
         hold!(salvaged.last_index >= held, "I1 entries up to {held} were held, {} recovered", salvaged.last_index);

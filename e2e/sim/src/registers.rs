@@ -105,8 +105,6 @@ pub(crate) struct SimRegisters {
     history: Vec<RegisterCall>,
     /// By the committed entries, of which so many were looked at.
     newest: (usize, Arc<Epoch>),
-    #[cfg(feature = "mutants")]
-    pub(crate) mutant: Option<quorate_register::mutant::Mutant>,
 }
 
 fn clock(at: MemberId, now: u64) -> Time {
@@ -150,8 +148,6 @@ impl SimRegisters {
             order: 0,
             history: Vec::new(),
             newest: (0, Arc::default()),
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 
@@ -174,10 +170,7 @@ impl SimRegisters {
         });
         let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
         let keeper = Keeper::open(desk.disk.clone(), owner, BYTES_MAX, !desk.has_file);
-        #[allow(unused_mut, reason = "only planted bugs change it")]
-        let mut keeper = keeper.map_err(|error| BrokenPromise(format!("I1 {id} does not find {error}")))?;
-        #[cfg(feature = "mutants")]
-        keeper.plant(self.mutant);
+        let keeper = keeper.map_err(|error| BrokenPromise(format!("I1 {id} does not find {error}")))?;
         // Without a leader it knows no more than its disk.
         (desk.has_file, desk.told, desk.epoch) = (true, 0, keeper.replica().epoch().clone());
         desk.keeper = Some(keeper);
@@ -275,9 +268,8 @@ impl World {
                 if from != to && !self.admits(to, from, boot)? {
                     return Ok(());
                 }
-                let time = clock(to, self.now);
                 if let Some(call) = self.registers.as_mut().and_then(|registers| registers.calls.get_mut(&call)) {
-                    call.operation.hear(time, from, round, reply);
+                    call.operation.hear(from, round, reply);
                 }
                 self.register_call_goes_on(call)
             }
@@ -491,12 +483,7 @@ impl World {
     ) -> Result<(), BrokenPromise> {
         let ends_at = clock(at, self.now).after(CALL_US);
         let Some(registers) = self.registers.as_mut() else { return Ok(()) };
-        #[allow(unused_mut, reason = "only planted bugs change it")]
-        let mut operation = Operation::begin(epoch, task, registers.rng.next_u64(), ends_at);
-        #[cfg(feature = "mutants")]
-        {
-            operation.mutant = registers.mutant;
-        }
+        let operation = Operation::begin(epoch, task, registers.rng.next_u64(), ends_at);
         registers.calls.insert(number, OpenRegisterCall { at, operation, purpose, wakes_at: 0 });
         self.register_call_goes_on(number)
     }

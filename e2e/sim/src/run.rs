@@ -59,59 +59,6 @@ pub struct Options {
     pub transactions: bool,
     /// The cluster has registers, whatever the seed. One in [`REGISTERS_EVERY`] seeds has them anyway.
     pub registers: bool,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Planted>,
-}
-
-/// A planted bug of the core, of the log, of the member around the core, or of the shell.
-#[cfg(feature = "mutants")]
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Planted {
-    Core(quorate_raft::mutant::Mutant),
-    Log(quorate_log::mutant::Mutant),
-    Member(quorate_member::mutant::Mutant),
-    Patterns(quorate_patterns::mutant::Mutant),
-    Registers(quorate_register::mutant::Mutant),
-    Shell(crate::mutant::Mutant),
-}
-
-#[cfg(feature = "mutants")]
-impl Planted {
-    pub fn all() -> Vec<Planted> {
-        let core = quorate_raft::mutant::Mutant::ALL.iter().map(|mutant| Planted::Core(*mutant));
-        let log = quorate_log::mutant::Mutant::ALL.iter().map(|mutant| Planted::Log(*mutant));
-        let shell = crate::mutant::Mutant::ALL.iter().map(|mutant| Planted::Shell(*mutant));
-        let member = quorate_member::mutant::Mutant::ALL.iter().map(|mutant| Planted::Member(*mutant));
-        let patterns = quorate_patterns::mutant::Mutant::ALL.iter().map(|mutant| Planted::Patterns(*mutant));
-        let registers = quorate_register::mutant::Mutant::ALL.iter().map(|mutant| Planted::Registers(*mutant));
-        core.chain(log).chain(member).chain(patterns).chain(registers).chain(shell).collect()
-    }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Planted::Core(mutant) => mutant.name(),
-            Planted::Log(mutant) => mutant.name(),
-            Planted::Member(mutant) => mutant.name(),
-            Planted::Patterns(mutant) => mutant.name(),
-            Planted::Registers(mutant) => mutant.name(),
-            Planted::Shell(mutant) => mutant.name(),
-        }
-    }
-}
-
-#[cfg(feature = "mutants")]
-impl std::str::FromStr for Planted {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Planted, String> {
-        let found = Planted::all().into_iter().find(|planted| planted.name() == text);
-        found.ok_or_else(|| format!("no planted bug is called {text:?}"))
-    }
-}
-
-/// Of the bugs of the shell, those that only transactions meet.
-#[cfg(feature = "mutants")]
-fn is_about_transactions(planted: Planted) -> bool {
-    matches!(planted, Planted::Patterns(_) | Planted::Shell(crate::mutant::Mutant::ForgetsVoter))
 }
 
 /// One seed in so many is about several clusters.
@@ -126,25 +73,12 @@ fn run_transactions(seed: u64, options: &Options) -> RunOutcome {
     let mut rng = Rng::new(seed);
     let faulty_us = rng.between(FEDERATED_US.0, FEDERATED_US.1).min(options.faults_until_us.unwrap_or(u64::MAX));
     let mut report = FederationReport::default();
-    #[cfg(feature = "mutants")]
-    let shell_mutant = match options.mutant {
-        Some(Planted::Shell(mutant)) => Some(mutant),
-        Some(Planted::Patterns(mutant)) => {
-            quorate_patterns::mutant::plant(Some(mutant));
-            None
-        }
-        _ => None,
-    };
     let mut run = |report: &mut FederationReport| {
         let mut federation = Federation::new(&mut rng);
         federation.trace(options.trace);
-        #[cfg(feature = "mutants")]
-        federation.plant(shell_mutant);
         federation.run(faulty_us, report)
     };
     let violation = guarded(|| run(&mut report)).err().map(|v| v.0);
-    #[cfg(feature = "mutants")]
-    quorate_patterns::mutant::plant(None);
     let FederationReport { begun, simulated_us, trace_hash, counts } = report;
     RunOutcome {
         seed,
@@ -162,13 +96,6 @@ fn run_transactions(seed: u64, options: &Options) -> RunOutcome {
 
 /// None: the cluster has none.
 fn registers(seed: u64, options: &Options) -> Option<Box<SimRegisters>> {
-    #[cfg(feature = "mutants")]
-    if let Some(planted) = options.mutant {
-        let Planted::Registers(mutant) = planted else { return None };
-        let mut registers = SimRegisters::new(seed);
-        registers.mutant = Some(mutant);
-        return Some(Box::new(registers));
-    }
     let has_registers = options.registers || options.profile.is_none() && seed % REGISTERS_EVERY == REGISTERS_AT;
     has_registers.then(|| Box::new(SimRegisters::new(seed)))
 }
@@ -177,8 +104,6 @@ fn registers(seed: u64, options: &Options) -> Option<Box<SimRegisters>> {
 pub fn run(seed: u64, options: &Options) -> RunOutcome {
     let has_transactions =
         options.transactions || (options.profile.is_none() && seed.is_multiple_of(TRANSACTIONS_EVERY));
-    #[cfg(feature = "mutants")]
-    let has_transactions = options.mutant.map_or(has_transactions, is_about_transactions);
     if has_transactions {
         return run_transactions(seed, options);
     }
@@ -190,16 +115,6 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     let mut world = World::new(rng.next_u64(), shape);
     world.trace = options.trace;
     world.registers = registers(seed, options);
-    #[cfg(feature = "mutants")]
-    {
-        match options.mutant {
-            Some(Planted::Core(mutant)) => world.mutant = Some(mutant),
-            Some(Planted::Log(mutant)) => world.log_mutant = Some(mutant),
-            Some(Planted::Member(mutant)) => world.member_mutant = Some(mutant),
-            Some(Planted::Shell(mutant)) => world.shell_mutant = Some(mutant),
-            Some(Planted::Patterns(_) | Planted::Registers(_)) | None => {}
-        }
-    }
     let started = world.now;
     let until = started + rng.between(FAULTY_US.0, FAULTY_US.1);
     let until = until.min(options.faults_until_us.map_or(u64::MAX, |us| started + us));

@@ -28,10 +28,6 @@ pub struct Storage {
     exists: bool,
     /// The next start dies at this operation of the disk.
     dies_at: Option<u64>,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<quorate_log::mutant::Mutant>,
-    /// An engine beyond its log is not taken as a mark: a planted bug, always false in a release build.
-    pub ignores_engine: bool,
     /// The engine's last durable image with its position.
     pub engine: (SnapshotMeta, SimMachine),
 }
@@ -46,9 +42,6 @@ impl Storage {
             segment_bytes,
             exists: false,
             dies_at: None,
-            #[cfg(feature = "mutants")]
-            mutant: None,
-            ignores_engine: false,
         }
     }
 
@@ -64,9 +57,6 @@ impl Storage {
             segment_bytes: self.segment_bytes,
             exists: self.exists,
             dies_at: None,
-            #[cfg(feature = "mutants")]
-            mutant: self.mutant,
-            ignores_engine: self.ignores_engine,
         }
     }
 
@@ -92,9 +82,8 @@ impl Storage {
     }
 
     /// Whether a process that is `expected` finds the volume to be somebody else's.
-    pub fn is_refused_as(&self, expected: DirectoryOwner, is_trusting: bool) -> bool {
-        let expected = (!is_trusting).then_some(&expected);
-        let opened = Log::open(self.disk.clone(), Options::new(1), expected);
+    pub fn is_refused_as(&self, expected: DirectoryOwner) -> bool {
+        let opened = Log::open(self.disk.clone(), Options::new(1), Some(&expected));
         // A volume that was lost is empty until its member joins anew: nobody starts on that either.
         matches!(opened, Err(LogError::ForeignIdentity { .. } | LogError::Missing))
     }
@@ -121,12 +110,7 @@ impl Storage {
     }
 
     fn options(&self, nonce: u64) -> Options {
-        Options {
-            segment_bytes: self.segment_bytes,
-            #[cfg(feature = "mutants")]
-            mutant: self.mutant,
-            ..Options::new(nonce)
-        }
+        Options { segment_bytes: self.segment_bytes, ..Options::new(nonce) }
     }
 
     /// The next start dies in the middle of some operation of the disk.
@@ -149,9 +133,7 @@ impl Storage {
             }
         }
         let (mut log, mut recovered) = Log::open(self.disk.clone(), options, Some(&self.identity))?;
-        if !self.ignores_engine {
-            log.adopt_checkpoint(&mut recovered, &self.engine.0)?;
-        }
+        log.adopt_checkpoint(&mut recovered, &self.engine.0)?;
         Ok((log, recovered))
     }
 

@@ -240,11 +240,6 @@ impl Federation {
         self.clusters.iter_mut().for_each(|cluster| cluster.world.trace = is_told);
     }
 
-    #[cfg(feature = "mutants")]
-    pub(crate) fn plant(&mut self, mutant: Option<crate::mutant::Mutant>) {
-        self.clusters.iter_mut().for_each(|cluster| cluster.world.shell_mutant = mutant);
-    }
-
     /// Faults for so long, then peace.
     ///
     /// # Errors
@@ -679,8 +674,7 @@ impl Federation {
         let waiting = view.catalog().waiting_for_locks(TransactionId::default());
         let old: Vec<TransactionId> = waiting.filter(|(_, one)| is_old(one.since_ms)).map(|(id, _)| id).collect();
         for id in old {
-            let to = if planted!(&self.clusters[at].world, ForgetsVoter) { own } else { ClusterHistory::default() };
-            let command = TransactionCommand::Abort(Addressed { id, to, own });
+            let command = TransactionCommand::Abort(Addressed { id, to: ClusterHistory::default(), own });
             self.write((at, by), (at, Some(by.0)), Errand::Nothing, command);
         }
     }

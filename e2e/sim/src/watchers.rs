@@ -159,9 +159,6 @@ impl World {
 
     /// A snapshot moved a member's state without events: its watchers read history.
     pub(crate) fn watchers_jump(&mut self, id: MemberId) {
-        if planted!(self, WatchSkipsGap) {
-            return;
-        }
         for watcher in self.watchers.iter_mut().filter(|watcher| watcher.at.is_some_and(|(at, _)| at == id)) {
             watcher.is_live = false;
         }

@@ -22,7 +22,7 @@ use quorate_state::LeaseRemainders;
 use crate::clients::{Calls, Client, Ticket};
 use crate::late::Waiting;
 use crate::locks::{self, LeasePromise, Locker};
-use crate::machine::{Lapses, SimMachine};
+use crate::machine::SimMachine;
 use crate::net::{Net, Wire};
 use crate::oracle::{BrokenPromise, DurableRecords, Oracle};
 use crate::process::{Process, TokenPurpose};
@@ -300,8 +300,6 @@ pub struct SimMember {
     pub(crate) is_behind: bool,
     /// How long its driver takes for an input; 0 is at once.
     pub(crate) handling_us: u64,
-    /// What its driver had read from the clock when it was stopped: only a planted bug goes by it.
-    pub(crate) read_before: Option<Time>,
     /// Its disk was found damaged: it never starts again, a person or the operator replaces it.
     pub is_dead: bool,
     /// Damage was done to it.
@@ -380,14 +378,6 @@ pub struct World {
     pub(crate) terms: Vec<(u64, Term)>,
     /// Most terms that began within the time they are compared over.
     pub most_terms: u64,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<quorate_raft::mutant::Mutant>,
-    #[cfg(feature = "mutants")]
-    pub log_mutant: Option<quorate_log::mutant::Mutant>,
-    #[cfg(feature = "mutants")]
-    pub member_mutant: Option<quorate_member::mutant::Mutant>,
-    #[cfg(feature = "mutants")]
-    pub shell_mutant: Option<crate::mutant::Mutant>,
 }
 
 fn info(id: MemberId) -> MemberInfo {
@@ -445,14 +435,6 @@ impl World {
             are_clocks_true: true,
             terms: Vec::new(),
             most_terms: 0,
-            #[cfg(feature = "mutants")]
-            mutant: None,
-            #[cfg(feature = "mutants")]
-            log_mutant: None,
-            #[cfg(feature = "mutants")]
-            member_mutant: None,
-            #[cfg(feature = "mutants")]
-            shell_mutant: None,
         };
         for id in voters {
             world.add_member(id, bootstrap.clone());
@@ -484,7 +466,6 @@ impl World {
             waiting: Waiting::default(),
             is_behind: false,
             handling_us: 0,
-            read_before: None,
             is_dead: false,
             is_rotten: false,
             under_way: Vec::new(),
@@ -697,8 +678,6 @@ impl World {
             keep_entries: self.shape.keep_entries,
             max_append_bytes: self.shape.max_append_bytes,
             inflight_bytes_max: self.shape.inflight_bytes_max,
-            #[cfg(feature = "mutants")]
-            mutant: self.mutant,
             ..Settings::lan(id)
         }
     }
@@ -878,7 +857,7 @@ impl World {
     /// and watchers saw what they were promised.
     pub fn check_history(&mut self) -> Result<(), BrokenPromise> {
         let mut reference = SimMachine::new();
-        let changes = self.oracle.committed.iter().filter_map(|entry| reference.apply(entry, Lapses::default()));
+        let changes = self.oracle.committed.iter().filter_map(|entry| reference.apply(entry));
         let history = History {
             start: Start { revision: 1, kvs: Vec::new() },
             operations: self.calls.operations().to_vec(),

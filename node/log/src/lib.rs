@@ -4,28 +4,12 @@
 //! ([`FaultyDisk`]) run the same code. Must not know the network, the clock or what an entry means. Left out in this
 //! version: reuse of dropped segments.
 
-#[cfg(feature = "mutants")]
-macro_rules! planted {
-    ($options:expr, $variant:ident) => {
-        $options.mutant == Some(crate::mutant::Mutant::$variant)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! planted {
-    ($options:expr, $variant:ident) => {{
-        let _: &crate::Options = &$options;
-        false
-    }};
-}
-
 mod disk;
 mod error;
 pub mod faulty;
 pub mod format;
 mod identity;
 mod log;
-#[cfg(feature = "mutants")]
-pub mod mutant;
 mod real;
 mod recover;
 mod repair;

@@ -59,19 +59,12 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Random; drawn by the shell, new at each start.
     pub boot_nonce: u64,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<crate::mutant::Mutant>,
 }
 
 impl Options {
     /// The usual sizes.
     pub fn new(boot_nonce: u64) -> Options {
-        Options {
-            segment_bytes: SEGMENT_BYTES_DEFAULT,
-            boot_nonce,
-            #[cfg(feature = "mutants")]
-            mutant: None,
-        }
+        Options { segment_bytes: SEGMENT_BYTES_DEFAULT, boot_nonce }
     }
 }
 
@@ -282,7 +275,7 @@ impl<D: Disk> Log<D> {
         }
         let result = self.write_staged(len_bytes, staged);
         // Whatever else failed, bytes may be on disk or not: nobody may rely on a second try.
-        self.stopped = result.as_ref().is_err_and(is_doubtful) && !planted!(self.options, ErrorDoesNotStop);
+        self.stopped = result.as_ref().is_err_and(is_doubtful);
         result
     }
 
@@ -297,10 +290,10 @@ impl<D: Disk> Log<D> {
     /// # Durability
     /// A mark this adds is durable on return.
     pub fn adopt_checkpoint(&mut self, recovered: &mut Recovered, checkpoint: &SnapshotMeta) -> Result<(), LogError> {
-        if checkpoint.index < self.mark.index && !planted!(self.options, CheckpointBehindAccepted) {
+        if checkpoint.index < self.mark.index {
             return Err(LogError::CheckpointBehind { checkpoint: checkpoint.index, mark: self.mark.index });
         }
-        if self.terms.holds(checkpoint) || planted!(self.options, CheckpointBeyondLogIgnored) {
+        if self.terms.holds(checkpoint) {
             return Ok(());
         }
         let mut batch = Vec::new();
@@ -337,8 +330,7 @@ impl<D: Disk> Log<D> {
                 return Err(LogError::OutOfOrder { seq: seq.0, what });
             }
             staged.last_write = *seq;
-            let keeps = planted!(self.options, MarkKeepsAlienLog)
-                | staged.terms.apply(record).map_err(|what| LogError::OutOfOrder { seq: seq.0, what })?;
+            let keeps = staged.terms.apply(record).map_err(|what| LogError::OutOfOrder { seq: seq.0, what })?;
             let entries_crc = encode_record(record, keeps, &mut self.buffer);
             staged.note(record, keeps, entries_crc);
         }
@@ -350,14 +342,6 @@ impl<D: Disk> Log<D> {
     }
 
     fn write_staged(&mut self, len_bytes: usize, staged: StagedBatch) -> Result<(), LogError> {
-        if planted!(self.options, ClearedBeforeMark)
-            && let Some(mark) = &staged.mark
-        {
-            self.removals.extend(self.segments.drop_behind(mark.index));
-            while !self.removals.is_empty() {
-                self.remove_one()?;
-            }
-        }
         let header = self.tail.next_header(&self.buffer[HEADER_BYTES..], staged.hard.term, staged.held);
         self.buffer.resize(len_bytes, 0);
         let crc = header.encode_into(&mut self.buffer, &self.tail.header);
@@ -375,13 +359,7 @@ impl<D: Disk> Log<D> {
             self.remains_end = self.remains_end.max(end_bytes);
             return Err(LogError::NoSpace { file: name, wanted_bytes: len_bytes as u64, source });
         }
-        if !planted!(self.options, AppendWithoutFlush) {
-            let mut flushed = self.disk.datasync(self.tail.file);
-            if planted!(self.options, FlushErrorIgnored) && flushed.is_err() {
-                flushed = self.disk.datasync(self.tail.file);
-            }
-            flushed.map_err(failed("flushing", &name))?;
-        }
+        self.disk.datasync(self.tail.file).map_err(failed("flushing", &name))?;
         self.remains_end = 0;
         self.tail.seq += 1;
         self.tail.chain = crc;
@@ -393,13 +371,12 @@ impl<D: Disk> Log<D> {
         for step in staged.segment_steps {
             step.apply(&mut self.segments);
         }
-        if staged.has_hard && !planted!(self.options, VoteSentAfterOneCopy) {
+        if staged.has_hard {
             self.write_meta()?;
         }
         if let Some(mark) = staged.mark {
             self.mark = mark;
-            let behind = self.mark.index + if planted!(self.options, SegmentDroppedEarly) { 3 } else { 0 };
-            self.removals.extend(self.segments.drop_behind(behind));
+            self.removals.extend(self.segments.drop_behind(self.mark.index));
             while self.removals.len() > REMOVALS_WAITING_MAX {
                 self.remove_one()?;
             }
@@ -481,9 +458,7 @@ impl<D: Disk> Log<D> {
         self.disk.datasync(self.meta_file).map_err(failed("flushing", META_NAME))?;
         self.meta_write_no = slot.write_no;
         self.meta_durable[self.meta_slot] = slot.durable_seq;
-        if !planted!(self.options, NewerSlotOverwritten) {
-            self.meta_slot = 1 - self.meta_slot;
-        }
+        self.meta_slot = 1 - self.meta_slot;
         Ok(())
     }
 
@@ -492,9 +467,6 @@ impl<D: Disk> Log<D> {
     pub fn seal_tail(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);
-        }
-        if planted!(self.options, SealNotWritten) {
-            return Ok(());
         }
         // In both slots, so that the loss of one does not take the knowledge with it.
         for _ in 0..self.meta_durable.len() {

@@ -42,8 +42,6 @@ struct Replay {
     /// Contiguous in itself. While segments that were dropped held its beginning it may start above the mark.
     entries: Vec<Entry>,
     segments: Segments,
-    /// A planted bug; always false in a release build.
-    keeps_one_more: bool,
 }
 
 /// The meta slots as read.
@@ -66,18 +64,17 @@ pub(crate) fn recover<D: Disk>(
     let meta = read_meta(disk)?;
     let (newest_slot, newest) = check_meta(&meta, expected)?;
     let ids = live_segments(&names)?;
-    let mut replay = Replay { keeps_one_more: planted!(options, TruncateOffByOne), ..Replay::default() };
+    let mut replay = Replay::default();
     let mut tail: Option<Tail> = None;
     let mut tail_was_cut = false;
     for (position, id) in ids.iter().enumerate() {
         let is_last = position + 1 == ids.len();
-        let mut walk = Walk::read(disk, options, *id, &newest.identity, tail.as_ref())?;
+        let mut walk = Walk::read(disk, *id, &newest.identity, tail.as_ref())?;
         replay.segments.open(*id);
         walk.replay(&mut replay)?;
-        let cut = walk.end(is_last, &newest, planted!(options, RotCutAsTorn))?;
+        let cut = walk.end(is_last, &newest)?;
         if let Some(dirty) = cut {
             tail_was_cut = true;
-            let dirty = if planted!(options, TornTailNotCleared) { (dirty.0, dirty.0) } else { dirty };
             disk.zero_fill(walk.tail.file, dirty.0, dirty.1 - dirty.0)
                 .map_err(failed("clearing the torn end", &segment_name(*id)))?;
             disk.datasync(walk.tail.file).map_err(failed("flushing", &segment_name(*id)))?;
@@ -89,15 +86,14 @@ pub(crate) fn recover<D: Disk>(
     let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file is left"))?;
     let (mark, entries, hard) = conclude(replay.mark, replay.entries, replay.hard, &tail)?;
     let unreadable = meta.slots.iter().position(Option::is_none);
-    if let (true, Some(slot)) = (tail_was_cut && !planted!(options, LostVoteIgnored), unreadable) {
+    if tail_was_cut && let Some(slot) = unreadable {
         return Err(LogError::LostVote { slot });
     }
     check_vote(&hard, replay.hard_seq, &newest)?;
     remove_leftovers(disk, &names, &ids)?;
     let has_reserve = keep_reserve(disk, options, &names)?;
     // An unreadable slot may have been the newest one, of a generation one above what the other one knows.
-    let step = if unreadable.is_some() && !planted!(options, LostSlotGenerationReused) { 2 } else { 1 };
-    let step = if planted!(options, GenerationNotRaised) { 0 } else { step };
+    let step = if unreadable.is_some() { 2 } else { 1 };
     Ok(Found {
         hard,
         mark,
@@ -217,30 +213,25 @@ struct Walk {
     bytes: Vec<u8>,
     tail: Tail,
     first: bool,
-    /// A planted bug; always true in a release build.
-    checks_chain: bool,
 }
 
 impl Walk {
     fn read<D: Disk>(
         disk: &mut D,
-        options: &Options,
         id: u64,
         identity: &DirectoryOwner,
         before: Option<&Tail>,
     ) -> Result<Walk, LogError> {
         let name = segment_name(id);
         let file = disk.open(&name).map_err(failed("opening", &name))?;
-        if !planted!(options, TailTrustedUnflushed) {
-            disk.sync_and_forget(file).map_err(failed("flushing", &name))?;
-        }
+        disk.sync_and_forget(file).map_err(failed("flushing", &name))?;
         let len_bytes = disk.len_bytes(file).map_err(failed("measuring", &name))?;
         let mut bytes = vec![0u8; len_bytes as usize];
         disk.read_at(file, 0, &mut bytes).map_err(failed("reading", &name))?;
         let header =
             SegmentHeader::decode(&bytes).ok_or_else(|| corrupt(&name, 0, "the segment header cannot be read"))?;
         let is_ours = header.identity == *identity && header.segment_id == id;
-        if !is_ours && !planted!(options, ForeignSegmentAccepted) {
+        if !is_ours {
             return Err(corrupt(&name, 0, format!("it belongs to {:?}", header.identity)));
         }
         if let Some(before) = before
@@ -259,8 +250,7 @@ impl Walk {
             held: BatchEntries::default(),
             header,
         };
-        let checks_chain = !planted!(options, ChainNotChecked);
-        Ok(Walk { name, bytes, tail, first: before.is_none(), checks_chain })
+        Ok(Walk { name, bytes, tail, first: before.is_none() })
     }
 
     /// Replays every batch that is whole and in its place, and stops at the first that is not.
@@ -286,14 +276,14 @@ impl Walk {
         let (header, crc) = BatchHeader::decode(rest, &self.tail.header)?;
         let body = rest.get(HEADER_BYTES..HEADER_BYTES.checked_add(header.body_bytes as usize)?)?;
         let whole = header.seq == self.tail.seq + 1
-            && (header.chain == self.tail.chain || !self.checks_chain)
+            && header.chain == self.tail.chain
             && crc32c::crc32c(body) == header.body_crc;
         // Copied, so that a small entry that lives on does not keep the whole segment in memory.
         whole.then(|| (header, crc, Bytes::copy_from_slice(body)))
     }
 
     /// Judges what stands behind the last good batch. `Some(range)`: remains of a torn batch, to be cleared.
-    fn end(&self, is_last: bool, newest: &MetaSlot, believes_torn: bool) -> Result<Option<(u64, u64)>, LogError> {
+    fn end(&self, is_last: bool, newest: &MetaSlot) -> Result<Option<(u64, u64)>, LogError> {
         let at = self.tail.offset_bytes as usize;
         if self.tail.seq < self.tail.header.first_seq {
             let what = if self.first { "its first batch cannot be read" } else { "its checkpoint cannot be read" };
@@ -303,14 +293,13 @@ impl Walk {
         for offset in (at..self.bytes.len()).step_by(BLOCK_BYTES) {
             if let Some((later, _)) = BatchHeader::decode(&self.bytes[offset..], &self.tail.header)
                 && later.seq > expected_seq
-                && !believes_torn
             {
                 let what =
                     format!("batch {expected_seq} was promised (batch {} follows) and cannot be read", later.seq);
                 return Err(corrupt(&self.name, at as u64, what));
             }
         }
-        if is_last && newest.durable_seq >= expected_seq && !believes_torn {
+        if is_last && newest.durable_seq >= expected_seq {
             let what = format!("batch {expected_seq} was promised (up to {}) and cannot be read", newest.durable_seq);
             return Err(corrupt(&self.name, at as u64, what));
         }
@@ -347,7 +336,7 @@ impl Replay {
                 self.entries.extend(entries);
             }
             StoredRecord::TruncateTo(index) => {
-                let keep = self.entries.partition_point(|entry| entry.index <= index + u64::from(self.keeps_one_more));
+                let keep = self.entries.partition_point(|entry| entry.index <= index);
                 self.entries.truncate(keep);
                 self.segments.truncated(index);
             }

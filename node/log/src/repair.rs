@@ -178,12 +178,6 @@ impl Repair {
         for (name, bytes) in std::mem::take(&mut self.rebuilt) {
             let damaged = read_whole(disk, &name)?;
             put_aside(disk, &name, &damaged)?;
-            if planted!(self.options, RepairInPlace) {
-                let file = disk.open(&name).map_err(failed("opening", &name))?;
-                disk.write_at(file, 0, &bytes).map_err(failed("writing", &name))?;
-                disk.datasync(file).map_err(failed("flushing", &name))?;
-                continue;
-            }
             replace(disk, &name, &bytes)?;
         }
         Ok(())
@@ -260,7 +254,6 @@ struct KnownLog<'a> {
     /// Everybody a vote may have gone to.
     voters: BTreeSet<MemberId>,
     state: RecordedState,
-    options: Options,
     /// What the log holds as far as it was read: entries above the mark, and where vote and mark were found.
     entries: Vec<Entry>,
     hard_seq: u64,
@@ -297,7 +290,6 @@ impl<'a> KnownLog<'a> {
             offered: &repair.offered,
             voters,
             state: RecordedState::default(),
-            options: *options,
             entries: Vec::new(),
             hard_seq: 0,
             mark_seq: 0,
@@ -706,7 +698,6 @@ struct BodySearch<'a> {
     hards: Vec<HardState>,
     marks: Vec<SnapshotMeta>,
     tries_left: u32,
-    options: Options,
     /// The batch as it was.
     answer: Option<Vec<u8>>,
 }
@@ -746,7 +737,6 @@ impl BodySearch<'_> {
             hards: hards(known, lost.seq, terms),
             marks: known.state.mark.iter().chain(known.hints).cloned().collect(),
             tries_left: TRIES_MAX,
-            options: known.options,
             answer: None,
         };
         let state = known.state.clone();
@@ -786,7 +776,6 @@ impl BodySearch<'_> {
             }
             LostKind::Header { crc: named, .. } => crc == *named,
         };
-        let is_same = is_same || planted!(self.options, RepairUnchecked);
         if is_same {
             self.answer = Some(block);
         }

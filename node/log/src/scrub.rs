@@ -7,7 +7,7 @@ use std::io;
 use crate::disk::{Disk, FileId};
 use crate::error::{DirectoryOwner, LogError};
 use crate::format::{BLOCK_BYTES, BatchHeader, HEADER_BYTES, SegmentHeader, batch_len_bytes};
-use crate::log::{Options, failed, segment_name};
+use crate::log::{failed, segment_name};
 use crate::recover::{corrupt, live_segments};
 
 /// Read by one step.
@@ -25,7 +25,6 @@ pub enum Scrubbed {
 /// A walk over the finished segments of a log that is in use.
 #[derive(Debug)]
 pub struct Scrub {
-    options: Options,
     identity: DirectoryOwner,
     last_done: u64,
     at: Option<ScrubPosition>,
@@ -48,8 +47,8 @@ struct ScrubPosition {
 }
 
 impl Scrub {
-    pub fn new(options: Options, identity: DirectoryOwner) -> Scrub {
-        Scrub { options, identity, last_done: 0, at: None, segments: 0, bytes: 0 }
+    pub fn new(identity: DirectoryOwner) -> Scrub {
+        Scrub { identity, last_done: 0, at: None, segments: 0, bytes: 0 }
     }
 
     /// Reads a little.
@@ -59,7 +58,7 @@ impl Scrub {
     pub fn step<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
         let Some(mut place) = self.at.take() else { return self.begin(disk) };
         let name = segment_name(place.id);
-        match place.read_on(disk, &self.options, &name) {
+        match place.read_on(disk, &name) {
             Ok(Some(bytes)) => {
                 self.bytes += bytes;
                 self.at = Some(place);
@@ -81,7 +80,7 @@ impl Scrub {
         ids.pop();
         let Some(id) = ids.into_iter().find(|id| *id > self.last_done) else {
             let pass = Scrubbed::Pass { segments: self.segments, bytes: self.bytes };
-            *self = Scrub::new(self.options, self.identity);
+            *self = Scrub::new(self.identity);
             return Ok(pass);
         };
         self.last_done = id;
@@ -122,7 +121,7 @@ impl Scrub {
 
 impl ScrubPosition {
     /// Reads one header or one piece of a body; `None` at the end of the batches.
-    fn read_on<D: Disk>(&mut self, disk: &mut D, options: &Options, name: &str) -> Result<Option<u64>, LogError> {
+    fn read_on<D: Disk>(&mut self, disk: &mut D, name: &str) -> Result<Option<u64>, LogError> {
         let Some((header, crc, done_bytes, body_crc)) = self.body.take() else {
             if self.offset_bytes + HEADER_BYTES as u64 > self.len_bytes {
                 return Ok(None);
@@ -138,7 +137,7 @@ impl ScrubPosition {
         };
         let left_bytes = u64::from(header.body_bytes) - done_bytes;
         if left_bytes == 0 {
-            if body_crc != header.body_crc && !planted!(options, ScrubSkipsBodies) {
+            if body_crc != header.body_crc {
                 return Err(corrupt(name, self.offset_bytes, format!("batch {} does not match its crc", header.seq)));
             }
             self.offset_bytes += batch_len_bytes(header.body_bytes as usize) as u64;

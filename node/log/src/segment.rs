@@ -54,12 +54,8 @@ pub(crate) fn start_segment<D: Disk>(
         held: place.held,
     };
     let mut batch = BytesMut::zeroed(HEADER_BYTES);
-    if !planted!(options, CheckpointForgetsVote) {
-        encode_record(&Record::HardState(*hard), true, &mut batch);
-    }
-    if !planted!(options, CheckpointForgetsMark) {
-        encode_record(&Record::SnapshotMark(mark.clone()), true, &mut batch);
-    }
+    encode_record(&Record::HardState(*hard), true, &mut batch);
+    encode_record(&Record::SnapshotMark(mark.clone()), true, &mut batch);
     let batch_header = tail.next_header(&batch[HEADER_BYTES..], hard.term, BatchEntries::default());
     let batch_bytes = batch_len_bytes(batch.len() - HEADER_BYTES);
     batch.resize(batch_bytes, 0);
@@ -80,9 +76,7 @@ pub(crate) fn start_segment<D: Disk>(
         disk.remove(&unfinished).map_err(failed("removing", &unfinished))?;
         return Err(LogError::NoSpace { file: name, wanted_bytes: BLOCK_BYTES as u64, source });
     }
-    if !planted!(options, NoDirectorySync) {
-        disk.sync_dir().map_err(failed("flushing the directory after creating", &name))?;
-    }
+    disk.sync_dir().map_err(failed("flushing the directory after creating", &name))?;
     tail.offset_bytes += batch_bytes as u64;
     tail.seq = place.first_seq;
     tail.held = BatchEntries::default();
@@ -215,7 +209,7 @@ fn take_reserve<D: Disk>(
     len_bytes: u64,
     has_reserve: &mut bool,
 ) -> Result<Option<(FileId, String)>, LogError> {
-    if !*has_reserve || len_bytes > options.segment_bytes || planted!(options, ReserveNotUsed) {
+    if !*has_reserve || len_bytes > options.segment_bytes {
         return Ok(None);
     }
     let file = match disk.open(RESERVE_NAME) {

@@ -81,7 +81,6 @@ fn unescaped((at, text): (usize, &str)) -> Result<Vec<u8>, usize> {
 /// Whether something of this incarnation counts in the cluster's present one.
 fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     match given.cmp(&own) {
-        _ if planted!(TokenOfAnyIncarnation) => Ok(()),
         std::cmp::Ordering::Less => Err(CarriedError::BeforeRestore { given, own }),
         std::cmp::Ordering::Equal => Ok(()),
         std::cmp::Ordering::Greater => Err(CarriedError::NotRestoredYet { given, own }),

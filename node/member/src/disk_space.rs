@@ -130,7 +130,7 @@ impl Member {
         let Some(growth) = growth(&self.state, payload) else { return true };
         let is_leader = self.node().is_leader();
         let is_short = is_leader && (self.space.limits.is_disk_short || self.space.full.is_any_low(&self.config));
-        if (is_short && !planted!(self, GrowthNotRefused)) || self.space.own.is_memory_low {
+        if is_short || self.space.own.is_memory_low {
             return false;
         }
         let fits = self.space.quota.admits(growth);

@@ -64,26 +64,6 @@
 //! member leads and has applied its own term's first entry, the time is an argument, a command of its own holds in its term only
 //! ([`Request::OwnCommand`]), and a question to the leader is one more [`PeerMessage`].
 
-#[cfg(feature = "mutants")]
-macro_rules! planted {
-    ($variant:ident) => {
-        crate::mutant::is_planted(crate::mutant::Mutant::$variant)
-    };
-    ($member:expr, $variant:ident) => {
-        $member.settings.mutant == Some(crate::mutant::Mutant::$variant)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! planted {
-    ($variant:ident) => {
-        false
-    };
-    ($member:expr, $variant:ident) => {{
-        let _: &crate::member::Member = &$member;
-        false
-    }};
-}
-
 mod batches;
 mod carried;
 mod changes;
@@ -95,8 +75,6 @@ pub mod io;
 mod lessor;
 mod member;
 pub mod monitoring;
-#[cfg(feature = "mutants")]
-pub mod mutant;
 mod proposal;
 mod quota;
 mod reads;

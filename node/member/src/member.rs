@@ -33,8 +33,6 @@ pub struct MemberSettings {
     pub space: OwnSpace,
     /// The highest cluster version that this member proposes as the leader.
     pub version_max: ClusterVersion,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<crate::mutant::Mutant>,
 }
 
 impl MemberSettings {
@@ -48,8 +46,6 @@ impl MemberSettings {
             batches: BatchLimits::default(),
             space: OwnSpace::default(),
             version_max: ClusterVersion::SPOKEN,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 }
@@ -281,7 +277,7 @@ impl Member {
     fn on_installed(&mut self, now: Time, overview: Arc<Overview>, out: &mut Vec<MemberEffect>) {
         let index = overview.applied_index();
         self.overview = overview;
-        self.close_by_snapshot(now, out);
+        self.close_by_snapshot(out);
         self.answer_those_ahead(out);
         self.close_decisions(out);
         self.step_core(now, core::Input::Installed { index }, out);
@@ -310,7 +306,7 @@ impl Member {
             }
             core::Effect::Send { to, msg, after } => out.push(MemberEffect::Send { to, msg, after }),
             core::Effect::Commit { entries } => out.push(MemberEffect::Commit { entries }),
-            core::Effect::ReadAt { token, index } => self.on_read_index(now, token, index, out),
+            core::Effect::ReadAt { token, index } => self.on_read_index(token, index, out),
             core::Effect::Resolve { token, outcome } => self.on_outcome(now, token, outcome, out),
             core::Effect::Acked { peer, durable } => self.watching.note_held(now, peer, durable),
             core::Effect::SendSnapshot { to, term } => out.push(MemberEffect::SendSnapshot { to, term }),

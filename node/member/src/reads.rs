@@ -51,9 +51,8 @@ impl Member {
         self.step_core(now, core::Input::Read { token, mode }, out);
     }
 
-    pub(crate) fn on_read_index(&mut self, now: Time, token: Token, index: Index, out: &mut Vec<MemberEffect>) {
-        let Some(Request::Read { since, .. }) = self.requests.remove(&token) else { return };
-        let asked = if planted!(self, AgeFromAnswer) { now } else { since };
+    pub(crate) fn on_read_index(&mut self, token: Token, index: Index, out: &mut Vec<MemberEffect>) {
+        let Some(Request::Read { since: asked, .. }) = self.requests.remove(&token) else { return };
         if self.reads.confirmed.is_none_or(|known| known.asked < asked) {
             self.reads.confirmed = Some(Confirmed { asked, index });
         }
@@ -61,7 +60,7 @@ impl Member {
     }
 
     fn await_entry(&mut self, now: Time, token: Token, index: Index, out: &mut Vec<MemberEffect>) {
-        if self.overview.applied_index() >= index || planted!(self, TokenNotAwaited) {
+        if self.overview.applied_index() >= index {
             return out.push(MemberEffect::ReadAt { token, index: index.min(self.overview.applied_index()) });
         }
         if self.reads.ahead.len() >= AHEAD_MAX {

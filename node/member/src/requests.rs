@@ -325,9 +325,7 @@ impl Member {
             let payload = match self.requests.get(&token) {
                 Some(Request::Write(write)) => write.payload.clone(),
                 // Only in the very term its member meant: that one counts on it to know when the outcome is settled.
-                Some(Request::ForwardedWrite { term: meant, .. })
-                    if *meant != term && !planted!(self, ForwardTakenInAnotherTerm) =>
-                {
+                Some(Request::ForwardedWrite { term: meant, .. }) if *meant != term => {
                     self.refuse_forward(token, ForwardRefusal::NotLeading, out);
                     continue;
                 }
@@ -417,9 +415,7 @@ impl Member {
         out: &mut Vec<MemberEffect>,
     ) {
         let Some(Request::Write(write)) = self.requests.get(&token) else { return };
-        let is_believed = write.state == WriteState::Forwarded { term }
-            || (planted!(self, LateRefusalBelieved) && write.state.is_open());
-        if !is_believed {
+        if write.state != (WriteState::Forwarded { term }) {
             return;
         }
         let bytes = write.payload.len();
@@ -545,18 +541,14 @@ impl Member {
     /// An entry of `term` is applied here, and with it everything older that will ever be committed. What was sent in an earlier
     /// term and was not answered by now was certainly not executed, and is sent again.
     pub(crate) fn settle_in_doubt(&mut self, now: Time, term: Term) {
-        let is_over = |sent: Term| sent < term || (planted!(self, SettledByOwnTerm) && sent == term);
-        let settled = self.writes_that(|state| state.is_open() && state.sent_in().is_some_and(is_over));
+        let settled = self.writes_that(|state| state.is_open() && state.sent_in().is_some_and(|sent| sent < term));
         self.send_again(now, &settled);
     }
 
     /// The state was replaced by a snapshot's. What was sent in its last term or before may be within it: nobody can tell any more.
-    pub(crate) fn close_by_snapshot(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+    pub(crate) fn close_by_snapshot(&mut self, out: &mut Vec<MemberEffect>) {
         let last_term = self.overview.applied_term();
         let closed = self.writes_that(|state| state.sent_in().is_some_and(|sent| sent <= last_term));
-        if planted!(self, SnapshotSettlesAsNotExecuted) {
-            return self.send_again(now, &closed);
-        }
         closed.into_iter().for_each(|token| self.fail(token, CallError::Unknown, out));
     }
 

@@ -113,7 +113,7 @@ fn answer<T: ParticipantTables>(
         }
         ParticipantState::Prepared => {
             let mut acceptor = known.acceptor.clone().unwrap_or_default();
-            if ballot < acceptor.promised && !planted!(LowerBallotAccepted) {
+            if ballot < acceptor.promised {
                 return Ok(AcceptorAnswer::Outbid(acceptor.promised));
             }
             let answer = take(&mut acceptor);
@@ -164,8 +164,7 @@ impl Takeover {
                 self.promises.insert(at, accepted);
                 if is_majority(self.promises.len(), self.acceptors) {
                     let highest = self.promises.values().flatten().max();
-                    let adopted = highest.filter(|_| !planted!(AcceptedValueNotAdopted));
-                    self.value = Some(adopted.is_some_and(|(_, commits)| *commits));
+                    self.value = Some(highest.is_some_and(|(_, commits)| *commits));
                 }
             }
             // Too late to make a difference.
@@ -195,5 +194,5 @@ impl Takeover {
 }
 
 pub(crate) fn is_majority(count: usize, of: usize) -> bool {
-    2 * count > of || (planted!(MinorityDecides) && count > 0)
+    2 * count > of
 }

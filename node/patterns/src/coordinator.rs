@@ -169,10 +169,7 @@ impl TransactionRecord {
             }
             CoordinatorStep::Impose { .. } => self.decision().is_none(),
             CoordinatorStep::Abandon { .. } => self.decision().is_some() && !self.state.is_over(),
-            CoordinatorStep::Abort { .. } => {
-                matches!(self.state, Initiated | Preparing)
-                    || (planted!(VictimAfterDecision) && matches!(self.state, Prepared | Committing))
-            }
+            CoordinatorStep::Abort { .. } => matches!(self.state, Initiated | Preparing),
         };
         if !fits {
             return Err(self.state);
@@ -303,18 +300,13 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
         return step(CoordinatorStep::Abort { why });
     }
     let silent: Vec<usize> = (0..record.participants.len()).filter(|at| !attempt.votes.contains_key(at)).collect();
-    let is_enough = silent.is_empty()
-        || (planted!(DecideOnTimeout) && is_late)
-        || (planted!(CommitBeforeAllVotes) && !attempt.votes.is_empty());
-    if is_enough {
+    if silent.is_empty() {
         let results = |at| match attempt.votes.get(&at) {
             Some(Vote::Yes(results)) => results.clone(),
             Some(Vote::No(_)) | None => Bytes::new(),
         };
-        let questions =
-            if planted!(DecisionInMemory) { unanswered(record, attempt, Question::Commit) } else { Vec::new() };
         let results = (0..record.participants.len()).map(results).collect();
-        return NextMoves { step: Some(CoordinatorStep::Decide { results }), questions };
+        return step(CoordinatorStep::Decide { results });
     }
     if is_late {
         let silent: Vec<&str> = silent.into_iter().map(name).collect();
@@ -368,7 +360,7 @@ pub fn fate_of(
 ) -> Fate {
     // A restored record proves a decision, but not its absence: the lost history may have continued after the backup.
     let is_decided = record.is_some_and(|record| record.decision().is_some());
-    if id.coordinator != own && !is_decided && !planted!(CoordinatorIncarnationNotCompared) {
+    if id.coordinator != own && !is_decided {
         return Fate::Unknowable;
     }
     let Some(record) = record else {

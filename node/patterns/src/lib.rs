@@ -63,21 +63,7 @@
 //! - *A transaction is aborted to free its locks just when it is decided.* Victims are chosen by the same compare-and-set as
 //!   everything else, so the abort comes before the decision or not at all.
 //!
-//! `tests/exhaustive.rs` searches every order in which messages, takeovers and restores can meet, and shows that it finds each of
-//! these when the rule is taken out.
-
-#[cfg(feature = "mutants")]
-macro_rules! planted {
-    ($variant:ident) => {
-        crate::mutant::is_planted(crate::mutant::Mutant::$variant)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! planted {
-    ($variant:ident) => {
-        false
-    };
-}
+//! `tests/integration/exhaustive.rs` searches every order of messages, takeovers and restores for these failures.
 
 pub mod backoff;
 pub mod consensus;
@@ -86,8 +72,6 @@ pub mod deadlock;
 pub mod doubt;
 pub mod drive;
 mod id;
-#[cfg(feature = "mutants")]
-pub mod mutant;
 pub mod participant;
 pub mod resolution;
 

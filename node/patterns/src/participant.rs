@@ -94,7 +94,7 @@ pub struct Addressed {
 
 impl Addressed {
     fn is_for_another_history(&self) -> bool {
-        self.to != self.own && !planted!(ParticipantIncarnationNotCompared)
+        self.to != self.own
     }
 }
 
@@ -166,7 +166,7 @@ pub fn prepare<T: ParticipantTables>(
         Some(ParticipantState::Active) => false,
         None => id.number <= tables.coordinator(id.coordinator).forgotten,
     };
-    if has_ended && !planted!(LatePrepareAccepted) {
+    if has_ended {
         return Err(NoVote::Ended);
     }
     let age = TransactionAge { began_ms: intent.began_ms, id };
@@ -177,9 +177,7 @@ pub fn prepare<T: ParticipantTables>(
         stop_waiting(tables, id);
         return Err(NoVote::Refused(why));
     }
-    if !planted!(LockReleasedWithVote) {
-        intent.keys.iter().for_each(|key| tables.set_lock(key, Some(id)));
-    }
+    intent.keys.iter().for_each(|key| tables.set_lock(key, Some(id)));
     let WriteIntent { keys, operations, now_ms, began_ms, waits: _, acceptors } = intent;
     let prepared = Participation {
         state: ParticipantState::Prepared,
@@ -279,9 +277,7 @@ pub fn commit<T: ParticipantTables>(
         ParticipantState::Aborted | ParticipantState::Active => {
             Err(Unresolvable::Contradiction { id, state: Some(known.state) })
         }
-        ParticipantState::Prepared if known.history != to && !planted!(ParticipantIncarnationNotCompared) => {
-            Err(unresolvable(message, known.history))
-        }
+        ParticipantState::Prepared if known.history != to => Err(unresolvable(message, known.history)),
         ParticipantState::Prepared => {
             known.keys.iter().for_each(|key| tables.set_lock(key, None));
             let revision = carry_out(tables, &known);
@@ -327,9 +323,6 @@ pub fn abort<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Result
 
 /// Leaves a tombstone, and forgets the oldest when there are too many.
 fn bury<T: ParticipantTables>(tables: &mut T, id: TransactionId, ended: Participation) {
-    if planted!(AbortWithoutTombstone) && ended.state == ParticipantState::Aborted {
-        return tables.set_participation(id, None);
-    }
     let tombstone = Participation { keys: Vec::new(), operations: Bytes::new(), acceptor: None, ..ended };
     tables.set_participation(id, Some(tombstone));
     let mut note = tables.coordinator(id.coordinator);

@@ -86,18 +86,6 @@ impl Durable {
         }
     }
 
-    #[cfg(feature = "mutants")]
-    pub(crate) fn truncate_forgetting_nothing(&mut self) -> WriteSeq {
-        self.next()
-    }
-
-    /// As if a completion named an index: one from before the truncation counts for what came after it.
-    #[cfg(feature = "mutants")]
-    pub(crate) fn truncate_keeping_completions(&mut self, to: Index) -> WriteSeq {
-        self.index = self.index.min(to);
-        self.next()
-    }
-
     /// The log begins anew behind a snapshot at `index`.
     pub(crate) fn replace(&mut self, index: Index) -> WriteSeq {
         self.cap(0);

@@ -82,34 +82,12 @@
 //! one of these stories each; `tests/scripts` shows them message by message. What is not here: the bytes on disk,
 //! connections, the replicated machine and acknowledgement policies.
 
-#[cfg(feature = "mutants")]
-macro_rules! planted {
-    ($node:expr, $variant:ident) => {
-        $node.settings.mutant == Some(crate::mutant::Mutant::$variant)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! planted {
-    ($node:expr, $variant:ident) => {
-        crate::not_planted()
-    };
-}
-
-/// Without the feature no bug is planted. A function, so that every use stays an ordinary condition.
-#[cfg(not(feature = "mutants"))]
-#[inline(always)]
-const fn not_planted() -> bool {
-    false
-}
-
 pub mod codec;
 mod durable;
 pub mod frame;
 pub mod io;
 mod log;
 pub mod membership;
-#[cfg(feature = "mutants")]
-pub mod mutant;
 pub mod node;
 mod progress;
 pub mod quorum;

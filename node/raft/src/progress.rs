@@ -215,18 +215,6 @@ impl Progress {
         }
     }
 
-    #[cfg(feature = "mutants")]
-    pub(crate) fn probe_keeping_window(&mut self, next: Index) {
-        self.state = ReplicationState::Probe { under_way: None };
-        self.next = next;
-    }
-
-    #[cfg(feature = "mutants")]
-    pub(crate) fn probe_forgetting_window(&mut self, next: Index) {
-        self.probe(next);
-        self.forget_inflight();
-    }
-
     pub(crate) fn snapshot(&mut self, floor: Index) {
         self.state = ReplicationState::Snapshot { floor };
         self.forget_inflight();

@@ -29,12 +29,6 @@ fn reached_by_majority<V: Ord + Copy>(voters: &BTreeSet<MemberId>, value_of: imp
     Some(values[values.len() - majority(values.len())])
 }
 
-#[cfg(feature = "mutants")]
-pub(crate) fn reached_unsorted<V: Ord + Default + Copy>(config: &Membership, value_of: impl Fn(MemberId) -> V) -> V {
-    let values: Vec<V> = config.voters.iter().map(|id| value_of(*id)).collect();
-    if values.is_empty() { V::default() } else { values[values.len() - majority(values.len())] }
-}
-
 /// How a vote stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tally {

@@ -66,8 +66,6 @@ pub struct Settings {
     pub hint_on_disconnect: bool,
     /// Lease reads; off by default, and a lease read is then a ReadIndex.
     pub leases: Option<LeaseSettings>,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<crate::mutant::Mutant>,
 }
 
 impl Settings {
@@ -92,8 +90,6 @@ impl Settings {
             live_lag_max: 10_000,
             hint_on_disconnect: true,
             leases: None,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 

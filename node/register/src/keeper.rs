@@ -63,16 +63,9 @@ impl<D: Disk> Keeper<D> {
         let replies = asked.iter().map(|asked| self.replica.take(asked, bytes_max, &mut records)).collect();
         if !records.is_empty() {
             self.file.append(&records)?;
-            if !planted!(self.replica, ReplyBeforeDurable) {
-                self.file.flush()?;
-            }
+            self.file.flush()?;
         }
         Ok(replies)
-    }
-
-    #[cfg(feature = "mutants")]
-    pub fn plant(&mut self, mutant: Option<crate::mutant::Mutant>) {
-        self.replica.mutant = mutant;
     }
 
     pub fn into_disk(self) -> D {

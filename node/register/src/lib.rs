@@ -71,27 +71,11 @@
 //! What is not here: compare-and-set. Registers cannot do it. Two quorums that both find the expected value would both succeed;
 //! deciding between them takes consensus, and that is what transactions are for.
 
-#[cfg(feature = "mutants")]
-macro_rules! planted {
-    ($holder:expr, $variant:ident) => {
-        $holder.mutant == Some(crate::mutant::Mutant::$variant)
-    };
-}
-#[cfg(not(feature = "mutants"))]
-macro_rules! planted {
-    ($holder:expr, $variant:ident) => {{
-        let _ = &$holder;
-        false
-    }};
-}
-
 mod codec;
 pub mod epoch;
 mod file;
 mod handover;
 mod keeper;
-#[cfg(feature = "mutants")]
-pub mod mutant;
 mod operation;
 pub mod quorum;
 mod replica;

@@ -8,8 +8,6 @@ use quorate_raft::quorum::majority;
 use quorate_raft::types::{MemberId, Time};
 
 use crate::epoch::{Epoch, blocking};
-#[cfg(feature = "mutants")]
-use crate::mutant::Mutant;
 use crate::quorum::quorums_of;
 use crate::replica::{Asked, RegisterQuestion, Reply, Stamped, Tag};
 
@@ -134,8 +132,6 @@ pub struct Operation {
     ask_at: Time,
     pause_us: u64,
     ends_at: Time,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 /// So many must answer that none of an earlier epoch's majorities is left. Where too many are lost for that, all others must: a write
@@ -166,8 +162,6 @@ impl Operation {
             ask_at: Time(0),
             pause_us: RESEND_US,
             ends_at,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 
@@ -214,8 +208,7 @@ impl Operation {
         let of_new = match (&self.task, &self.phase) {
             (Task::Survey { .. }, _) | (Task::Carry { .. }, Phase::Asking) => {
                 let (left, need) = &self.holders;
-                let need = if planted!(self, OneOfTheRestAsked) { blocking(left.len()) } else { *need };
-                return vec![(left, need - usize::from(planted!(self, TooFewRefuse)))];
+                return vec![(left, *need)];
             }
             (Task::Carry { .. }, Phase::Storing(_)) => return vec![(new, least)],
             (Task::Read { key }, Phase::Asking) => quorums_of(fixed, key, new.len()).1,
@@ -223,10 +216,6 @@ impl Operation {
             (Task::Read { .. }, Phase::Storing(_)) | (Task::Write { .. }, Phase::Asking) => least,
             (Task::Write { key, .. }, Phase::Storing(_)) => quorums_of(fixed, key, new.len()).0,
         };
-        let of_new = if planted!(self, FixedQuorumIgnored) { least } else { of_new };
-        if planted!(self, OldMembersForgotten) {
-            return vec![(new, of_new)];
-        }
         vec![(new, of_new), (old, majority(old.len()))]
     }
 
@@ -253,7 +242,7 @@ impl Operation {
     }
 
     /// Takes a reply, of whichever round it says it is.
-    pub fn hear(&mut self, now: Time, from: MemberId, round: u64, reply: Reply) {
+    pub fn hear(&mut self, from: MemberId, round: u64, reply: Reply) {
         if let Reply::Refused { epoch } = reply {
             if epoch.number > self.epoch.number {
                 self.enter(epoch);
@@ -285,7 +274,7 @@ impl Operation {
         };
         self.heard.insert(from, tag);
         if self.phase == Phase::Asking && !matches!(self.task, Task::Survey { .. }) && self.is_reached() {
-            self.store(now);
+            self.store();
         }
     }
 
@@ -295,7 +284,7 @@ impl Operation {
         self.has_moved |= matches!(self.task, Task::Survey { .. } | Task::Carry { .. });
         self.epoch = epoch;
         self.pages.clear();
-        if self.phase == Phase::Asking || planted!(self, TagTakenTwice) {
+        if self.phase == Phase::Asking {
             self.newest = Stamped::default();
             self.phase = Phase::Asking;
         }
@@ -310,18 +299,16 @@ impl Operation {
     }
 
     /// The newest tag is known.
-    fn store(&mut self, now: Time) {
+    fn store(&mut self) {
         let found = std::mem::take(&mut self.newest);
         let stamped = match &self.task {
             Task::Write { value, .. } => {
-                let counter = if planted!(self, TagByClock) { now.0 } else { found.tag.counter + 1 };
-                Stamped { tag: Tag { counter, nonce: self.nonce }, value: value.clone() }
+                Stamped { tag: Tag { counter: found.tag.counter + 1, nonce: self.nonce }, value: value.clone() }
             }
             Task::Read { .. } | Task::Carry { .. } | Task::Survey { .. } => found,
         };
-        let is_unchecked = planted!(self, NoWriteBack) && matches!(self.task, Task::Read { .. });
         let mut holders = std::mem::take(&mut self.heard);
-        holders.retain(|_, tag| *tag >= stamped.tag || is_unchecked);
+        holders.retain(|_, tag| *tag >= stamped.tag);
         self.phase = Phase::Storing(stamped);
         self.begin_round(holders);
     }

@@ -8,8 +8,6 @@ use bytes::Bytes;
 
 use crate::codec::{KEY_BYTES_MAX, PAGE_KEYS_MAX};
 use crate::epoch::Epoch;
-#[cfg(feature = "mutants")]
-use crate::mutant::Mutant;
 
 /// What a register costs besides its key and value: an estimate.
 const OVERHEAD_BYTES: u64 = 160;
@@ -120,8 +118,6 @@ pub struct Replica {
     epoch: Arc<Epoch>,
     registers: BTreeMap<Bytes, Stamped>,
     bytes: u64,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<Mutant>,
 }
 
 impl Stamped {
@@ -158,7 +154,7 @@ impl Replica {
     /// `bytes_max` bounds what the registers may take; what makes them smaller is always taken.
     pub fn take(&mut self, asked: &Asked, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
         let epoch = &asked.epoch;
-        if epoch.number < self.epoch.number && !planted!(self, OldEpochAnswered) {
+        if epoch.number < self.epoch.number {
             return Reply::Refused { epoch: self.epoch.clone() };
         }
         if epoch.number > self.epoch.number {

@@ -155,7 +155,7 @@ impl Scrubber {
 
     fn pass(&self, known_bad: &mut BTreeSet<String>) -> Result<()> {
         let mut disk = RealDisk::beside(&self.dir)?;
-        let mut scrub = Scrub::new(self.options, self.identity);
+        let mut scrub = Scrub::new(self.identity);
         let health = &self.shared.disk;
         loop {
             match scrub.step(&mut disk) {

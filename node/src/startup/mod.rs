@@ -249,10 +249,6 @@ fn settings_of_core(args: &Args, id: MemberId, start_refusal_us: u64) -> Setting
         cfg.keep_bytes = CATCHUP_BYTES_DEFAULT;
     }
     cfg.live_lag_max = cfg.live_lag_max.max(args.snapshot_catchup_entries);
-    #[cfg(feature = "mutants")]
-    {
-        cfg.mutant = args.mutant;
-    }
     cfg
 }
 
@@ -345,8 +341,6 @@ impl Origin<'_> {
             },
             space: driver::own_space(shared),
             version_max: self.args.version_max(),
-            #[cfg(feature = "mutants")]
-            mutant: self.args.member_mutant,
             ..MemberSettings::of(self.args.election_timeout * 1_000)
         }
     }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use crate::common::{Cluster, http, until};
 use crate::corruption::corrupt_alarm;
@@ -163,19 +164,16 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
 }
 
-/// Planted in one member of three: it answers before it has what its client has seen.
-#[cfg(feature = "mutants")]
+/// One member of three answers reads before it has applied what the client has seen.
 #[tokio::test]
-async fn a_planted_stale_answer_is_found_and_its_member_is_named() {
-    let began = std::time::Instant::now();
+#[ignore = "needs a member with a bug; `cargo xtask mutants token-not-awaited` builds one and runs this test"]
+async fn a_member_that_gives_stale_answers_is_named() {
     let mut cluster = Cluster::start(3, &FLAGS);
     let odd = (cluster.leader().await + 1) % 3;
-    let id = until("it says who it is", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
+    let id = until("it reports its ID", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
     cluster.members[odd].kill();
     assert_eq!(violation(&cluster, "read-your-writes").await, None);
-    cluster.flags.push("--member-mutant=token-not-awaited".to_owned());
-    cluster.run(odd, "existing");
+    cluster.run_under(odd, "existing", "export MUTANT=token-not-awaited", Stdio::inherit());
     let told = until("it is named", || async { violation(&cluster, "read-your-writes").await }).await;
     assert!(told.starts_with(&format!("member {id:x} showed")), "{told}");
-    println!("killed token-not-awaited {} ms {told}", began.elapsed().as_millis());
 }

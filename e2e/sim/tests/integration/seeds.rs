@@ -39,20 +39,6 @@ fn seeds_that_found_something_stay_green() {
     }
 }
 
-/// The harness must be able to fail: bugs that are planted are seen.
-#[cfg(feature = "mutants")]
-#[test]
-fn planted_bugs_are_seen() {
-    use quorate_raft::mutant::Mutant;
-    use quorate_sim::run::Planted;
-    for mutant in [Mutant::AckBeforeFsync, Mutant::UnsortedQuorum, Mutant::ReadWithoutRound] {
-        let is_seen = (1..=20).any(|seed| {
-            run(seed, &Options { mutant: Some(Planted::Core(mutant)), ..Options::default() }).violation.is_some()
-        });
-        assert!(is_seen, "{mutant} survived 20 seeds");
-    }
-}
-
 /// The same seeds twice: money moves between several clusters, each with faults of its own.
 #[test]
 fn transactions_between_clusters_are_whole() {

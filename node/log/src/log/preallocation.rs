@@ -133,10 +133,7 @@ impl<D: Disk> Log<D> {
     /// A spare promised nothing to anybody: without room for it the log goes on as it is, and rotation reports a full disk
     /// when it really needs the room. Any other failure is one of the disk itself.
     fn abandon_spare(&mut self, file: FileId, operation: &'static str, error: io::Error) -> Result<bool, LogError> {
-        let is_full = is_shortage(&error);
-        let is_fatal = !is_full && !planted!(self.options, SpareErrorForgiven)
-            || operation == "flushing" && planted!(self.options, SpareEndsLog);
-        if is_fatal {
+        if !is_shortage(&error) {
             return Err(failed(operation, SPARE_NAME)(error));
         }
         self.disk.close(file);
@@ -165,6 +162,6 @@ impl<D: Disk> Log<D> {
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
         let reserved_bytes = spare_bytes + if self.has_reserve { self.options.segment_bytes } else { 0 };
         let is_low = free_bytes.saturating_add(reserved_bytes) < 2 * self.options.segment_bytes;
-        Ok(VolumeSpace { free_bytes, reserved_bytes, is_low: is_low && !planted!(self.options, LowSpaceNotSeen) })
+        Ok(VolumeSpace { free_bytes, reserved_bytes, is_low })
     }
 }

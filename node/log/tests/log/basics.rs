@@ -11,7 +11,7 @@ use quorate_raft::types::{Entry, HardState, MemberId, Payload, Record, WriteSeq}
 use crate::{ID, Model, entry, hard, mark, models, names_of, options, run_script, run_script_full, script};
 
 #[test]
-pub(crate) fn a_log_gives_back_what_was_appended_across_segments_and_restarts() {
+fn a_log_gives_back_what_was_appended_across_segments_and_restarts() {
     let disk = FaultyDisk::new(1);
     assert_eq!(run_script(&disk, &[2, 6, 13]), Ok(script().len()));
     let (log, recovered) = Log::open(disk, options(99), Some(&ID)).expect("opens");
@@ -22,12 +22,12 @@ pub(crate) fn a_log_gives_back_what_was_appended_across_segments_and_restarts() 
 }
 
 #[test]
-pub(crate) fn a_crash_at_any_disk_operation_loses_nothing_that_was_acknowledged() {
+fn a_crash_at_any_disk_operation_loses_nothing_that_was_acknowledged() {
     crash_everywhere(0..0, false);
 }
 
 #[test]
-pub(crate) fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged() {
+fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged() {
     for is_late in [false, true] {
         crash_everywhere(2..13, is_late);
     }
@@ -105,7 +105,7 @@ pub(crate) fn with_last_batch(seal: bool) -> (FaultyDisk, String, usize, usize) 
 }
 
 #[test]
-pub(crate) fn a_last_batch_torn_at_any_byte_is_cut_and_nothing_before_it() {
+fn a_last_batch_torn_at_any_byte_is_cut_and_nothing_before_it() {
     let (disk, name, offset, len) = with_last_batch(false);
     let mut cut = 0;
     for keep in 0..len {
@@ -126,7 +126,7 @@ pub(crate) fn a_last_batch_torn_at_any_byte_is_cut_and_nothing_before_it() {
 }
 
 #[test]
-pub(crate) fn a_sealed_last_batch_is_never_cut() {
+fn a_sealed_last_batch_is_never_cut() {
     let (disk, name, offset, _) = with_last_batch(true);
     disk.rot(&name, offset + 200, 0x10);
     let error = Log::open(disk, options(2), Some(&ID)).expect_err("it was promised");
@@ -135,7 +135,7 @@ pub(crate) fn a_sealed_last_batch_is_never_cut() {
 }
 
 #[test]
-pub(crate) fn rot_in_the_middle_is_refused_whatever_byte_it_hits() {
+fn rot_in_the_middle_is_refused_whatever_byte_it_hits() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let names = [1u64, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12].map(|id| format!("wal-{id:016x}.seg"));
@@ -160,7 +160,7 @@ pub(crate) fn rot_in_the_middle_is_refused_whatever_byte_it_hits() {
 }
 
 #[test]
-pub(crate) fn misdirected_and_zeroed_sectors_are_refused_or_harmless() {
+fn misdirected_and_zeroed_sectors_are_refused_or_harmless() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let truth = models().last().expect("not empty").clone();
@@ -185,7 +185,7 @@ pub(crate) fn misdirected_and_zeroed_sectors_are_refused_or_harmless() {
 }
 
 #[test]
-pub(crate) fn any_flipped_byte_of_a_meta_slot_still_gives_the_newest_vote() {
+fn any_flipped_byte_of_a_meta_slot_still_gives_the_newest_vote() {
     let (disk, _, _, _) = with_last_batch(true);
     let generation = Log::open(disk.fork(0), options(2), None).expect("opens").0.generation();
     let mut checked = 0;
@@ -201,7 +201,7 @@ pub(crate) fn any_flipped_byte_of_a_meta_slot_still_gives_the_newest_vote() {
 }
 
 #[test]
-pub(crate) fn a_lost_slot_with_a_cut_tail_must_not_vote() {
+fn a_lost_slot_with_a_cut_tail_must_not_vote() {
     let (disk, name, offset, _) = with_last_batch(false);
     disk.rot(&name, offset + 200, 0x10);
     disk.rot("meta", 20, 1);
@@ -210,7 +210,7 @@ pub(crate) fn a_lost_slot_with_a_cut_tail_must_not_vote() {
 }
 
 #[test]
-pub(crate) fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
+fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), Record::Append(vec![entry(0, 1, 9)]))]).expect("appends");
@@ -237,7 +237,7 @@ pub(crate) fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
 }
 
 #[test]
-pub(crate) fn every_open_raises_the_generation_whatever_slot_is_lost() {
+fn every_open_raises_the_generation_whatever_slot_is_lost() {
     let disk = FaultyDisk::new(4);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let mut highest = 1;
@@ -264,7 +264,7 @@ pub(crate) fn every_open_raises_the_generation_whatever_slot_is_lost() {
 }
 
 #[test]
-pub(crate) fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
+fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
     let run = |term, from, to| Record::Append((from..=to).map(|i| entry(term, i, 900)).collect());
     let histories = [
         // A mark the log does not hold replaces it, also where entries stand behind it.
@@ -296,7 +296,7 @@ pub(crate) fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
 }
 
 #[test]
-pub(crate) fn a_segment_stays_while_one_entry_in_it_is_above_the_mark() {
+fn a_segment_stays_while_one_entry_in_it_is_above_the_mark() {
     for above in 0..4 {
         let disk = FaultyDisk::new(1);
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -321,7 +321,7 @@ pub(crate) fn a_segment_stays_while_one_entry_in_it_is_above_the_mark() {
 }
 
 #[test]
-pub(crate) fn a_torn_tail_is_gone_for_good() {
+fn a_torn_tail_is_gone_for_good() {
     for keep_blocks in 0..2 {
         let (disk, name, offset, len) = with_last_batch(false);
         disk.overwrite(&name, offset, &[0; 64]);
@@ -350,7 +350,7 @@ pub(crate) fn a_torn_tail_is_gone_for_good() {
 }
 
 #[test]
-pub(crate) fn slots_are_written_in_turn() {
+fn slots_are_written_in_turn() {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     for round in 1..8 {
@@ -364,7 +364,7 @@ pub(crate) fn slots_are_written_in_turn() {
 }
 
 #[test]
-pub(crate) fn a_batch_of_another_history_is_refused() {
+fn a_batch_of_another_history_is_refused() {
     let disk = FaultyDisk::new(4);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), Record::Append(vec![entry(1, 1, 9)]))]).expect("appends");
@@ -388,7 +388,7 @@ pub(crate) fn a_batch_of_another_history_is_refused() {
 }
 
 #[test]
-pub(crate) fn both_slots_lost_is_refused() {
+fn both_slots_lost_is_refused() {
     let (disk, _, _, _) = with_last_batch(true);
     disk.rot("meta", 20, 1);
     disk.rot("meta", BLOCK_BYTES + 20, 1);
@@ -397,7 +397,7 @@ pub(crate) fn both_slots_lost_is_refused() {
 }
 
 #[test]
-pub(crate) fn a_directory_of_another_format_is_refused_by_its_version() {
+fn a_directory_of_another_format_is_refused_by_its_version() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let mut block = disk.medium("meta").expect("is there")[..BLOCK_BYTES].to_vec();
@@ -411,7 +411,7 @@ pub(crate) fn a_directory_of_another_format_is_refused_by_its_version() {
 }
 
 #[test]
-pub(crate) fn a_directory_remembers_its_starts() {
+fn a_directory_remembers_its_starts() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(10), ID, mark(0, 0)).expect("creates"));
     drop(Log::open(disk.clone(), options(20), None).expect("opens"));
@@ -422,7 +422,7 @@ pub(crate) fn a_directory_remembers_its_starts() {
 }
 
 #[test]
-pub(crate) fn a_foreign_directory_is_refused_and_an_existing_one_not_created_again() {
+fn a_foreign_directory_is_refused_and_an_existing_one_not_created_again() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let other = DirectoryOwner { member_id: 0xB1, ..ID };
@@ -435,7 +435,7 @@ pub(crate) fn a_foreign_directory_is_refused_and_an_existing_one_not_created_aga
 }
 
 #[test]
-pub(crate) fn a_segment_of_another_member_among_ours_is_refused() {
+fn a_segment_of_another_member_among_ours_is_refused() {
     let (ours, theirs) = (FaultyDisk::new(1), FaultyDisk::new(2));
     drop(Log::create(ours.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let other = DirectoryOwner { member_id: 0xB1, ..ID };
@@ -447,7 +447,7 @@ pub(crate) fn a_segment_of_another_member_among_ours_is_refused() {
 }
 
 #[test]
-pub(crate) fn a_failed_flush_stops_the_log_and_the_restart_trusts_only_the_medium() {
+fn a_failed_flush_stops_the_log_and_the_restart_trusts_only_the_medium() {
     for seed in 0..50 {
         let disk = FaultyDisk::new(seed);
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
@@ -467,7 +467,7 @@ pub(crate) fn a_failed_flush_stops_the_log_and_the_restart_trusts_only_the_mediu
 }
 
 #[test]
-pub(crate) fn a_full_disk_refuses_the_batch_and_keeps_all_it_promised() {
+fn a_full_disk_refuses_the_batch_and_keeps_all_it_promised() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     disk.set_capacity(Some(disk.used_bytes() + 100));
@@ -491,7 +491,7 @@ pub(crate) fn a_full_disk_refuses_the_batch_and_keeps_all_it_promised() {
 }
 
 #[test]
-pub(crate) fn writes_out_of_order_are_refused_and_change_nothing() {
+fn writes_out_of_order_are_refused_and_change_nothing() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), Record::Append(vec![entry(1, 1, 2)]))]).expect("appends");
@@ -507,7 +507,7 @@ pub(crate) fn writes_out_of_order_are_refused_and_change_nothing() {
 }
 
 #[test]
-pub(crate) fn a_checkpoint_beyond_the_log_counts_as_a_mark_and_one_behind_it_is_refused() {
+fn a_checkpoint_beyond_the_log_counts_as_a_mark_and_one_behind_it_is_refused() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     log.append(&[(WriteSeq(1), hard(2, 1)), (WriteSeq(2), Record::Append(vec![entry(1, 1, 2), entry(2, 2, 2)]))])
@@ -529,7 +529,7 @@ pub(crate) fn a_checkpoint_beyond_the_log_counts_as_a_mark_and_one_behind_it_is_
 }
 
 #[test]
-pub(crate) fn garbage_never_panics_a_decoder() {
+fn garbage_never_panics_a_decoder() {
     let mut rng = SplitMix::new(11);
     let header = SegmentHeader { identity: ID, segment_id: 1, salt: 2, first_seq: 1, chain: 0 };
     for _ in 0..20_000 {
@@ -550,7 +550,7 @@ pub(crate) fn garbage_never_panics_a_decoder() {
 }
 
 #[test]
-pub(crate) fn numbers_no_log_ever_reaches_are_refused_and_overflow_nothing() {
+fn numbers_no_log_ever_reaches_are_refused_and_overflow_nothing() {
     let header = |segment_id, first_seq| SegmentHeader { identity: ID, segment_id, salt: 2, first_seq, chain: 0 };
     for (segment_id, first_seq) in [(1, 0), (0, 1), (1, u64::MAX), (u64::MAX, 1)] {
         assert_eq!(SegmentHeader::decode(&header(segment_id, first_seq).encode()), None);
@@ -568,7 +568,7 @@ pub(crate) fn numbers_no_log_ever_reaches_are_refused_and_overflow_nothing() {
 }
 
 #[test]
-pub(crate) fn a_real_directory_works_and_is_locked() {
+fn a_real_directory_works_and_is_locked() {
     let dir = tempfile::tempdir().expect("a temp dir");
     let path = dir.path().join("data");
     let mut log = Log::create(RealDisk::open_dir(&path).expect("opens"), options(1), ID, mark(0, 0)).expect("creates");

@@ -1,8 +1,6 @@
-//! Tests of the log on a simulated disk. Each checks one promise; `mutants` shows that each can fail.
+//! Tests of the log on a simulated disk. Each checks one guarantee.
 
 mod basics;
-#[cfg(feature = "mutants")]
-mod mutants;
 mod repair;
 mod space;
 
@@ -18,12 +16,7 @@ use quorate_raft::types::{
 pub(crate) const ID: DirectoryOwner = DirectoryOwner { cluster_id: 0xC1, member_id: 0xA1, incarnation: 3 };
 
 pub(crate) fn options(nonce: u64) -> Options {
-    Options {
-        segment_bytes: 40 << 10,
-        #[cfg(feature = "mutants")]
-        mutant: mutants::planted(),
-        ..Options::new(nonce)
-    }
+    Options { segment_bytes: 40 << 10, ..Options::new(nonce) }
 }
 
 pub(crate) fn config(ids: &[u64]) -> Membership {

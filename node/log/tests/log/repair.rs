@@ -167,7 +167,7 @@ fn is_padding(was: &[u8], at: usize) -> bool {
 }
 
 #[test]
-pub(crate) fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
+fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
     let (disk, model, peer) = long_log();
     let mut tally = Tally::default();
     let mut rng = SplitMix::new(7);
@@ -192,7 +192,7 @@ pub(crate) fn every_flipped_byte_is_harmless_repaired_exactly_or_refused() {
 }
 
 #[test]
-pub(crate) fn lost_sectors_and_blocks_are_repaired_exactly_or_refused() {
+fn lost_sectors_and_blocks_are_repaired_exactly_or_refused() {
     let (disk, model, peer) = long_log();
     let mut tally = Tally::default();
     for name in segments_of(&disk) {
@@ -211,7 +211,7 @@ pub(crate) fn lost_sectors_and_blocks_are_repaired_exactly_or_refused() {
 }
 
 #[test]
-pub(crate) fn random_damage_in_several_places_is_repaired_exactly_or_refused() {
+fn random_damage_in_several_places_is_repaired_exactly_or_refused() {
     let (disk, model, peer) = long_log();
     let (mut tally, mut rng) = (Tally::default(), SplitMix::new(11));
     let names = names_of(&disk);
@@ -234,7 +234,7 @@ pub(crate) fn random_damage_in_several_places_is_repaired_exactly_or_refused() {
 }
 
 #[test]
-pub(crate) fn without_a_peer_or_with_a_liar_nothing_is_made_up() {
+fn without_a_peer_or_with_a_liar_nothing_is_made_up() {
     let (disk, model, peer) = long_log();
     let liar: Peer = peer
         .iter()
@@ -266,7 +266,7 @@ pub(crate) fn without_a_peer_or_with_a_liar_nothing_is_made_up() {
 }
 
 #[test]
-pub(crate) fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
+fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
     let (disk, model, peer) = long_log();
     let damaged = disk.fork(1);
     let names = segments_of(&damaged);
@@ -304,7 +304,7 @@ pub(crate) fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
 }
 
 #[test]
-pub(crate) fn the_script_with_marks_is_repaired_too() {
+fn the_script_with_marks_is_repaired_too() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let truth = models().last().expect("not empty").clone();
@@ -361,7 +361,7 @@ fn compacted_log() -> (FaultyDisk, Model) {
 }
 
 #[test]
-pub(crate) fn what_is_behind_the_mark_is_not_needed_from_anybody() {
+fn what_is_behind_the_mark_is_not_needed_from_anybody() {
     let (disk, model) = compacted_log();
     assert!(segments_of(&disk).len() > 1);
     let (mut renewed, mut refused) = (0, 0);
@@ -387,7 +387,7 @@ pub(crate) fn what_is_behind_the_mark_is_not_needed_from_anybody() {
 }
 
 #[test]
-pub(crate) fn a_crash_at_any_step_of_a_rewrite_leaves_it_repeatable() {
+fn a_crash_at_any_step_of_a_rewrite_leaves_it_repeatable() {
     let (disk, model) = compacted_log();
     let damaged = disk.fork(1);
     let name = &segments_of(&damaged)[0];
@@ -421,7 +421,7 @@ pub(crate) fn a_crash_at_any_step_of_a_rewrite_leaves_it_repeatable() {
 
 /// Reads every finished segment; gives the files found damaged.
 fn scrub(disk: &FaultyDisk) -> Vec<String> {
-    let mut scrub = Scrub::new(options(9), ID);
+    let mut scrub = Scrub::new(ID);
     let mut damaged = Vec::new();
     for _ in 0..100_000 {
         match scrub.step(&mut disk.clone()) {
@@ -435,7 +435,7 @@ fn scrub(disk: &FaultyDisk) -> Vec<String> {
 }
 
 #[test]
-pub(crate) fn a_scrub_finds_rot_in_finished_segments_and_mends_it_while_the_log_is_in_use() {
+fn a_scrub_finds_rot_in_finished_segments_and_mends_it_while_the_log_is_in_use() {
     let (disk, model, peer) = long_log();
     let (log, _) = Log::open(disk.clone(), options(9), Some(&ID)).expect("opens");
     assert_eq!(scrub(&disk), Vec::<String>::new());

@@ -16,7 +16,7 @@ fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
 }
 
 #[test]
-pub(crate) fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
+fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
     assert!(!log.space().expect("measures").is_low, "there is room without limit");
@@ -53,7 +53,7 @@ pub(crate) fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_
 }
 
 #[test]
-pub(crate) fn a_reserve_outlives_a_restart_and_serves_then() {
+fn a_reserve_outlives_a_restart_and_serves_then() {
     let disk = FaultyDisk::new(1);
     drop(with_reserve(&disk));
     disk.power_loss(Survival::Nothing);
@@ -75,7 +75,7 @@ pub(crate) fn a_reserve_outlives_a_restart_and_serves_then() {
 }
 
 #[test]
-pub(crate) fn the_next_segment_is_ready_before_it_is_needed() {
+fn the_next_segment_is_ready_before_it_is_needed() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
     disk.record_ops();
@@ -88,7 +88,7 @@ pub(crate) fn the_next_segment_is_ready_before_it_is_needed() {
 }
 
 #[test]
-pub(crate) fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops() {
+fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops() {
     for is_late in [false, true] {
         let disk = FaultyDisk::new(1);
         let mut log = with_reserve(&disk);
@@ -142,7 +142,7 @@ pub(crate) fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_
 const SHORTAGES: [i32; 5] = [28, 122, 27, 24, 23];
 
 #[test]
-pub(crate) fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_the_rest() {
+fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_the_rest() {
     for shortage in SHORTAGES {
         let disk = FaultyDisk::new(1);
         disk.name_shortage(shortage);
@@ -172,7 +172,7 @@ pub(crate) fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_t
 }
 
 #[test]
-pub(crate) fn where_no_block_is_written_twice_a_full_volume_takes_votes_and_loses_nothing() {
+fn where_no_block_is_written_twice_a_full_volume_takes_votes_and_loses_nothing() {
     let disk = FaultyDisk::new(1);
     disk.copy_on_write();
     let mut log = with_reserve(&disk);
@@ -201,7 +201,7 @@ pub(crate) fn where_no_block_is_written_twice_a_full_volume_takes_votes_and_lose
 }
 
 #[test]
-pub(crate) fn a_read_that_fails_at_a_start_changes_nothing() {
+fn a_read_that_fails_at_a_start_changes_nothing() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     for index in 1..=20 {
@@ -224,7 +224,7 @@ pub(crate) fn a_read_that_fails_at_a_start_changes_nothing() {
 }
 
 #[test]
-pub(crate) fn a_spare_whose_flush_fails_otherwise_stops_the_log() {
+fn a_spare_whose_flush_fails_otherwise_stops_the_log() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
     log.do_background_work().expect("begins the next spare");

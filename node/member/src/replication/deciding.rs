@@ -67,9 +67,6 @@ impl Member {
             report.encode(&mut bytes);
             let command = Command::DecideWrite(WriteDecision { index, is_executed, report: bytes.freeze() });
             let (origin, asked) = (MemberId(pending.origin), Token(pending.token));
-            if planted!(self, DropToldBeforeCommit) && !is_executed && origin == self.node().id() {
-                out.push(MemberEffect::Fail { token: asked, error: crate::io::CallError::NotLeader });
-            }
             batch.push((token, encode_proposal(origin, asked, &command)));
             self.requests.insert(token, Request::OwnCommand(command));
         }

@@ -216,8 +216,7 @@ impl Member {
     }
 
     fn sight(&self, now: Time) -> Sight {
-        let is_hasty = planted!(self, PolicyJudgedOnUncommitted);
-        let config = if is_hasty { self.config.clone() } else { self.committed_config.clone() };
+        let config = self.committed_config.clone();
         Sight {
             domains: FailureDomains::of(&config, self.overview.catalog()),
             config,
@@ -244,11 +243,7 @@ impl Member {
                 after_us: reached.and_then(|at| Some(at.since(watching.appended.reached(index)?))),
             }
         };
-        let mut report = demand.policy.judge(&sight.config, &sight.domains, &state_of, demand.may_degrade);
-        if planted!(self, DegradedSilently) {
-            report.left_out.clear();
-        }
-        report
+        demand.policy.judge(&sight.config, &sight.domains, &state_of, demand.may_degrade)
     }
 
     /// Followers say what they have applied only while somebody wants to know.

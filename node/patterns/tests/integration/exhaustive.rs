@@ -5,7 +5,6 @@
 //! is complete. Only restores from a backup are counted, and with three phases the takeovers.
 //!
 //! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-patterns --test integration exhaustive -- --nocapture` goes on where this one stops.
-//! `cargo test -p quorate-patterns --features mutants --test integration exhaustive` also takes each rule out and shows what breaks.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use crate::world::{Scope, search};
@@ -60,27 +59,4 @@ fn a_transaction_is_committed_everywhere_or_nowhere() {
             Err(broken) => panic!("{}: {}\n{}", scope.name, broken.why, broken.schedule.join("\n")),
         }
     }
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn every_planted_bug_breaks_a_promise() {
-    use quorate_patterns::mutant::{Mutant, plant};
-
-    let mut survivors = Vec::new();
-    for mutant in Mutant::ALL {
-        plant(Some(*mutant));
-        let began = std::time::Instant::now();
-        let killed = SCOPES.iter().find_map(|scope| search(scope).err());
-        let (name, ms) = (mutant.name(), began.elapsed().as_millis());
-        match killed {
-            Some(broken) => println!("killed {name} {ms} ms {} steps: {}", broken.schedule.len(), broken.why),
-            None => {
-                println!("SURVIVED {name}");
-                survivors.push(name);
-            }
-        }
-    }
-    plant(None);
-    assert!(survivors.is_empty(), "{survivors:?}");
 }

@@ -50,8 +50,6 @@ pub struct Scope {
     pub rounds_max: u64,
     /// The first so many voters are alike: of the worlds that differ only in who of them is who, one is searched.
     pub alike: usize,
-    #[cfg(feature = "mutants")]
-    pub mutant: Option<quorate_raft::mutant::Mutant>,
 }
 
 impl Scope {
@@ -69,8 +67,6 @@ impl Scope {
             doubled_max: 0,
             rounds_max: 0,
             alike: 3,
-            #[cfg(feature = "mutants")]
-            mutant: None,
         }
     }
 
@@ -107,14 +103,9 @@ impl Scope {
     }
 
     fn start(&self, id: MemberId, disk: &Disk) -> Node {
-        let settings = Settings {
-            #[cfg(feature = "mutants")]
-            mutant: self.mutant,
-            ..Settings::lan(id)
-        };
         let recovered =
             Recovered { hard: disk.hard, snapshot: self.mark(), entries: disk.entries.clone(), incarnation: 0 };
-        let mut node = Node::restart(settings, recovered, Time(0), 0);
+        let mut node = Node::restart(Settings::lan(id), recovered, Time(0), 0);
         node.forget_time();
         node
     }

@@ -54,28 +54,18 @@ impl Node {
         if let Some(transfer) = &leader.transfer {
             return Err(Refusal::Transferring { to: transfer.to });
         }
-        if !leader.is_ready && !planted!(self, ChangeBeforeReady) {
+        if !leader.is_ready {
             return Err(Refusal::NotReady);
         }
         let newest = self.history.newest();
-        let is_in_flight = newest.at.index > self.commit && !planted!(self, TwoChangesInFlight);
-        if (is_in_flight || newest.config.is_joint()) && !planted!(self, ChangeWhileJoint) {
+        if newest.at.index > self.commit || newest.config.is_joint() {
             return Err(Refusal::ChangeInFlight);
         }
         let current = self.committed_config().at;
-        let differs = |expected: &ConfigId| match () {
-            () if planted!(self, NoCompare) => false,
-            () if planted!(self, CompareIndexOnly) => expected.index != current.index,
-            () => *expected != current,
-        };
-        if let Some(expected) = expect.filter(differs) {
+        if let Some(expected) = expect.filter(|expected| *expected != current) {
             return Err(Refusal::ConfigMismatch { expected, current });
         }
-        let mut base = (*newest.config).clone();
-        if planted!(self, RemovedIdReused) {
-            base.removed.clear();
-        }
-        let next = changed(&base, change)?;
+        let next = changed(&newest.config, change)?;
         self.check_caught_up(leader, change)?;
         self.check_live(leader, &newest.config, &next)?;
         Ok(next)
@@ -101,7 +91,7 @@ impl Node {
     /// Refuses a change after which no majority would be alive and nearly up to date.
     fn check_live(&self, leader: &Leader, before: &Membership, next: &Membership) -> Result<(), Refusal> {
         let is_vote_kept = before.voters == next.voters && before.voters_outgoing == next.voters_outgoing;
-        if is_vote_kept || planted!(self, NoLiveMajorityCheck) {
+        if is_vote_kept {
             return Ok(());
         }
         let (live_after, quorum_after) = worst_half(next, |id| self.is_live(leader, id));
@@ -128,9 +118,7 @@ impl Node {
         let newest = self.history.newest();
         let is_due = newest.config.is_joint() && newest.at.index <= self.commit;
         let Role::Leader(leader) = &self.role else { return };
-        let is_mine = newest.at.term == self.hard.term || !planted!(self, JointNotLeftByNextLeader);
-        let is_ready = leader.is_ready || planted!(self, JointLeftBeforeReady);
-        if !is_due || !is_ready || leader.transfer.is_some() || !is_mine {
+        if !is_due || !leader.is_ready || leader.transfer.is_some() {
             return;
         }
         let next = left_joint(&newest.config);

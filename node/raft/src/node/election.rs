@@ -17,10 +17,7 @@ impl Node {
     pub(super) fn schedule_election(&mut self) {
         let (min, max) = self.settings.election_us;
         // A vote for itself is a vote too: what it may have promised before its start binds it as well.
-        let mut from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
-        if planted!(self, CampaignInsidePromise) {
-            from = self.now;
-        }
+        let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
         self.election_due = from.after(self.rng.between(min, max));
     }
 
@@ -38,7 +35,7 @@ impl Node {
     }
 
     fn is_term_safe(&self) -> bool {
-        self.durable.is_hard_state_written() || planted!(self, CampaignUnwritten)
+        self.durable.is_hard_state_written()
     }
 
     /// Term and vote reached the disk. The requests or the answer that waited for them leave only now: they get the time
@@ -74,8 +71,7 @@ impl Node {
         out.push(Effect::Event(RaftEvent::BecameCandidate { term: self.hard.term }));
         let msg = Msg::Vote { term: self.hard.term, last: self.log.last(), forced: is_forced };
         // Behind the own vote: a candidate that forgot this term in a crash could otherwise win it twice.
-        let after = if planted!(self, VoteRequestBeforeFsync) { None } else { Some(seq) };
-        self.ask_voters(&msg, after, out);
+        self.ask_voters(&msg, Some(seq), out);
     }
 
     fn ask_voters(&self, msg: &Msg, after: Option<WriteSeq>, out: &mut Vec<Effect>) {
@@ -83,34 +79,15 @@ impl Node {
         for to in config.voters.union(&config.voters_outgoing).filter(|id| **id != self.settings.id) {
             out.push(Effect::Send { to: *to, msg: msg.clone(), after });
         }
-        if planted!(self, RemovedVoteCounts) {
-            out.extend(config.removed.iter().map(|to| Effect::Send { to: *to, msg: msg.clone(), after }));
-        }
-    }
-
-    fn tally(&self, votes: &BTreeMap<MemberId, bool>) -> Tally {
-        #[cfg(feature = "mutants")]
-        if planted!(self, RemovedVoteCounts) {
-            let yes = votes.values().filter(|is_granted| **is_granted).count();
-            let needed = crate::quorum::majority(self.config().voters.len());
-            return if yes >= needed { Tally::Won } else { Tally::Pending };
-        }
-        tally(self.config(), votes)
-    }
-
-    /// A planted bug: the voter's own view of the configuration decides.
-    fn disowns(&self, candidate: MemberId) -> bool {
-        planted!(self, VoteByOwnConfig) && !self.config().is_voter(candidate)
     }
 
     // ---- voter -------------------------------------------------------------------------------------------------
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: LogPosition, out: &mut Vec<Effect>) {
         // A voter whose term is not on disk yet could not answer the vote itself any sooner.
-        let is_able = !self.refuses_votes() && self.is_term_safe() && !self.disowns(from);
+        let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
-        let is_planted = planted!(self, PreVoteRejectionWithoutTerm);
-        let term = if is_granted || is_planted { term } else { self.hard.term };
+        let term = if is_granted { term } else { self.hard.term };
         self.send(from, Msg::PreVoteReply { term, granted: is_granted }, out);
     }
 
@@ -127,13 +104,13 @@ impl Node {
             // The term stays as it is: a candidate must not be able to depose a leader that is heard.
             return self.answer_vote(from, false, out);
         }
-        let is_up_to_date = self.is_up_to_date(last) && !self.disowns(from);
+        let is_up_to_date = self.is_up_to_date(last);
         if term > self.hard.term {
             let vote = is_up_to_date.then_some(from);
-            self.enter_term_voting(term, vote, out);
+            self.enter_term(term, vote, out);
         } else if self.hard.vote.is_none() && is_up_to_date && self.leader.is_none() {
             self.hard.vote = Some(from);
-            self.persist_vote(out);
+            self.persist_hard(out);
         }
         let is_granted = self.hard.vote == Some(from) && is_up_to_date;
         if is_granted {
@@ -142,29 +119,14 @@ impl Node {
         self.answer_vote(from, is_granted, out);
     }
 
-    fn enter_term_voting(&mut self, term: Term, vote: Option<MemberId>, out: &mut Vec<Effect>) {
-        if planted!(self, VoteNotPersisted) {
-            self.enter_term(term, None, out);
-            self.hard.vote = vote;
-        } else {
-            self.enter_term(term, vote, out);
-        }
-    }
-
-    fn persist_vote(&mut self, out: &mut Vec<Effect>) {
-        if !planted!(self, VoteNotPersisted) {
-            self.persist_hard(out);
-        }
-    }
-
     /// Leaves only behind the term and vote it speaks of.
     fn answer_vote(&self, to: MemberId, granted: bool, out: &mut Vec<Effect>) {
-        let after = if planted!(self, VoteReplyBeforeFsync) { None } else { self.durable.promise(0) };
+        let after = self.durable.promise(0);
         out.push(Effect::Send { to, msg: Msg::VoteReply { term: self.hard.term, granted }, after });
     }
 
     fn is_up_to_date(&self, last: LogPosition) -> bool {
-        last >= self.log.last() || planted!(self, VoteWithoutLogCheck)
+        last >= self.log.last()
     }
 
     fn refuses_votes(&self) -> bool {
@@ -173,14 +135,13 @@ impl Node {
         }
         let hears_leader = self.contact.is_some_and(|contact| self.now < contact.after(self.settings.et_us()));
         let is_fresh = self.now < self.refuse_until;
-        (hears_leader && !planted!(self, VoteDespiteContact)) || (is_fresh && !planted!(self, VoteAfterRestart))
+        hears_leader || is_fresh
     }
 
     /// Tells a candidate that a committed configuration removed it. Its campaign is not looked at further.
     pub(super) fn tell_if_removed(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let asks = matches!(msg, Msg::PreVote { .. } | Msg::Vote { .. } | Msg::ReadIndex { .. });
-        let committed =
-            if planted!(self, RemovedToldUncommitted) { self.history.newest() } else { self.committed_config() };
+        let committed = self.committed_config();
         if !asks || !committed.config.removed.contains(&from) {
             return false;
         }
@@ -208,7 +169,7 @@ impl Node {
     fn count_pre_votes(&mut self, out: &mut Vec<Effect>) {
         let Role::PreCandidate { votes } = &self.role else { return };
         // A vote given meanwhile may not be on disk yet; then the next timeout asks again.
-        if self.tally(votes) == Tally::Won && self.is_term_safe() {
+        if tally(self.config(), votes) == Tally::Won && self.is_term_safe() {
             self.campaign(false, out);
         }
     }
@@ -238,7 +199,7 @@ impl Node {
 
     fn count_votes(&mut self, out: &mut Vec<Effect>) {
         let Role::Candidate { votes } = &self.role else { return };
-        if self.tally(votes) == Tally::Won {
+        if tally(self.config(), votes) == Tally::Won {
             self.become_leader(out);
         }
     }
@@ -252,13 +213,9 @@ impl Node {
             return self.doubt(peer);
         }
         let is_follower = matches!(self.role, Role::Follower);
-        let is_honoured =
-            self.settings.honours_hints() || (self.settings.hint_on_disconnect && planted!(self, HintUnderLease));
-        let is_leaders = self.leader == Some(peer) || planted!(self, HintFromAnyPeer);
-        if is_honoured && is_follower && is_leaders {
+        if self.settings.honours_hints() && is_follower && self.leader == Some(peer) {
             self.contact = None;
-            let wait =
-                if planted!(self, HintWithoutWait) { 0 } else { self.rng.between(0, self.settings.heartbeat_us) };
+            let wait = self.rng.between(0, self.settings.heartbeat_us);
             self.election_due = self.election_due.min(self.now.after(wait).max(self.refuse_until));
         }
     }

@@ -50,9 +50,7 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         if !self.hear_leader(from, term, out) {
-            if !planted!(self, LowerTermIgnored) {
-                self.reject(from, prev.index, LogPosition::ZERO, out);
-            }
+            self.reject(from, prev.index, LogPosition::ZERO, out);
             return;
         }
         if self.installing.is_some() || !is_well_formed(term, prev, &entries) {
@@ -68,7 +66,7 @@ impl Node {
         let matched = last_sent.max(prev.index) - left_out;
         self.matched_in_term = self.matched_in_term.max(matched);
         self.follow_commit(commit.min(matched), out);
-        let after = if planted!(self, AckBeforeFsync) { None } else { self.durable.promise(matched) };
+        let after = self.durable.promise(matched);
         out.push(Effect::Send { to: from, msg: Msg::AppendReply { term, matched }, after });
     }
 
@@ -78,7 +76,7 @@ impl Node {
 
     /// Committed entries equal those of every later leader: starts behind them, whatever of them is still in memory.
     fn skip_committed(&self, prev: LogPosition, entries: &mut Vec<Entry>) -> LogPosition {
-        if prev.index >= self.commit || planted!(self, TruncationBelowCommit) {
+        if prev.index >= self.commit {
             return prev;
         }
         let known = usize::try_from(self.commit - prev.index).unwrap_or(usize::MAX).min(entries.len());
@@ -92,8 +90,7 @@ impl Node {
     /// Takes over what differs: drops a conflicting tail, appends what is new. Returns how many entries were left out
     /// because too much waits for the disk: to the leader they are lost, and it repeats them behind a heartbeat.
     fn merge(&mut self, mut entries: Vec<Entry>, out: &mut Vec<Effect>) -> u64 {
-        let is_held = |entry: &&Entry| self.log.holds(entry.position()) && !planted!(self, TruncationBelowCommit);
-        let held = entries.iter().take_while(is_held).count();
+        let held = entries.iter().take_while(|entry| self.log.holds(entry.position())).count();
         entries.drain(..held);
         let fitting = self.fitting(&entries);
         let left_out = entries.len() - fitting;
@@ -109,9 +106,6 @@ impl Node {
 
     /// How many of these may wait for the disk with what waits already. With nothing waiting one always may.
     fn fitting(&self, entries: &[Entry]) -> usize {
-        if planted!(self, UnflushedUnbounded) {
-            return entries.len();
-        }
         let limit = self.settings.unflushed_bytes_max();
         let mut bytes = self.durable.pending_bytes();
         let fits = |entry: &&Entry| {
@@ -123,21 +117,12 @@ impl Node {
     }
 
     fn truncate_to(&mut self, index: Index, out: &mut Vec<Effect>) {
-        assert!(index >= self.commit || planted!(self, TruncationBelowCommit), "nothing committed is ever truncated");
+        assert!(index >= self.commit, "nothing committed is ever truncated");
         self.log.truncate_to(index);
-        #[cfg(feature = "mutants")]
-        let seq = if planted!(self, AckFromBeforeTruncation) {
-            self.durable.truncate_forgetting_nothing()
-        } else if planted!(self, CompletionAba) {
-            self.durable.truncate_keeping_completions(index)
-        } else {
-            self.durable.truncate(index)
-        };
-        #[cfg(not(feature = "mutants"))]
         let seq = self.durable.truncate(index);
         self.matched_in_term = self.matched_in_term.min(index);
         out.push(Effect::Write { seq, record: Record::TruncateTo(index) });
-        if !planted!(self, ConfigNotRolledBack) && self.history.truncate_to(index) {
+        if self.history.truncate_to(index) {
             let newest = self.history.newest();
             let (at, config) = (newest.at, (*newest.config).clone());
             out.push(Effect::Event(RaftEvent::ConfigActive { at, config }));
@@ -161,25 +146,19 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         if !self.hear_leader(from, term, out) {
-            if !planted!(self, LowerTermIgnored) {
-                self.answer_heartbeat(from, round, 0, 0, out);
-            }
+            self.answer_heartbeat(from, round, 0, 0, out);
             return;
         }
         self.follow_matched_commit(commit, out);
         let received = self.matched_in_term;
         let is_term_safe = self.durable.is_hard_state_written();
-        let mut durable = if is_term_safe { received.min(self.durable.index()) } else { 0 };
-        if planted!(self, HeartbeatMatchesLog) {
-            durable = self.durable.index();
-        }
+        let durable = if is_term_safe { received.min(self.durable.index()) } else { 0 };
         self.answer_heartbeat(from, round, received, durable, out);
         self.ask_again(out);
     }
 
     fn answer_heartbeat(&self, to: MemberId, round: u64, received: Index, durable: Index, out: &mut Vec<Effect>) {
-        let is_free = self.settings.honours_hints() && !planted!(self, PromiseWhileHinting);
-        let promise_us = if is_free { 0 } else { self.settings.et_us() };
+        let promise_us = if self.settings.honours_hints() { 0 } else { self.settings.et_us() };
         let (term, last_index) = (self.hard.term, self.log.last_index());
         self.send(to, Msg::HeartbeatReply { term, round, received, durable, promise_us, last_index }, out);
     }
@@ -192,8 +171,7 @@ impl Node {
 
     /// A commit index that came without entries says nothing about what this log holds beyond its match.
     fn follow_matched_commit(&mut self, commit: Index, out: &mut Vec<Effect>) {
-        let cap = if planted!(self, HeartbeatCommitAboveMatch) { self.log.last_index() } else { self.matched_in_term };
-        self.follow_commit(commit.min(cap), out);
+        self.follow_commit(commit.min(self.matched_in_term), out);
     }
 
     // ---- snapshots -----------------------------------------------------------------------------------------------
@@ -207,12 +185,10 @@ impl Node {
         if self.installing.is_some() {
             return;
         }
-        let is_old = meta.index <= self.commit && !planted!(self, SnapshotBelowCommit);
-        if is_old {
+        if meta.index <= self.commit {
             return self.answer_snapshot(from, self.commit, out);
         }
-        let is_held = self.log.holds(meta.position()) && !planted!(self, SnapshotDropsTail);
-        if is_held && !planted!(self, SnapshotBelowCommit) {
+        if self.log.holds(meta.position()) {
             self.matched_in_term = self.matched_in_term.max(meta.index);
             self.follow_commit(meta.index, out);
             return self.answer_snapshot(from, self.commit, out);
@@ -229,14 +205,8 @@ impl Node {
     /// checkpoint beyond the log, which counts as the mark.
     pub(super) fn on_installed(&mut self, index: Index, out: &mut Vec<Effect>) {
         let Some(meta) = self.installing.take_if(|meta| meta.index == index) else { return };
-        if planted!(self, LogKeptUnderSnapshot) && self.log.last_index() >= meta.index {
-            self.log.cut_to(meta.index);
-        } else {
-            self.log = Log::behind(meta.position());
-        }
-        if !planted!(self, SnapshotKeepsConfig) {
-            self.history = ConfigHistory::new(&meta);
-        }
+        self.log = Log::behind(meta.position());
+        self.history = ConfigHistory::new(&meta);
         let seq = self.durable.replace(meta.index);
         (self.commit, self.applied, self.persisted) = (meta.index, meta.index, meta.index);
         self.unapplied_bytes = 0;

@@ -99,20 +99,10 @@ impl Node {
         self.settle_transfer(self.settings.id, out);
         out.push(Effect::Event(RaftEvent::BecameLeader { term: self.hard.term }));
         self.align_peers();
-        if planted!(self, NoOwnTermNoop) {
-            if let Role::Leader(leader) = &mut self.role {
-                leader.noop_index = last;
-                leader.is_ready = true;
-            }
-        } else {
-            self.append_payloads([Payload::Noop], out);
-        }
+        self.append_payloads([Payload::Noop], out);
         self.replicate_all(out);
         self.heartbeat_round(out);
         self.adopt_forwarded(out);
-        if planted!(self, JointLeftBeforeReady) {
-            self.maybe_leave_joint(out);
-        }
     }
 
     /// Keeps one record per other member of the active configuration.
@@ -172,12 +162,10 @@ impl Node {
 
     /// Decides before an index is given, so that "refused" is certain. Counts an admitted command at once.
     fn admit(&mut self, _token: Token, data: &Bytes) -> Result<Admission, Refusal> {
-        let (is_stalled, unapplied_bytes) =
-            (self.is_stalled && !planted!(self, StalledLeaderStays), self.unapplied_bytes);
         let Role::Leader(leader) = &mut self.role else {
             return Err(Refusal::NotLeader { leader: self.leader });
         };
-        if is_stalled {
+        if self.is_stalled {
             return Err(Refusal::DiskStalled);
         }
         if data.len() > self.settings.entry_bytes_max {
@@ -190,7 +178,7 @@ impl Node {
         let bytes = Entry::data_size_bytes(data);
         let budgets = [
             (leader.uncommitted_bytes, self.settings.uncommitted_bytes_max),
-            (unapplied_bytes, self.settings.unapplied_bytes_max),
+            (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
             // An empty budget takes one command of any admissible size.
@@ -226,25 +214,22 @@ impl Node {
         let (term, first) = (self.hard.term, self.log.last_index() + 1);
         let entries = (first..).zip(payloads).map(|(index, payload)| Entry { term, index, payload }).collect();
         self.append(entries, out);
-        if planted!(self, LeaderCountsUnsynced) {
-            self.maybe_commit(out);
-        }
     }
 
     // ---- commit ----------------------------------------------------------------------------------------------------
 
     pub(super) fn maybe_commit(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
-        let own = if planted!(self, LeaderCountsUnsynced) { self.log.last_index() } else { self.durable.index() };
+        let own = self.durable.index();
         let matched = |id: MemberId| {
             if id == self.settings.id { own } else { leader.peers.get(&id).map_or(0, |peer| peer.matched) }
         };
-        let index = self.counted(matched);
+        let index = reached(self.config(), matched);
         if index <= self.commit {
             return;
         }
         let is_own_term = self.log.term_at(index) == Some(self.hard.term);
-        if !is_own_term && !planted!(self, CommitOlderTermByCounting) {
+        if !is_own_term {
             return;
         }
         let before = self.commit;
@@ -255,31 +240,6 @@ impl Node {
         if !configs.is_empty() {
             self.on_configs_committed(&config_before, &configs, out);
         }
-    }
-
-    /// The index a quorum holds durably.
-    #[cfg(not(feature = "mutants"))]
-    fn counted(&self, matched: impl Fn(MemberId) -> Index) -> Index {
-        reached(self.config(), matched)
-    }
-
-    #[cfg(feature = "mutants")]
-    fn counted(&self, matched: impl Fn(MemberId) -> Index) -> Index {
-        let mut config = self.config().clone();
-        if planted!(self, UnsortedQuorum) {
-            return crate::quorum::reached_unsorted(&config, matched);
-        }
-        if planted!(self, JointCountsNewHalfOnly) {
-            config.voters_outgoing.clear();
-        }
-        if planted!(self, LearnerCounts) || (planted!(self, LearnerCountsWhileJoint) && config.is_joint()) {
-            let learners = std::mem::take(&mut config.learners);
-            if config.is_joint() {
-                config.voters_outgoing.extend(&learners);
-            }
-            config.voters.extend(learners);
-        }
-        reached(&config, matched)
     }
 
     /// Answers callers whose entries committed, and frees their budget.
@@ -316,7 +276,7 @@ impl Node {
     pub(super) fn tick_leader(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let heard = self.quorum_heard(leader);
-        if self.now.since(heard) > self.settings.quorum_us() && !planted!(self, NoCheckQuorum) {
+        if self.now.since(heard) > self.settings.quorum_us() {
             return self.step_down(StepDown::QuorumLost, out);
         }
         self.expire_transfer(out);
@@ -342,7 +302,6 @@ impl Node {
     /// Sends one round to everybody. Never waits for a disk; carries the reads that wait.
     pub(crate) fn heartbeat_round(&mut self, out: &mut Vec<Effect>) {
         let (now, term, commit) = (self.now, self.hard.term, self.commit);
-        let is_uncapped = planted!(self, HeartbeatCommitAboveMatch);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.round += 1;
         leader.heartbeat_due = now.after(self.settings.heartbeat_us);
@@ -351,7 +310,7 @@ impl Node {
             leader.rounds_sent.pop_front();
         }
         for (id, peer) in &mut leader.peers {
-            let commit = if is_uncapped { commit } else { commit.min(peer.matched) };
+            let commit = commit.min(peer.matched);
             peer.commit_told = peer.commit_told.max(commit);
             peer.heartbeat_sent(leader.round, self.sealed.get(id).copied().unwrap_or(0));
             let msg = Msg::Heartbeat { term, commit, round: leader.round };
@@ -409,8 +368,7 @@ impl Node {
             let Some(prev) = self.log.position_at(peer.next - 1) else {
                 // Behind the kept log. A silent member would only waste the stream. One that waits for its next snapshot
                 // gets it at a heartbeat answer after that.
-                let is_due = now >= peer.snapshot_due && peer.is_active(now, et_us);
-                if is_due && !planted!(self, NoSnapshotBehindLog) {
+                if now >= peer.snapshot_due && peer.is_active(now, et_us) {
                     peer.snapshot(self.log.base_index());
                     out.push(Effect::SendSnapshot { to, term });
                 }
@@ -454,8 +412,7 @@ impl Node {
     /// The answer of a member that holds the log up to `matched` durably. Counts in the term it was given in only: later
     /// ones may have truncated it.
     pub(super) fn on_append_reply(&mut self, from: MemberId, term: Term, matched: Index, out: &mut Vec<Effect>) {
-        let is_late = planted!(self, AckOfOlderTermCounts) && self.is_leader() && term < self.hard.term;
-        if (is_late || self.is_for_me(from, term, out)) && matched <= self.log.last_index() {
+        if self.is_for_me(from, term, out) && matched <= self.log.last_index() {
             self.note_matched(from, matched, out);
             if let Some(peer) = self.peer_mut(from) {
                 peer.note_taken(matched);
@@ -469,9 +426,6 @@ impl Node {
         let Some(peer) = self.peer_mut(from).filter(|peer| peer.reverted.is_none()) else { return };
         if peer.note_matched(matched) {
             out.push(Effect::Acked { peer: from, durable: matched });
-            if planted!(self, PolicyCountsAsCommit) && matched > self.commit {
-                self.commit_to(matched, out);
-            }
             self.maybe_commit(out);
             self.maybe_hand_over(from, out);
         }
@@ -480,10 +434,9 @@ impl Node {
 
     /// What is durable there and committed stays there in every later term; an uncommitted tail may be truncated.
     fn seal(&mut self, id: MemberId) {
-        let cap = if planted!(self, TruncationTakenForReversion) { Index::MAX } else { self.commit };
         let Some(matched) = self.peer_mut(id).map(|peer| peer.matched) else { return };
         let sealed = self.sealed.entry(id).or_default();
-        *sealed = (*sealed).max(matched.min(cap));
+        *sealed = (*sealed).max(matched.min(self.commit));
     }
 
     pub(super) fn on_append_reject(
@@ -499,21 +452,12 @@ impl Node {
         }
         let common = self.log.find_conflict(hint);
         let base = self.log.base_index();
-        #[cfg(feature = "mutants")]
-        let (is_leaky, forgets_window) = (planted!(self, WindowLeakedOnDrop), planted!(self, ProbeForgetsWindow));
         let Some(peer) = self.peer_mut(from) else { return };
         if !peer.is_rejected_by(prev_index) {
             return;
         }
         // Without a common entry in memory the next one to send lies before the cut, and `replicate` asks for a snapshot.
         let next = common.map_or(base, |common| common.index + 1).max(peer.matched + 1);
-        #[cfg(feature = "mutants")]
-        match (is_leaky, forgets_window) {
-            (true, _) => peer.probe_keeping_window(next),
-            (false, true) => peer.probe_forgetting_window(next),
-            (false, false) => peer.probe(next),
-        }
-        #[cfg(not(feature = "mutants"))]
         peer.probe(next);
         self.replicate(from, out);
     }
@@ -549,8 +493,6 @@ impl Node {
             return;
         }
         let HeartbeatAnswer { round, received, durable, promise_us, last_index } = answer;
-        let is_trusting = planted!(self, LogReversionAccepted);
-        let (is_hasty, is_patient) = (planted!(self, AnswerTakenForLoss), planted!(self, SilenceNotAsked));
         let (now, last, next_question) = (self.now, self.log.last_index(), self.next_question());
         let Role::Leader(leader) = &mut self.role else { return };
         let sent_at = leader.sent_at(round);
@@ -563,13 +505,9 @@ impl Node {
         }
         if let Some(held) = peer.forgotten(round, last_index) {
             // It forgot what it promised: nothing it says counts any more.
-            if is_trusting {
-                *peer = Progress::new(last_index + 1, next_question);
-            } else {
-                peer.revert(held);
-                out.push(Effect::Event(RaftEvent::LogReverted { peer: from, held, last_index }));
-                self.tell_reverted(from, held, out);
-            }
+            peer.revert(held);
+            out.push(Effect::Event(RaftEvent::LogReverted { peer: from, held, last_index }));
+            self.tell_reverted(from, held, out);
             return;
         }
         if round > peer.acked_round {
@@ -580,11 +518,8 @@ impl Node {
             }
             peer.last_ack = Some(now);
         }
-        let is_question_due = peer.is_question_due(received, now, next_question) && !is_patient;
+        let is_question_due = peer.is_question_due(received, now, next_question);
         peer.note_received(received);
-        if is_hasty && received + 1 < peer.next && !matches!(peer.state, ReplicationState::Snapshot { .. }) {
-            peer.probe(received.max(peer.matched) + 1);
-        }
         self.note_matched(from, durable, out);
         if is_question_due {
             self.ask_what_arrived(from, out);
@@ -602,8 +537,7 @@ impl Node {
 
     /// Whatever was under way to this member may be lost.
     pub(super) fn doubt(&mut self, id: MemberId) {
-        let is_careless = planted!(self, LossNotMinded);
-        if let Some(peer) = self.peer_mut(id).filter(|_| !is_careless) {
+        if let Some(peer) = self.peer_mut(id) {
             peer.doubt();
         }
     }
@@ -622,19 +556,13 @@ impl Node {
 
     pub(super) fn on_snapshot_sent(&mut self, to: MemberId, index: Index, ok: bool, out: &mut Vec<Effect>) {
         let (now, heartbeat_us) = (self.now, self.settings.heartbeat_us);
-        let is_hasty = planted!(self, SnapshotWithoutPause);
         let Some(peer) = self.peer_mut(to).filter(|peer| matches!(peer.state, ReplicationState::Snapshot { .. }))
         else {
             return;
         };
         let next = if ok { index.max(peer.matched) + 1 } else { peer.next };
         peer.probe(next);
-        if is_hasty && !ok {
-            return peer.sent(next - 1, 0);
-        }
-        if !is_hasty {
-            peer.snapshot_ended(now, heartbeat_us);
-        }
+        peer.snapshot_ended(now, heartbeat_us);
         self.replicate(to, out);
     }
 

@@ -207,9 +207,6 @@ impl Node {
             history,
             settings,
         };
-        if planted!(node, RestartForgetsOldTimeout) {
-            node.refuse_until = now.after(node.settings.et_us());
-        }
         node.schedule_election();
         node.hurry_if_alone();
         node
@@ -217,10 +214,7 @@ impl Node {
 
     /// Feeds one input at `now` and collects what to do, in order. A clock that went back is taken as standing still.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
-        let is_planted = planted!(self, StaleClock) && !matches!(input, Input::Tick);
-        if !is_planted {
-            self.now = self.now.max(now);
-        }
+        self.now = self.now.max(now);
         if self.has_failed {
             return refuse_stopped(input, out);
         }
@@ -331,7 +325,7 @@ impl Node {
     /// A leader knows better what was durable here. One whose word is late says nothing of a log that holds it.
     fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
         let last_index = self.log.last_index();
-        if last_index < held && !planted!(self, ReversionIgnored) {
+        if last_index < held {
             self.stop(StepDown::LogReverted, out);
             out.push(Effect::Event(RaftEvent::Reverted { held, last_index }));
         }
@@ -355,7 +349,7 @@ impl Node {
             return;
         }
         self.is_stalled = true;
-        if self.is_leader() && !planted!(self, StalledLeaderStays) {
+        if self.is_leader() {
             self.leave_stalled(out);
         }
     }
@@ -407,10 +401,7 @@ impl Node {
         let (mut upto, last) = (self.log.base_index(), self.log.last_index());
         let mut bytes = self.log.bytes();
         let floor = self.snapshot_floor().filter(|_| bytes <= self.settings.hold_bytes_max).unwrap_or(last);
-        let mut limit = self.persisted.min(self.durable.index()).min(floor);
-        if planted!(self, CutPastPersisted) {
-            limit = self.commit;
-        }
+        let limit = self.persisted.min(self.durable.index()).min(floor);
         let keep_from = last.saturating_sub(self.settings.keep_entries);
         for entry in self.log.range(upto + 1, limit) {
             if entry.index > keep_from && bytes <= self.settings.keep_bytes {
@@ -521,9 +512,6 @@ impl Node {
 
     /// The configuration that counts: the newest in the log.
     fn config(&self) -> &Membership {
-        if planted!(self, ConfigActiveOnCommit) {
-            return &self.history.at(self.commit).config;
-        }
         &self.history.newest().config
     }
 

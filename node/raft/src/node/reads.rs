@@ -95,8 +95,6 @@ impl Node {
             return self.release(self.commit, vec![reader], out);
         }
         let limit = self.settings.reads_waiting_max;
-        let may_skip = planted!(self, ReadWithoutRound);
-        let may_be_early = planted!(self, ReadBeforeReady);
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.reads_waiting.len() >= limit {
             return match reader {
@@ -108,12 +106,7 @@ impl Node {
             };
         }
         leader.reads_waiting.push(reader);
-        let is_ready = leader.is_ready || may_be_early;
-        if may_skip {
-            let readers = std::mem::take(&mut leader.reads_waiting);
-            return self.release(self.commit, readers, out);
-        }
-        if is_ready && leader.rounds_with_reads.is_empty() {
+        if leader.is_ready && leader.rounds_with_reads.is_empty() {
             self.heartbeat_round(out);
         }
     }
@@ -122,9 +115,8 @@ impl Node {
     /// acknowledged before a read arrived is at or below it.
     pub(super) fn attach_reads(&mut self) {
         let commit = self.commit;
-        let may_be_early = planted!(self, ReadBeforeReady);
         let Role::Leader(leader) = &mut self.role else { return };
-        if !leader.reads_waiting.is_empty() && (leader.is_ready || may_be_early) {
+        if !leader.reads_waiting.is_empty() && leader.is_ready {
             let readers = std::mem::take(&mut leader.reads_waiting);
             leader.rounds_with_reads.push_back(ReadRound { round: leader.round, index: commit, readers });
         }
@@ -169,22 +161,14 @@ impl Node {
     /// This leader is ready and a majority has promised to vote for nobody now.
     fn holds_lease(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let is_ready = leader.is_ready || planted!(self, LeaseBeforeReady);
-        is_ready && self.lease_until(leader).is_some_and(|until| self.now < until)
+        leader.is_ready && self.lease_until(leader).is_some_and(|until| self.now < until)
     }
 
     /// Until when the majority's promises hold, measured from the send time of what they answered and by the slowest
     /// clock allowed. `None` while leases are off, and from the start of a transfer to the end of the term.
     pub(super) fn lease_until(&self, leader: &Leader) -> Option<Time> {
-        #[cfg(feature = "mutants")]
-        if let Some(until) = self.wrong_lease(leader) {
-            return Some(until);
-        }
         let leases = self.settings.leases?;
-        let is_handing = leader.transfer.is_some() && !planted!(self, LeaseKeptInTransfer);
-        let has_handed =
-            leader.has_transferred && leader.transfer.is_none() && !planted!(self, LeaseResumedAfterTransfer);
-        if is_handing || has_handed {
+        if leader.has_transferred {
             return None;
         }
         Some(reached(self.config(), |id| {
@@ -212,9 +196,6 @@ impl Node {
 
     /// Leadership ended: none of the reads got an index.
     pub(super) fn fail_reads(&self, leader: &mut Leader, out: &mut Vec<Effect>) {
-        if planted!(self, ReadsLostOnStepDown) {
-            return;
-        }
         let rounds = std::mem::take(&mut leader.rounds_with_reads);
         let waiting = std::mem::take(&mut leader.reads_waiting);
         for reader in rounds.into_iter().flat_map(|round| round.readers).chain(waiting) {
@@ -322,56 +303,6 @@ impl Node {
         self.requeue_forwarded();
         for read in std::mem::take(&mut self.forwarded.waiting) {
             out.push(refused_read(read.token, None));
-        }
-    }
-}
-
-#[cfg(feature = "mutants")]
-impl Node {
-    /// What a planted bug takes for the end of the lease.
-    fn wrong_lease(&self, leader: &Leader) -> Option<Time> {
-        use crate::mutant::Mutant;
-        use crate::settings::LeaseSettings;
-        let leases = self.settings.leases;
-        let own_et = self.settings.et_us();
-        let end_of = |id: MemberId, end: &dyn Fn(&crate::progress::Progress) -> Option<Time>| {
-            if id == self.settings.id { NEVER } else { leader.peers.get(&id).and_then(end).unwrap_or_default() }
-        };
-        let is_off = leader.has_transferred;
-        match self.settings.mutant? {
-            Mutant::LeaseWithoutSetting if leases.is_none() => {
-                let leases = LeaseSettings::DEFAULT;
-                Some(reached(self.config(), |id| {
-                    end_of(id, &|peer| Some(peer.acked_sent?.after(leases.trusted_us(own_et))))
-                }))
-            }
-            Mutant::LeaseFromReceiveTime if !is_off => {
-                let leases = leases?;
-                Some(reached(self.config(), |id| {
-                    end_of(id, &|peer| Some(peer.last_ack?.after(leases.trusted_us(peer.promise_us))))
-                }))
-            }
-            Mutant::LeaseFromOwnTimeout if !is_off => {
-                let leases = leases?;
-                Some(reached(self.config(), |id| {
-                    end_of(id, &|peer| Some(peer.acked_sent?.after(leases.trusted_us(own_et))))
-                }))
-            }
-            Mutant::LeaseIgnoresDrift if !is_off => {
-                let leases = LeaseSettings { drift_ppm: 0, ..leases? };
-                Some(reached(self.config(), |id| {
-                    end_of(id, &|peer| Some(peer.acked_sent?.after(leases.trusted_us(peer.promise_us))))
-                }))
-            }
-            Mutant::LeaseCountsNewHalfOnly if !is_off => {
-                let leases = leases?;
-                let mut config = self.config().clone();
-                config.voters_outgoing.clear();
-                Some(reached(&config, |id| {
-                    end_of(id, &|peer| Some(peer.acked_sent?.after(leases.trusted_us(peer.promise_us))))
-                }))
-            }
-            _ => None,
         }
     }
 }

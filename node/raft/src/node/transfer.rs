@@ -65,14 +65,13 @@ impl Node {
     /// Tells the target to start once it holds everything this leader has.
     pub(super) fn maybe_hand_over(&mut self, peer: MemberId, out: &mut Vec<Effect>) {
         let last = self.log.last_index();
-        let is_rash = planted!(self, TransferToLaggingTarget);
         let term = self.hard.term;
         let Role::Leader(leader) = &mut self.role else { return };
         let matched = leader.peers.get(&peer).map_or(0, |progress| progress.matched);
         if let Some(transfer) = &mut leader.transfer
             && transfer.to == peer
             && !transfer.is_told
-            && (matched == last || is_rash)
+            && matched == last
         {
             transfer.is_told = true;
             self.send(peer, Msg::TimeoutNow { term }, out);
@@ -82,16 +81,15 @@ impl Node {
     /// The target did not take over in time: this leader goes on, or stops if its disk hangs.
     pub(super) fn expire_transfer(&mut self, out: &mut Vec<Effect>) {
         let now = self.now;
-        let is_endless = planted!(self, TransferToLaggingTarget);
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(transfer) = leader.transfer.take_if(|transfer| now >= transfer.deadline && !is_endless) else {
+        let Some(transfer) = leader.transfer.take_if(|transfer| now >= transfer.deadline) else {
             return;
         };
         if let Some(token) = transfer.token {
             out.push(Effect::Resolve { token, outcome: RequestOutcome::TransferAborted });
         }
         self.propose(transfer.held, out);
-        if self.is_stalled && !planted!(self, StalledLeaderStays) {
+        if self.is_stalled {
             self.step_down(StepDown::DiskStalled, out);
         } else {
             self.maybe_leave_joint(out);

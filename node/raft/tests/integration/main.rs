@@ -4,7 +4,6 @@
 mod chaos;
 mod codec;
 mod exhaustive;
-mod mutants;
 mod net;
 mod random;
 mod script;

@@ -61,7 +61,7 @@ fn no_schedule_breaks_safety_and_every_healed_group_serves() {
     let (mut committed, mut reads, mut seen) = (0, 0, BTreeMap::new());
     for seed in seeds(150) {
         let result = std::panic::catch_unwind(|| {
-            let chaos = crate::chaos::run_schedule(seed, |_| {});
+            let chaos = crate::chaos::run_schedule(seed);
             let mut seen = BTreeMap::new();
             for (id, effect) in &chaos.net.trace {
                 *seen.entry(kind(*id, effect)).or_insert(0_u64) += 1;
@@ -88,7 +88,7 @@ fn no_schedule_breaks_safety_and_every_healed_group_serves() {
 fn no_schedule_of_leases_makes_a_read_stale() {
     let mut reads = 0;
     for seed in seeds(150) {
-        let Ok(net) = std::panic::catch_unwind(|| crate::chaos::run_lease_schedule(seed, |_| {})) else {
+        let Ok(net) = std::panic::catch_unwind(|| crate::chaos::run_lease_schedule(seed)) else {
             panic!("RAFT_SEED={seed} fails")
         };
         reads += net.truth.reads_done;
@@ -99,8 +99,8 @@ fn no_schedule_of_leases_makes_a_read_stale() {
 
 #[test]
 fn equal_seeds_give_equal_runs() {
-    let one = crate::chaos::run_schedule(3, |_| {});
-    let other = crate::chaos::run_schedule(3, |_| {});
+    let one = crate::chaos::run_schedule(3);
+    let other = crate::chaos::run_schedule(3);
     assert_eq!(one.net.summary(), other.net.summary());
     assert_eq!(one.net.truth.committed, other.net.truth.committed);
 }

@@ -7,7 +7,7 @@ fn every_script_happens_as_written() {
     let mut failed = Vec::new();
     for (path, script) in crate::script::scripts().into_iter().filter(|(path, _)| path.contains(&only)) {
         println!("{path}");
-        let result = crate::script::run(&script, &|_| {});
+        let result = crate::script::run(&script);
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&path, result).unwrap();
         } else if result != script {

@@ -61,7 +61,8 @@ fn check(keeper: &mut Keeper<FaultyDisk>, (counters, epoch): &Told, when: &str) 
     }
 }
 
-fn answered_is_durable(plant: &dyn Fn(&mut Keeper<FaultyDisk>)) {
+#[test]
+fn whatever_was_answered_survives_a_loss_of_power_at_any_moment() {
     let disk = FaultyDisk::new(1);
     let mut keeper = open(&disk, true).expect("a new one");
     let before = disk.op_count();
@@ -74,7 +75,6 @@ fn answered_is_durable(plant: &dyn Fn(&mut Keeper<FaultyDisk>)) {
         for survival in [Survival::Nothing, Survival::Subset, Survival::Everything] {
             let disk = FaultyDisk::new(op);
             let mut keeper = open(&disk, true).expect("a new one");
-            plant(&mut keeper);
             disk.crash_at(op);
             let told = run(&mut keeper, 0);
             disk.power_loss(survival);
@@ -87,18 +87,6 @@ fn answered_is_durable(plant: &dyn Fn(&mut Keeper<FaultyDisk>)) {
             check(&mut open(&disk, false).expect("it opens"), &told, &when);
         }
     }
-}
-
-#[test]
-fn whatever_was_answered_survives_a_loss_of_power_at_any_moment() {
-    answered_is_durable(&|_| {});
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-#[should_panic(expected = "it had")]
-fn an_answer_before_its_flush_is_found() {
-    answered_is_durable(&|keeper| keeper.plant(Some(quorate_register::mutant::Mutant::ReplyBeforeDurable)));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! `REGISTER_SEED=7` runs one seed only, `REGISTER_SEEDS=100000` more of them.
 
-use crate::world::{Planted, World};
+use crate::world::World;
 use quorate_audit::registers;
 use quorate_audit::strict::Covered;
 
@@ -13,8 +13,8 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
 
-fn run(seed: u64, planted: Planted) -> Result<(Covered, [usize; 2]), String> {
-    let mut world = World::new(seed, planted);
+fn run(seed: u64) -> Result<(Covered, [usize; 2]), String> {
+    let mut world = World::new(seed);
     (0..STEPS).for_each(|_| world.step());
     let healed = world.heal();
     let covered = registers::check(&world.seen.calls);
@@ -33,7 +33,7 @@ fn every_history_is_linearizable() {
     let count = seeds.end - seeds.start;
     let (mut all, mut moved, mut fixed) = (Covered::default(), 0, 0);
     for seed in seeds {
-        let (covered, [moves, fixed_writes]) = run(seed, Planted::default()).unwrap_or_else(|why| {
+        let (covered, [moves, fixed_writes]) = run(seed).unwrap_or_else(|why| {
             panic!("REGISTER_SEED={seed} cargo test -p quorate-register --test integration histories: {why}")
         });
         all.writes += covered.writes;
@@ -51,32 +51,4 @@ fn every_history_is_linearizable() {
         assert!(per_seed(all.writes) > 10 && per_seed(all.reads) > 10 && per_seed(moved) > 0, "{all:?} {moved}");
         assert!(per_seed(fixed) > 0, "{fixed}");
     }
-}
-
-#[cfg(feature = "mutants")]
-#[test]
-fn every_planted_bug_is_found() {
-    use quorate_register::mutant::Mutant;
-    let mut survivors = Vec::new();
-    std::panic::set_hook(Box::new(|_| {}));
-    for mutant in Mutant::ALL.iter().copied() {
-        let began = std::time::Instant::now();
-        let found = (0..20 * SEEDS).find_map(|seed| {
-            // A planted bug may also break a promise inside.
-            let run = std::panic::catch_unwind(|| run(seed, Some(mutant)));
-            let why = run.unwrap_or_else(|_| Err("a panic".to_owned())).err()?;
-            Some((seed, why.lines().next().unwrap_or_default().to_owned()))
-        });
-        match found {
-            Some((seed, why)) => {
-                println!("killed {} {} ms seed {seed}: {why}", mutant.name(), began.elapsed().as_millis());
-            }
-            None => {
-                println!("SURVIVED {}", mutant.name());
-                survivors.push(mutant);
-            }
-        }
-    }
-    drop(std::panic::take_hook());
-    assert!(survivors.is_empty(), "planted bugs nobody finds: {survivors:?}");
 }

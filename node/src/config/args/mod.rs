@@ -178,14 +178,6 @@ pub struct Args {
     pub tls: TlsArgs,
     #[command(flatten)]
     pub auth: AuthArgs,
-    /// Plant a known bug, to check that a test finds it
-    #[cfg(feature = "mutants")]
-    #[arg(long)]
-    pub mutant: Option<quorate_raft::mutant::Mutant>,
-    /// The same, of what a member does besides consensus
-    #[cfg(feature = "mutants")]
-    #[arg(long)]
-    pub member_mutant: Option<quorate_member::mutant::Mutant>,
     /// What was given and has no effect, to be told once there is a log.
     #[arg(skip)]
     pub remarks: Vec<String>,

@@ -140,7 +140,7 @@ impl Registers {
             tokio::select! {
                 Some((from, round, reply)) = replies.next() => {
                     if let Some(reply) = reply {
-                        operation.hear(clock::now(), from, round, reply);
+                        operation.hear( from, round, reply);
                     }
                 }
                 () = tokio::time::sleep(pause) => {}

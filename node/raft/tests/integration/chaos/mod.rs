@@ -64,7 +64,7 @@ pub struct Chaos {
 }
 
 impl Chaos {
-    fn new(seed: u64, tune: impl Fn(&mut Settings)) -> Chaos {
+    fn new(seed: u64) -> Chaos {
         let mut dice = Dice(seed);
         let mut net = Net::new(seed);
         let has_leases = dice.one_in(2);
@@ -72,7 +72,6 @@ impl Chaos {
         for number in 1..=MEMBERS {
             let mut settings = settings_of(number, &mut dice);
             settings.leases = has_leases.then_some(LeaseSettings::DEFAULT);
-            tune(&mut settings);
             // Who is not in the first configuration waits, empty, to be added.
             let snapshot = if voters.contains(&number) { bootstrap(&voters) } else { SnapshotMeta::default() };
             net.add(settings, snapshot);
@@ -305,8 +304,8 @@ impl Chaos {
 }
 
 /// One schedule from its seed. Panics where a promise is broken.
-pub fn run_schedule(seed: u64, tune: impl Fn(&mut Settings)) -> Chaos {
-    let mut chaos = Chaos::new(seed, tune);
+pub fn run_schedule(seed: u64) -> Chaos {
+    let mut chaos = Chaos::new(seed);
     for _ in 0..STEPS {
         chaos.step();
     }
@@ -319,7 +318,7 @@ pub fn run_schedule(seed: u64, tune: impl Fn(&mut Settings)) -> Chaos {
 /// Leaders cut off while the others go on, and lease reads asked of everybody who thinks that it leads: clocks run apart,
 /// answers and orders to start come late, members restart with another election timeout, connections break. The guard is
 /// off, so that nothing but the rules keeps reads right.
-pub fn run_lease_schedule(seed: u64, tune: impl Fn(&mut Settings)) -> Net {
+pub fn run_lease_schedule(seed: u64) -> Net {
     const TIMEOUTS_US: [u64; 3] = [150_000, 150_000, 450_000];
     let mut dice = Dice(seed);
     let mut net = Net::new(seed);
@@ -333,7 +332,6 @@ pub fn run_lease_schedule(seed: u64, tune: impl Fn(&mut Settings)) -> Net {
         let leases = Some(LeaseSettings { guard_us: 0, ..LeaseSettings::DEFAULT });
         let mut settings = Settings { leases, ..Settings::lan(id(*number)) };
         timeout(&mut settings, dice.pick(&TIMEOUTS_US));
-        tune(&mut settings);
         net.add(settings, bootstrap(&voters));
         let rate = i64::try_from(dice.below(48_000)).unwrap() - 24_000;
         net.members.get_mut(&id(*number)).expect("just added").rate_ppm = rate;

@@ -66,10 +66,9 @@ fn micros(text: &str) -> u64 {
     number(text.strip_suffix("ms").unwrap_or_else(|| panic!("{text:?} is not a time in ms"))) * 1_000
 }
 
-fn settings_of(number_of: &str, words: &[&str], mutate: &dyn Fn(&mut Settings)) -> Settings {
+fn settings_of(number_of: &str, words: &[&str]) -> Settings {
     let mut settings = Settings { keep_entries: 0, hint_on_disconnect: false, ..Settings::lan(member(number_of)) };
     set(&mut settings, words);
-    mutate(&mut settings);
     settings
 }
 
@@ -112,12 +111,12 @@ impl Script {
     }
 
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
-    fn run(&mut self, line: &str, mutate: &dyn Fn(&mut Settings)) {
+    fn run(&mut self, line: &str) {
         let words: Vec<&str> = line.split_whitespace().collect();
         let rest = &words[1..];
         match words[0] {
-            "cluster" => self.cluster(rest, mutate),
-            "joiner" => self.net.add(settings_of(rest[0], &rest[1..], mutate), SnapshotMeta::default()),
+            "cluster" => self.cluster(rest),
+            "joiner" => self.net.add(settings_of(rest[0], &rest[1..]), SnapshotMeta::default()),
             "elect" => self.elect(member(rest[0])),
             "tick" => {
                 let deadline = self.net.deadline(member(rest[0]));
@@ -199,11 +198,11 @@ impl Script {
         self.print_trace();
     }
 
-    fn cluster(&mut self, words: &[&str], mutate: &dyn Fn(&mut Settings)) {
+    fn cluster(&mut self, words: &[&str]) {
         let (words, voters): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.contains('='));
         let numbers: Vec<u64> = voters.iter().map(|word| number(word)).collect();
         for voter in voters {
-            self.net.add(settings_of(voter, &words, mutate), bootstrap(&numbers));
+            self.net.add(settings_of(voter, &words), bootstrap(&numbers));
         }
     }
 
@@ -434,7 +433,7 @@ fn progress(net: &Net, id: MemberId) -> String {
 }
 
 /// Runs one script and returns it with what happened.
-pub fn run(script: &str, mutate: &dyn Fn(&mut Settings)) -> String {
+pub fn run(script: &str) -> String {
     let mut state = Script::new();
     let mut result = String::new();
     let mut is_output = false;
@@ -448,7 +447,7 @@ pub fn run(script: &str, mutate: &dyn Fn(&mut Settings)) -> String {
             let _ = writeln!(result, "{line}");
             let command = line.split('#').next().unwrap_or_default().trim();
             if !command.is_empty() {
-                state.run(command, mutate);
+                state.run(command);
             }
         }
     }

@@ -15,12 +15,6 @@ use quorate_register::{
     Tag, Task, Unreached,
 };
 
-/// What is planted, if the tests are built with bugs.
-#[cfg(feature = "mutants")]
-pub type Planted = Option<quorate_register::mutant::Mutant>;
-#[cfg(not(feature = "mutants"))]
-pub type Planted = Option<std::convert::Infallible>;
-
 const KEYS: [&str; 2] = ["a", "b"];
 const CALLS_MAX: usize = 6;
 const CALL_US: u64 = 2_000_000;
@@ -110,24 +104,17 @@ pub struct World {
     pub fixed_writes: usize,
     /// A write that was acknowledged by fewer members than a person asked for.
     too_few: Option<String>,
-    planted: Planted,
     /// Nothing goes wrong any more.
     is_calm: bool,
 }
 
-fn open(disk: &FaultyDisk, id: MemberId, salt: u64, is_new: bool, planted: Planted) -> Option<Keeper<FaultyDisk>> {
+fn open(disk: &FaultyDisk, id: MemberId, salt: u64, is_new: bool) -> Option<Keeper<FaultyDisk>> {
     let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
-    #[allow(unused_mut, reason = "only planted bugs change it")]
-    let mut keeper = Keeper::open(disk.clone(), owner, 1 << 20, is_new).expect("whatever a crash leaves can be opened");
-    #[cfg(feature = "mutants")]
-    keeper.plant(planted);
-    #[cfg(not(feature = "mutants"))]
-    let _ = planted;
-    Some(keeper)
+    Some(Keeper::open(disk.clone(), owner, 1 << 20, is_new).expect("whatever a crash leaves can be opened"))
 }
 
 impl World {
-    pub fn new(seed: u64, planted: Planted) -> World {
+    pub fn new(seed: u64) -> World {
         let mut world = World {
             rng: SplitMix::new(seed),
             now: Time(10_000_000),
@@ -144,7 +131,6 @@ impl World {
             moves: 0,
             fixed_writes: 0,
             too_few: None,
-            planted,
             is_calm: false,
         };
         let count = 1 + world.rng.below(5);
@@ -163,7 +149,7 @@ impl World {
     fn add_voter(&mut self) {
         let id = MemberId(self.members.len() as u64 + 1);
         let disk = FaultyDisk::new(self.rng.next_u64());
-        let keeper = open(&disk, id, self.rng.next_u64(), true, self.planted);
+        let keeper = open(&disk, id, self.rng.next_u64(), true);
         let skew_us = self.rng.below(SKEW_US);
         self.members.insert(id, Machine { disk, keeper, epoch: Arc::default(), skew_us, group: 0, is_gone: false });
         self.voters.insert(id);
@@ -265,12 +251,7 @@ impl World {
     fn begin(&mut self, at: MemberId, epoch: Arc<Epoch>, task: Task, purpose: Purpose) -> u64 {
         let (number, nonce) = (self.number(), self.rng.next_u64());
         let ends_at = self.clock(at).after(CALL_US);
-        #[allow(unused_mut, reason = "only planted bugs change it")]
-        let mut operation = Operation::begin(epoch, task, nonce, ends_at);
-        #[cfg(feature = "mutants")]
-        {
-            operation.mutant = self.planted;
-        }
+        let operation = Operation::begin(epoch, task, nonce, ends_at);
         self.calls.insert(number, Call { at, operation, purpose });
         self.go_on(number);
         number
@@ -314,9 +295,8 @@ impl World {
             }
             Packet::Reply { call, from, to, round, reply } => {
                 let hears = self.members[&from].group == self.members[&to].group;
-                let now = self.clock(to);
                 if let Some(call) = self.calls.get_mut(&call).filter(|call| hears && call.at == to) {
-                    call.operation.hear(now, from, round, reply);
+                    call.operation.hear(from, round, reply);
                 }
                 self.go_on(call);
             }
@@ -373,7 +353,7 @@ impl World {
     fn start(&mut self, id: MemberId) {
         let salt = self.rng.next_u64();
         let machine = self.members.get_mut(&id).expect("members stay");
-        machine.keeper = open(&machine.disk, id, salt, false, self.planted);
+        machine.keeper = open(&machine.disk, id, salt, false);
         // Without a leader it knows no more than its disk.
         machine.epoch = machine.keeper.as_ref().map(|keeper| keeper.replica().epoch().clone()).unwrap_or_default();
     }

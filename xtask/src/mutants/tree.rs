@@ -1,0 +1,106 @@
+//! Writes and builds the mutated copy of the source tree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+
+use super::checks::{CheckProgram, MutantCheck, SIMULATOR};
+use super::edits;
+use super::table::MutantTable;
+use crate::cmd;
+
+pub struct MutatedTree {
+    /// Contains `source` and `target`. The path is stable, so that later runs rebuild only what changed.
+    dir: PathBuf,
+}
+
+impl MutatedTree {
+    /// Copies the files that Git does not ignore, and applies every edit in the table.
+    pub fn write(table: &MutantTable) -> Result<MutatedTree> {
+        let root = cmd::root();
+        let read = |file: &str| fs::read_to_string(root.join(file)).with_context(|| format!("cannot read {file}"));
+        let mut mutated = BTreeMap::new();
+        let mut crate_roots = BTreeSet::new();
+        for (file, edits) in table.edits_by_file() {
+            let text = edits::apply(&read(file)?, &edits).with_context(|| format!("cannot edit {file}"))?;
+            mutated.insert(file.to_owned(), text);
+            let (package, _) = file.split_once("/src/").with_context(|| format!("{file} is not under src/"))?;
+            crate_roots.insert(format!("{package}/src/lib.rs"));
+        }
+        for file in crate_roots {
+            let text = mutated.remove(&file).map_or_else(|| read(&file), Ok)?;
+            mutated.insert(file, edits::add_switch(&text));
+        }
+
+        let tree = MutatedTree { dir: cmd::target_dir().join("mutants") };
+        let mut list = Command::new("git");
+        list.current_dir(&root).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
+        let mut copies = BTreeSet::new();
+        for file in cmd::output(&mut list)?.split('\0').filter(|file| root.join(file).is_file()) {
+            let bytes = mutated.remove(file).map_or_else(|| fs::read(root.join(file)), |text| Ok(text.into_bytes()));
+            let copy = tree.source().join(file);
+            bytes.and_then(|bytes| write_if_changed(&copy, &bytes)).with_context(|| format!("cannot copy {file}"))?;
+            copies.insert(copy);
+        }
+        remove_others(&tree.source(), &copies).context("cannot remove obsolete files from the mutated tree")?;
+        Ok(tree)
+    }
+
+    fn source(&self) -> PathBuf {
+        self.dir.join("source")
+    }
+
+    /// Builds the simulator and the test programs that the checks need. Returns them by package and target.
+    pub fn build(&self, checks: &BTreeSet<&MutantCheck>) -> Result<BTreeMap<(String, String), CheckProgram>> {
+        let mut command = cmd::cargo();
+        command.current_dir(self.source()).stderr(Stdio::inherit());
+        command.args(["build", "--locked", "--message-format=json-render-diagnostics"]);
+        command.args(["--package", SIMULATOR, "--bin", SIMULATOR]);
+        for check in checks {
+            if let MutantCheck::Test { package, target, .. } = check {
+                command.args(["--package", package, "--test", target]);
+            }
+        }
+        // Third-party crates are shared with ordinary builds. Cargo caches workspace crates separately for each
+        // wrapper, so a wrapper that does nothing keeps mutated and ordinary artifacts apart.
+        command.env("CARGO_BUILD_BUILD_DIR", cmd::target_dir()).env("RUSTC_WORKSPACE_WRAPPER", "env");
+        command.env("CARGO_TARGET_DIR", self.dir.join("target"));
+        let messages = cmd::output(&mut command)?;
+        Ok(messages.lines().filter_map(built_program).collect())
+    }
+}
+
+/// Parses one of Cargo's JSON messages, if it announces an executable.
+fn built_program(line: &str) -> Option<((String, String), CheckProgram)> {
+    let message: serde_json::Value = serde_json::from_str(line).ok()?;
+    let path = PathBuf::from(message["executable"].as_str()?);
+    let dir = Path::new(message["manifest_path"].as_str()?).parent()?.to_path_buf();
+    // A package ID is `URL#NAME@VERSION`, or `URL#VERSION` if the directory has the name of the package.
+    let (url, fragment) = message["package_id"].as_str()?.rsplit_once('#')?;
+    let package = fragment.split_once('@').map(|(name, _)| name).or_else(|| url.rsplit('/').next())?;
+    Some(((package.to_owned(), message["target"]["name"].as_str()?.to_owned()), CheckProgram { path, dir }))
+}
+
+/// An unchanged file keeps its modification time, so Cargo does not rebuild it.
+fn write_if_changed(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
+    if fs::read(path).is_ok_and(|old| old == bytes) {
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(path, bytes)
+}
+
+fn remove_others(dir: &Path, keep: &BTreeSet<PathBuf>) -> std::io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            remove_others(&entry.path(), keep)?;
+        } else if !keep.contains(&entry.path()) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
