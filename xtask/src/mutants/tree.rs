@@ -57,7 +57,7 @@ impl MutatedTree {
     pub fn build(&self, checks: &BTreeSet<&MutantCheck>) -> Result<BTreeMap<(String, String), CheckProgram>> {
         let mut command = cmd::cargo();
         command.current_dir(self.source()).stderr(Stdio::inherit());
-        command.args(["build", "--locked", "--message-format=json-render-diagnostics"]);
+        command.args(["build", "--profile=test", "--locked", "--message-format=json-render-diagnostics"]);
         command.args(["--package", SIMULATOR, "--bin", SIMULATOR]);
         for check in checks {
             if let MutantCheck::Test { package, target, .. } = check {
