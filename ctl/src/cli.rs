@@ -108,9 +108,7 @@ impl CtlCommand {
             CtlCommand::Tx(command) => command.run(invocation).await?,
             CtlCommand::Settings(args) => args.run(invocation).await?,
             CtlCommand::Cluster(command) => command.run(invocation).await?,
-            CtlCommand::Backup(command) => {
-                backup::run(&command, &invocation.connection, invocation.format, None).await?
-            }
+            CtlCommand::Backup(command) => backup::run(&command, &invocation.connection, invocation.format).await?,
             CtlCommand::CheckHistory(args) => return args.run(invocation.format),
             CtlCommand::Completion { shell } => {
                 let mut script = Vec::new();

@@ -89,13 +89,70 @@ fn pure_crates_hold_no_clock_no_randomness_no_async_and_no_hash_order() {
     }
 }
 
+/// The top-level directories, lowest first. A crate may depend on its own directory and on those of earlier rows.
+const DIRECTORY_ORDER: [&[&str]; 5] =
+    [&["common"], &["node", "clients"], &["ctl"], &["adapters", "operator"], &["e2e", "xtask"]];
+
+/// The directory of every crate in the workspace, with those of its normal and build dependencies in the workspace.
+fn crate_dependencies() -> BTreeMap<PathBuf, Vec<PathBuf>> {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--format-version=1"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    let workspace = metadata["workspace_root"].as_str().expect("a path");
+    let relative = |path: &str| Path::new(path).strip_prefix(workspace).expect("in the workspace").to_path_buf();
+    let mut crates = BTreeMap::new();
+    for package in metadata["packages"].as_array().expect("a list") {
+        let manifest = relative(package["manifest_path"].as_str().expect("a path"));
+        let dependencies = package["dependencies"].as_array().expect("a list").iter();
+        let linked = dependencies.filter(|other| other["kind"] != "dev").filter_map(|other| other["path"].as_str());
+        crates.insert(manifest.parent().expect("a directory").to_path_buf(), linked.map(relative).collect());
+    }
+    crates
+}
+
+#[test]
+fn crates_depend_only_on_their_own_and_lower_directories() {
+    let place = |dir: &Path| {
+        let top = dir.iter().next().and_then(|top| top.to_str()).unwrap_or_default().to_owned();
+        let row = DIRECTORY_ORDER.iter().position(|row| row.contains(&top.as_str()));
+        (row.unwrap_or_else(|| panic!("add {top} to DIRECTORY_ORDER")), top)
+    };
+    let (mut checked, mut upward) = (0, Vec::new());
+    for (dir, dependencies) in crate_dependencies() {
+        let (row, top) = place(&dir);
+        for dependency in dependencies {
+            checked += 1;
+            let (other_row, other_top) = place(&dependency);
+            if other_row >= row && other_top != top {
+                upward.push(format!("{} depends on {}", dir.display(), dependency.display()));
+            }
+        }
+    }
+    assert!(checked > 50, "only {checked} dependencies were found");
+    assert!(upward.is_empty(), "move the shared code to a lower directory:\n{}", upward.join("\n"));
+}
+
+#[test]
+fn the_member_links_every_crate_under_node() {
+    let mut unlinked = crate_dependencies();
+    let mut linked = vec![PathBuf::from("node")];
+    while let Some(dir) = linked.pop() {
+        linked.extend(unlinked.remove(&dir).unwrap_or_default());
+    }
+    let strays: Vec<_> = unlinked.keys().filter(|dir| dir.starts_with("node")).collect();
+    assert!(strays.is_empty(), "quorate-node does not link {strays:?}: move them out of node/");
+}
+
 /// The modules of `node/src`, lowest first, each with the names that the crate root exports for it.
 const NODE_LAYERS: &[&[&str]] = &[
     &["system", "hash", "random"],
     &["tls"],
     &["config", "Args"],
     &["auth"],
-    &["storage"],
     &["mailbox"],
     &["transport"],
     &["replica"],
@@ -114,7 +171,7 @@ fn node_modules_import_only_from_lower_layers() {
     for file in rust_files(&src) {
         let path = file.strip_prefix(&src).expect("under node/src").display().to_string();
         let module: Vec<&str> = path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        if ["lib", "main", "bin"].contains(&module[0]) {
+        if ["lib", "main"].contains(&module[0]) {
             continue;
         }
         let own = layer(module[0]).unwrap_or_else(|| panic!("add {} to NODE_LAYERS", module[0]));

@@ -6,10 +6,10 @@ mod clients;
 mod tests;
 
 use bytes::{Bytes, BytesMut};
+use quorate_datadir::checkpoints::RunReader;
 use quorate_member::{SessionToken, fence_text, parse_fence, parse_request_id};
 
 use crate::config::{consistency, settings, synchronous};
-use crate::storage::checkpoints::RunReader;
 use crate::transport::{self, Frame};
 pub use backup::{backup_file, backup_file_seeds};
 pub use clients::{hpack_rewriter, hpack_rewriter_seeds, json_gateway, json_gateway_seeds};

@@ -3,7 +3,7 @@
 //! `driver` is the only loop over the core; see its header for who talks to whom.
 //!
 //! A module imports only from those before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`,
-//! `config`, `auth`, `storage`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
+//! `config`, `auth`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
 
 pub mod api;
 pub mod auth;
@@ -12,10 +12,9 @@ pub mod features;
 #[doc(hidden)]
 pub mod fuzzing;
 mod mailbox;
-pub mod recovery;
+mod recovery;
 pub mod replica;
 pub mod startup;
-mod storage;
 pub mod system;
 pub mod tls;
 mod transport;

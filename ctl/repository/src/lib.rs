@@ -33,7 +33,7 @@ pub use restore_points::{HistoryWindow, RestorePoint, RestorePoints, RestoreSele
 pub use retention::RetentionPolicy;
 pub use scratch::Scratch;
 pub use store::{Repository, StoredObject};
-pub use verify::{Verifier, find_program};
+pub use verify::Verifier;
 
 /// Runs file or CPU work off the runtime, so that timeouts and signals are still handled.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {

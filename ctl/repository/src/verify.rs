@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::Timestamp;
 use quorate_backup::BackupFile;
+use quorate_datadir::survivor::Survivor;
 use quorate_state::RestoreRefusal;
 use quorate_state::auth::AuthImage;
 use quorate_state::transaction::describe_transactions;
@@ -26,16 +27,16 @@ use crate::store::Repository;
 
 /// A step hangs if it takes longer than this plus a second per MiB.
 const STEP_TIMEOUT: Duration = Duration::from_mins(10);
+const REQUIREMENTS: &str = "verification needs the memory of a member and disk space for two copies of the data";
 
 #[derive(Debug)]
 pub struct Verifier {
     node: PathBuf,
-    exporter: PathBuf,
     scratch_dir: PathBuf,
 }
 
 /// Finds a program next to the running one, or on `PATH`.
-pub fn find_program(name: &str) -> Result<PathBuf> {
+fn find_program(name: &str) -> Result<PathBuf> {
     let sibling = std::env::current_exe().map(|own| own.with_file_name(name));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let mut candidates = sibling.into_iter().chain(std::env::split_paths(&path).map(|dir| dir.join(name)));
@@ -46,7 +47,7 @@ pub fn find_program(name: &str) -> Result<PathBuf> {
 
 impl Verifier {
     pub fn new(scratch_dir: PathBuf) -> Result<Verifier> {
-        Ok(Verifier { node: find_program("quorate-node")?, exporter: find_program("quorate-backup")?, scratch_dir })
+        Ok(Verifier { node: find_program("quorate-node")?, scratch_dir })
     }
 
     /// Verifies a backup and records the result in the repository and in `backup`. A failure that is not the backup's
@@ -108,24 +109,24 @@ impl Verifier {
         restore.args(["--restore-only", "--log-level=error", "--restore-from"]).arg(&file);
         run(&mut restore, &member, limit).await?;
         tokio::fs::remove_file(&file).await?;
-        run(Command::new(&self.exporter).arg("save").arg(&file), &member, limit).await?;
-        crate::blocking(move || {
-            let restored = BackupFile::open(&file, true)?;
-            Ok(RestoredState::of(&restored, restored.living()?.key_hash()?.to_string()))
-        })
-        .await
-        .map_err(|error| VerificationFailed.error(format!("cannot read the scratch member's data: {error}")))?
-        .ensure_equal(&expected)
+        let unreadable = |why: String| {
+            VerificationFailed.error(format!("cannot read the scratch member's data: {why}; {REQUIREMENTS}"))
+        };
+        let export = crate::blocking(move || export(&member, &file).map_err(|error| unreadable(format!("{error:#}"))));
+        let restored = tokio::time::timeout(limit, export).await;
+        restored.map_err(|_| unreadable(format!("it did not finish in {limit:?}")))??.ensure_equal(&expected)
     }
+}
+
+/// Loads a data directory and reads its state back from a backup, which is written to `file`.
+fn export(data_dir: &Path, file: &Path) -> anyhow::Result<RestoredState> {
+    let contents = quorate_backup::write(&Survivor::read(data_dir)?.into_backup(), file)?;
+    Ok(RestoredState::of(&BackupFile::open(file, true)?, contents.key_hash.to_string()))
 }
 
 async fn run(command: &mut Command, data_dir: &Path, limit: Duration) -> Result<()> {
     let program = command.as_std().get_program().display().to_string();
-    let failed = |why: String| {
-        VerificationFailed.error(format!(
-            "{program} {why}; verification needs the memory of a member and disk space for two copies of the data"
-        ))
-    };
+    let failed = |why: String| VerificationFailed.error(format!("{program} {why}; {REQUIREMENTS}"));
     // Variables such as ETCD_NAME would configure the scratch member.
     let output = command.arg("--data-dir").arg(data_dir).env_clear().stdin(Stdio::null()).kill_on_drop(true).output();
     let output =

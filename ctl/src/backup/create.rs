@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use jiff::Timestamp;
-use quorate_backup::{Contents, SnapshotRefused, save_with_progress};
+use quorate_backup::Contents;
 use quorate_client::{Connection, Reason};
 use quorate_process::note;
 use quorate_repository::FailureReason::{self, AccessDenied, ClusterUnavailable, InvalidConfiguration};
@@ -13,6 +13,7 @@ use quorate_repository::{BackupManifest, BackupName, RestoreSelector, RetentionP
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
+use super::save::{SnapshotRefused, save_with_progress};
 use crate::ConnectionArgs;
 
 /// Enough to outlast an election or the restart of one member.

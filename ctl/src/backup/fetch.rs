@@ -4,13 +4,13 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use quorate_backup::RestoreOptions;
 use quorate_process::note;
 use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
 use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
+use super::restore::{RestoreOptions, restore};
 use super::{create, files};
 use crate::ConnectionArgs;
 
@@ -77,7 +77,7 @@ impl RestoreBackupArgs {
             (download(&self.job, &self.selector, &path).await?, files::open(&path, false)?.1)
         };
         let sent = |sent, all| note(&format!("{sent} of {all} keys are sent"));
-        let restored = quorate_backup::restore(create::connect(connection).await?, &backup, self.options, sent).await?;
+        let restored = restore(create::connect(connection).await?, &backup, self.options, sent).await?;
         report.warnings.retain(|warning| !restored.warnings.contains(warning));
         report.warnings.extend(restored.warnings);
         let text = format!("{}: {} keys are restored, at revision {}", report.text, restored.keys, restored.revision);

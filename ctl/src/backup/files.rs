@@ -1,13 +1,11 @@
 //! `backup save`, `check` and `inspect`: backup files and the data directories of stopped members.
 
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use quorate_backup::{Backup, BackupFile, Contents, directory};
-use quorate_repository::find_program;
+use quorate_backup::{BackupFile, Contents, directory};
+use quorate_datadir::survivor::Survivor;
 use serde_json::{Value, json};
 
 use super::job::warn;
@@ -15,14 +13,6 @@ use crate::{ConnectionArgs, OutputFormat};
 
 /// Bounds the output of `inspect`, so that it fits into a container's termination message of 4,096 bytes.
 const SUMMARY_WARNINGS_BYTES: usize = 1_500;
-
-/// Reading a data directory needs the member's storage code, which only `quorate-backup` has.
-#[derive(Clone, Copy, Debug)]
-pub struct DataDirectoryReader {
-    pub recognizes: fn(&Path) -> bool,
-    pub summary: fn(&Path) -> Result<Value>,
-    pub backup: fn(&Path) -> Result<Backup>,
-}
 
 #[derive(Args, Debug)]
 pub struct SaveArgs {
@@ -64,23 +54,15 @@ pub struct InspectArgs {
 }
 
 impl SaveArgs {
-    pub async fn save(
-        &self,
-        connection: &ConnectionArgs,
-        format: OutputFormat,
-        reader: Option<DataDirectoryReader>,
-    ) -> Result<()> {
+    pub async fn save(&self, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
         let SaveArgs { to, keep, consistency, data_dir } = self;
         ensure!(keep.is_none() || to.is_dir(), "--keep: {} is no directory", to.display());
         if let Some(data_dir) = data_dir {
-            let Some(reader) = reader else {
-                return Err(delegate("save", format)?.arg("--data-dir").arg(data_dir).arg("--").arg(to).exec().into());
-            };
-            let (backup, path) = ((reader.backup)(data_dir)?, destination(to, format).await?);
+            let (backup, path) = (Survivor::read(data_dir)?.into_backup(), destination(to, format).await?);
             return report(&path, &quorate_backup::write(&backup, &path)?, format);
         }
         let (connection, path) = (connection.connect().await?, destination(to, format).await?);
-        let contents = quorate_backup::save(connection, &path, consistency).await?;
+        let contents = super::save(connection, &path, consistency).await?;
         report(&path, &contents, format)?;
         match keep {
             Some(_) if contents.keys == 0 => remark("nothing is removed, as there is no key in it", format),
@@ -99,17 +81,10 @@ impl FileArgs {
 }
 
 impl InspectArgs {
-    pub fn inspect(&self, format: OutputFormat, reader: Option<DataDirectoryReader>) -> Result<()> {
+    pub fn inspect(&self, format: OutputFormat) -> Result<()> {
         let InspectArgs { path, json, output_file } = self;
         let format = if *json { OutputFormat::Json } else { format };
-        let summary = match reader {
-            Some(reader) if (reader.recognizes)(path) => (reader.summary)(path)?,
-            None if path.is_dir() => {
-                let output = output_file.iter().flat_map(|file| [Path::new("--output-file"), file]);
-                return Err(delegate("inspect", format)?.args(output).arg("--").arg(path).exec().into());
-            }
-            _ => backup_summary(path)?,
-        };
+        let summary = if Survivor::is_at(path) { Survivor::read(path)?.summary() } else { backup_summary(path)? };
         let line = |(name, value): (&String, &Value)| format!("{name}: {value}");
         let lines: Vec<String> = summary.as_object().into_iter().flatten().map(line).collect();
         let text = if matches!(format, OutputFormat::Json) { summary.to_string() } else { lines.join("\n") };
@@ -124,12 +99,6 @@ pub fn open(path: &Path, skip_hash_check: bool) -> Result<(PathBuf, BackupFile)>
     let path = directory::resolve(path)?;
     let file = BackupFile::open(&path, skip_hash_check).with_context(|| path.display().to_string())?;
     Ok((path, file))
-}
-
-fn delegate(subcommand: &str, format: OutputFormat) -> Result<Command> {
-    let mut command = Command::new(find_program("quorate-backup")?);
-    command.arg(subcommand).args(matches!(format, OutputFormat::Json).then_some("--write-out=json"));
-    Ok(command)
 }
 
 fn report(path: &Path, contents: &Contents, format: OutputFormat) -> Result<()> {

@@ -8,13 +8,16 @@ mod files;
 mod job;
 mod manage;
 mod report;
+mod restore;
+mod save;
 
 use anyhow::Result;
 use clap::Subcommand;
 
 use crate::{ConnectionArgs, OutputFormat};
 
-pub use files::DataDirectoryReader;
+pub use restore::{RestoreOptions, Restored, restore};
+pub use save::save;
 
 #[derive(Subcommand, Debug)]
 pub enum BackupCommand {
@@ -45,14 +48,7 @@ pub enum BackupCommand {
 }
 
 /// Runs a command. A failed repository command reports its reason and exits the process.
-///
-/// Without `reader`, commands on data directories are passed to `quorate-backup`.
-pub async fn run(
-    command: &BackupCommand,
-    connection: &ConnectionArgs,
-    format: OutputFormat,
-    reader: Option<DataDirectoryReader>,
-) -> Result<()> {
+pub async fn run(command: &BackupCommand, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
     quorate_process::prepare();
     match command {
         BackupCommand::Create(args) => args.job.run(format, args.create(connection)).await,
@@ -64,8 +60,8 @@ pub async fn run(
         BackupCommand::Delete(args) => args.job.run(format, args.delete()).await,
         BackupCommand::Fetch(args) => args.job.run(format, args.fetch()).await,
         BackupCommand::Restore(args) => args.job.run(format, args.restore(connection)).await,
-        BackupCommand::Save(args) => args.save(connection, format, reader).await,
+        BackupCommand::Save(args) => args.save(connection, format).await,
         BackupCommand::Check(args) => args.check(format),
-        BackupCommand::Inspect(args) => args.inspect(format, reader),
+        BackupCommand::Inspect(args) => args.inspect(format),
     }
 }

@@ -9,9 +9,16 @@ use time::OffsetDateTime;
 
 use crate::extension::BackupOrigin;
 use crate::file::BackupFile;
-use crate::save::{PIECE_WITHIN, UNFINISHED, file_name, reserve};
+use crate::partial::{PIECE_WITHIN, UNFINISHED, reserve};
 
 const PREFIX: &str = "quorate";
+
+/// Names ascend with time.
+pub fn file_name(begin: &str, now: OffsetDateTime) -> String {
+    let (year, month, day) = (now.year(), u8::from(now.month()), now.day());
+    let (hour, minute, second) = now.to_hms();
+    format!("{begin}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
+}
 
 /// The names that [`reserve_next`] produces, newest first.
 fn newest_first(names: impl Iterator<Item = String>) -> Vec<String> {

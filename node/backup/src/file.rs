@@ -124,7 +124,7 @@ impl Living<'_> {
     }
 
     /// The keys as they are restored. A key whose lease is not in the file loses the lease.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = Result<KeyValue, BackupError>> {
+    pub fn keys(&self) -> impl Iterator<Item = Result<KeyValue, BackupError>> {
         self.versions().map(|saved| {
             let SavedVersion { key, value, made_at, create_revision, version, lease, .. } = saved?;
             // A slice would keep its whole page in memory.
@@ -264,4 +264,13 @@ fn check_storage_version(version: &str) -> Result<(), BackupError> {
         Some(found) if found > ETCD_STORAGE_MAX => Err(BackupError::Newer(format!("etcd storage version {version}"))),
         Some(_) | None => Ok(()),
     }
+}
+
+/// What becomes of the leases in a backup, if it has any.
+pub fn lease_warning(leases: usize) -> Option<String> {
+    (leases > 0).then(|| {
+        format!(
+            "{leases} restored leases cannot be renewed or used for request IDs: they expire with their keys after their TTL, and clients must open new sessions"
+        )
+    })
 }

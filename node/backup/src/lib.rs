@@ -3,28 +3,24 @@
 //! The file is a bbolt database followed by the SHA-256 of its bytes. It has etcd's buckets for versions, leases and the
 //! compact revision, and a [`BackupExtension`] with its origin, settings, registers and transactions. [`Backup`] produces
 //! it page by page, so a member needs no disk space for it. [`BackupFile`] reads one and trusts nothing in it.
-//!
-//! [`save`] fetches a backup from a cluster, and [`restore`] installs one in a running cluster.
 
 mod bolt;
+mod contents;
 pub mod directory;
 mod extension;
 mod file;
 mod key_hash;
 mod pages;
+pub mod partial;
 mod records;
-mod replay;
-mod restore;
-mod retry;
-mod save;
 mod users;
 
+pub use contents::Contents;
 pub use extension::{BackupExtension, BackupOrigin};
-pub use file::{BackupError, BackupFile, Living, SavedVersion};
+pub use file::{BackupError, BackupFile, Living, SavedVersion, lease_warning};
 pub use key_hash::KeyHash;
-pub use records::{Backup, STORAGE_VERSION};
-pub use restore::{RestoreOptions, Restored, lease_warning, restore};
-pub use save::{Contents, SnapshotRefused, file_name, save, save_with_progress, write};
+pub use partial::write;
+pub use records::{Backup, STORAGE_VERSION, stored};
 pub use users::{permission_from_wire, permission_to_wire};
 
 /// The fuzzing entry point: whatever the reader accepts must install as a state that survives a checkpoint.

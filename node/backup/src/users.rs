@@ -67,18 +67,3 @@ pub fn permission_from_wire(permission: authpb::Permission) -> Option<KeyPermiss
     let access = KeyAccess::from_number(permission.perm_type)?;
     Some(KeyPermission { access, range: KeyRange::new(permission.key, permission.range_end) })
 }
-
-/// Returns the warning for a target that cannot take the users of a backup.
-///
-/// # Errors
-/// The backup has authentication enabled, so its keys would lose their protection.
-pub fn leave_behind(image: &AuthImage) -> anyhow::Result<Option<String>> {
-    anyhow::ensure!(
-        !image.is_enabled,
-        "the backup has authentication enabled, but the target cannot restore users because it is etcd or below cluster \
-         version 0.3, so nothing was restored: upgrade the target, or use `etcdutl snapshot restore` for etcd"
-    );
-    let (users, roles) = (image.users.len(), image.roles.len());
-    Ok((!image.is_empty())
-        .then(|| format!("{users} users and {roles} roles were not restored: that needs cluster version 0.3")))
-}

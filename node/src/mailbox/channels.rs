@@ -1,5 +1,6 @@
 //! What the threads of a member say to each other. Everybody may import this; it imports nobody who speaks.
 
+use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
 use quorate_member::{CallError, MemberInput, PeerMessage, ReadLevel};
 use quorate_raft::io::Change;
@@ -7,8 +8,6 @@ use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Term};
 use quorate_raft::wire::Msg;
 use quorate_state::Event;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-
-use crate::storage::checkpoints::Staged;
 
 /// To the driver, from every other thread.
 pub enum DriverInput {

@@ -1,12 +1,9 @@
 //! Restore and recovery on disk, while no member runs on the data directory.
 //!
-//! [`survivor`] reads a data directory without changing it, [`seed`] writes the first member of a new incarnation, and
-//! [`swap`] puts that in place atomically. What is carried over is decided in [`quorate_member::salvage`] and
-//! [`quorate_state::restore`].
+//! [`seed`] writes the first member of a new incarnation, and [`quorate_datadir::swap`] puts that in place atomically.
+//! What is carried over is decided in [`quorate_member::salvage`] and [`quorate_state::restore`].
 
 pub(crate) mod seed;
-pub mod survivor;
-pub(crate) mod swap;
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -7,16 +7,15 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
 use quorate_backup::{BackupFile, directory, lease_warning};
+use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
+use quorate_datadir::durable_file::write_durably;
+use quorate_datadir::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
+use quorate_datadir::survivor::Survivor;
+use quorate_datadir::versions;
 use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta, Term};
 use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
 use quorate_state::{Command, ImageSource, Machine, RestoreImage, RestorePlan};
-
-use super::survivor::Survivor;
-use crate::storage::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
-use crate::storage::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
-use crate::storage::versions;
-use crate::system::durable_file::write_durably;
 
 /// Keeps a batch of the largest values within the register file's limit.
 const REGISTERS_PER_FLUSH: usize = 32;

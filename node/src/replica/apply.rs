@@ -10,6 +10,8 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
+use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Staged, beside};
+use quorate_datadir::versions;
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_proto::quorate::v1::LogMark;
 use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Time, Token};
@@ -23,8 +25,6 @@ use crate::mailbox::inbox::Inbox;
 use crate::replica::journal;
 use crate::replica::shared::Shared;
 use crate::replica::transaction_news::TransactionNews;
-use crate::storage::checkpoints::{Checkpoint, CheckpointPace, Staged, beside};
-use crate::storage::versions;
 use crate::system::clock;
 
 /// What an entry occupies in memory besides its command.

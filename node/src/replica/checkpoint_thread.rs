@@ -2,12 +2,12 @@
 
 use std::sync::mpsc::{Receiver, Sender};
 
+use quorate_datadir::checkpoints::{Checkpoint, Snapshots};
 use quorate_member::MemberInput;
 
 use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
 use crate::replica::shared::Shared;
-use crate::storage::checkpoints::{Checkpoint, Snapshots};
 
 /// Writes checkpoints in the background. A checkpoint beyond the local durable index waits: the leader may commit
 /// without its own disk, and an engine must not be ahead of its log.

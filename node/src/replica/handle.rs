@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use quorate_datadir::durable_file::write_durably;
 use quorate_member::{MemberInput, ReadLevel, ReplicationDemand, ReplicationReport, encode_proposal};
 use quorate_raft::RoleName;
 use quorate_raft::io::{Change, ReadMode};
@@ -21,9 +22,8 @@ use super::status::KeyChanges;
 use super::waiters::{Answered, GiveUp};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::storage::disk::{DiskHealth, Fullness};
+use crate::replica::disk::{DiskHealth, Fullness};
 use crate::system::clock;
-use crate::system::durable_file::write_durably;
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
 use crate::transport::Traffic;

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod checkpoint_thread;
+pub(crate) mod disk;
 pub(crate) mod driver;
 pub(crate) mod findings;
 pub mod handle;

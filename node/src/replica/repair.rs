@@ -228,5 +228,5 @@ impl Scrubber {
 
 /// Where the log of a data directory is.
 pub(crate) fn log_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join(crate::storage::layout::LOG)
+    data_dir.join(quorate_datadir::layout::LOG)
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use quorate_datadir::checkpoints::Snapshots;
 use quorate_member::{CallError, Patience, ReplicationReport};
 use quorate_state::{Applied, StateReader};
 use tokio::sync::broadcast;
@@ -16,8 +17,7 @@ use super::status::{Identity, KeyChanges, NodeStatus};
 use super::transaction_news::TransactionNews;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
 use crate::mailbox::channels::EventBatch;
-use crate::storage::checkpoints::Snapshots;
-use crate::storage::disk::{DiskHealth, Fullness};
+use crate::replica::disk::{DiskHealth, Fullness};
 use crate::system::durations::Durations;
 use crate::system::memory::Memory;
 use crate::transport::Traffic;

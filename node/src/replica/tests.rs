@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
+use quorate_datadir::checkpoints::Checkpoint;
 use quorate_member::encode_proposal;
 use quorate_raft::types::{Entry, MemberId, MemberInfo, Membership, Payload, Recovered, SnapshotMeta, Time, Token};
 use quorate_raft::{Node, Settings};
@@ -14,7 +15,6 @@ use super::apply::Applier;
 use super::shared::Shared;
 use crate::mailbox::channels::ApplyInput;
 use crate::mailbox::inbox;
-use crate::storage::checkpoints::Checkpoint;
 
 const OWN: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
+use quorate_datadir::durable_file::write_durably;
+use quorate_datadir::layout::{FORCED, has_log};
+use quorate_datadir::survivor::Survivor;
+use quorate_datadir::swap;
 use quorate_raft::types::{MemberId, MemberInfo};
 use tokio::task::block_in_place;
 
 use super::bootstrap;
 use crate::config::args::{Args, ClusterState};
 use crate::recovery::seed::{SeedMember, SeedState};
-use crate::recovery::survivor::Survivor;
-use crate::recovery::swap;
-use crate::storage::layout::{FORCED, has_log};
-use crate::system::durable_file::write_durably;
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 

@@ -3,6 +3,7 @@
 use std::sync::{Arc, mpsc};
 
 use anyhow::Result;
+use quorate_datadir::checkpoints::Snapshots;
 use quorate_member::Member;
 use quorate_raft::types::SnapshotMeta;
 use quorate_state::StateWriter;
@@ -13,7 +14,6 @@ use crate::replica::driver::{Driver, Outlets};
 use crate::replica::handle::Shared;
 use crate::replica::{apply, checkpoint_thread, log_thread};
 use crate::startup::{halted_file, stall_us};
-use crate::storage::checkpoints::Snapshots;
 use crate::system::threads::spawn;
 use crate::system::{clock, memory};
 use crate::transport::Peers;

@@ -1,8 +1,7 @@
-//! The operating system: clock, memory and file descriptor limits, durable files.
+//! The operating system: clock, threads, and memory and file descriptor limits.
 
 pub(crate) mod clock;
 pub(crate) mod connections;
-pub(crate) mod durable_file;
 pub(crate) mod durations;
 pub(crate) mod ids;
 pub mod memory;

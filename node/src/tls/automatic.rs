@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use anyhow::Result;
+use quorate_datadir::durable_file::write_durably;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -16,7 +17,6 @@ use time::{Duration, OffsetDateTime};
 
 use super::files::Paths;
 use super::{Facts, unix_seconds};
-use crate::system::durable_file::write_durably;
 
 const RENEW_BEFORE: Duration = Duration::days(30);
 

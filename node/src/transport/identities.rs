@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
+use quorate_datadir::durable_file;
 use quorate_log::Boot;
 use quorate_member::{IdentityError, check_identity};
 use quorate_raft::types::MemberId;
 
 use super::Hello;
-use crate::system::durable_file;
 
 /// Why a peer is not welcome.
 #[derive(Clone, PartialEq, Eq, Debug)]

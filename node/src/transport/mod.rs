@@ -20,7 +20,10 @@ mod registers;
 mod repairs;
 mod shared;
 mod snapshots;
+#[cfg(test)]
+pub(crate) mod testing;
 mod traffic;
+pub(crate) mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,6 +31,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use bytes::{Bytes, BytesMut};
+use quorate_datadir::checkpoints::Snapshots;
 use quorate_member::{ForwardRefusal, MemberInput, PeerMessage, PeerVersions};
 use quorate_raft::types::{ConfigId, Index, MemberId, Membership, Term, Time};
 use quorate_raft::wire::Msg;
@@ -50,9 +54,8 @@ pub(crate) use repairs::{ANSWER_BYTES_MAX, ask_entries};
 pub(crate) use traffic::{PeerTraffic, Traffic};
 
 use crate::mailbox::inbox::Inbox;
-use crate::storage::checkpoints::Snapshots;
-use crate::storage::versions::ConnectedVersions;
 use crate::tls::Plane;
+use crate::transport::versions::ConnectedVersions;
 
 /// Bytes queued for one connection; beyond, messages are dropped as a network would.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -366,30 +369,6 @@ pub(crate) const NO_TOKEN: u64 = 0;
 pub(crate) const NO_SNAPSHOT: Index = 0;
 
 #[cfg(test)]
-pub(crate) mod testing {
-    use super::*;
-    use crate::storage::checkpoints::testing::Member;
-    use crate::tls::Role;
-
-    /// What connections of a member need that knows nobody yet.
-    pub(crate) fn local(member: &Member, inbox: Inbox) -> Local {
-        Local {
-            hello: Hello { member: MemberId(1), ..Hello::of_nobody(ConnectionPurpose::Control, 0) },
-            inbox,
-            snapshots: member.snapshots.clone(),
-            addresses: Mutex::default(),
-            members: Mutex::default(),
-            identities: Identities::open(member.dir.path().join("peers")).expect("nothing there yet"),
-            versions: Arc::default(),
-            traffic: Arc::default(),
-            peer_restarts: PeerRestarts::default(),
-            plane: Arc::new(Plane::plain(Role::Peer)),
-            handlers: PeerHandlers::default(),
-        }
-    }
-}
-
-#[cfg(test)]
 mod tests {
     use std::time::Duration;
 
@@ -397,7 +376,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::storage::checkpoints::testing::{Member, small_member};
+    use crate::transport::testing::{CheckpointedMember, small_member};
 
     /// What became of a connection of some purpose, by its number.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -433,7 +412,7 @@ mod tests {
 
     /// A member that knows of a slow peer, and what that one sees of connections of this purpose.
     async fn beside_slow_peer(
-        member: &Member,
+        member: &CheckpointedMember,
         purpose: ConnectionPurpose,
     ) -> (Arc<Local>, mpsc::UnboundedReceiver<ConnectionTurn>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use quorate_datadir::checkpoints::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots, is_undecodable};
+use quorate_datadir::versions::why_undecodable;
 use quorate_raft::types::{Index, MemberId, Term};
 use quorate_state::snapshot;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -23,8 +25,6 @@ use super::link::{connect, read_frame, write_frame};
 use super::{Local, NO_SNAPSHOT};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
-use crate::storage::checkpoints::{Chain, IncomingSnapshot, PushError, RunFile, RunReader, Snapshots, is_undecodable};
-use crate::storage::versions::why_undecodable;
 
 /// No progress for this long ends a stream. The receiver needs some seconds to look at what it has, and to load it.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -232,12 +232,12 @@ pub(super) async fn receive(
 
 #[cfg(test)]
 mod tests {
+    use quorate_datadir::checkpoints::Staged;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
     use crate::mailbox::inbox;
-    use crate::storage::checkpoints::Staged;
-    use crate::storage::checkpoints::testing::{Member, small_member};
+    use crate::transport::testing::{CheckpointedMember, small_member};
 
     const PIPE_BYTES: usize = 64;
 
@@ -264,7 +264,7 @@ mod tests {
     }
 
     /// One connection over which no more than `limit` bytes pass; gives how many did, and what arrived.
-    async fn connection(from: &Member, to: &Member, limit: u64) -> (u64, Option<Box<Staged>>) {
+    async fn connection(from: &CheckpointedMember, to: &CheckpointedMember, limit: u64) -> (u64, Option<Box<Staged>>) {
         let (near, sender) = duplex(PIPE_BYTES);
         let (far, receiver) = duplex(PIPE_BYTES);
         let chain = from.snapshots.newest().expect("a checkpoint");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate_backup::RestoreOptions;
+use quorate_ctl::backup::RestoreOptions;
 
 use crate::availability::AvailabilityArgs;
 use crate::recover::RecoverArgs;

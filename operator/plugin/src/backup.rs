@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use quorate_backup::{BackupFile, RestoreOptions, file_name};
+use quorate_backup::BackupFile;
+use quorate_backup::directory::file_name;
+use quorate_ctl::backup::RestoreOptions;
 use quorate_process::{note, print};
 use time::OffsetDateTime;
 
@@ -21,7 +23,7 @@ pub async fn save(
     let named = || PathBuf::from(file_name(cluster, OffsetDateTime::now_utc()));
     let path = file.map_or_else(named, Path::to_owned);
     let channel = reach(connection, cluster, member).await?;
-    let contents = quorate_backup::save(channel, &path, consistency).await?;
+    let contents = quorate_ctl::backup::save(channel, &path, consistency).await?;
     warn(&contents.warnings);
     Ok(print(&format!("{}: {contents}\n", path.display()))?)
 }
@@ -37,7 +39,7 @@ pub async fn restore(
     let backup = BackupFile::open(file, skip_hash_check).with_context(|| file.display().to_string())?;
     let channel = reach(connection, cluster, None).await?;
     let tell = |written, all| note(&format!("{written} of {all} keys are sent"));
-    let restored = quorate_backup::restore(channel, &backup, options, tell).await?;
+    let restored = quorate_ctl::backup::restore(channel, &backup, options, tell).await?;
     warn(&restored.warnings);
     Ok(print(&format!("{cluster}: {} keys are restored, at revision {}\n", restored.keys, restored.revision))?)
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_backup::{Backup, BackupExtension, KeyHash, STORAGE_VERSION};
+use quorate_datadir::survivor;
 use quorate_member::Consistency;
 use quorate_member::salvage::Salvaged;
 use quorate_proto::etcdserverpb::SnapshotResponse;
@@ -18,7 +19,6 @@ use crate::api::request::headers::{self, CONSISTENCY};
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
 use crate::config::consistency;
-use crate::recovery::survivor;
 use crate::replica::handle::Handle;
 
 /// As etcd sends them.

@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
+use quorate_datadir::durable_file::write_durably;
+use quorate_datadir::layout::{HAS_REGISTERS, REGISTERS};
 use quorate_log::RealDisk;
 use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, Reply};
 use tokio::sync::oneshot;
 
 use super::RegisterCallError;
-use crate::storage::layout::{HAS_REGISTERS, REGISTERS};
-use crate::system::durable_file::write_durably;
 
 /// Questions that share a flush, and their bytes.
 const BATCH_MAX: usize = 256;

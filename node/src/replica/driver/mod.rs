@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
+use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
 use quorate_member::{CallError, Member, MemberEffect, MemberInput, NextLook, OwnSpace};
 use quorate_raft::io::RaftEvent;
@@ -23,7 +24,6 @@ use tokio::sync::oneshot;
 use crate::mailbox::channels::{ApplyInput, DriverInput, PeerInput};
 use crate::mailbox::inbox::Inputs;
 use crate::replica::shared::Shared;
-use crate::storage::checkpoints::Staged;
 use crate::transport::{ANSWER_BYTES_MAX, Peers};
 
 use status::Counts;
@@ -364,7 +364,7 @@ impl Driver {
     /// It must not speak after a restart either.
     fn halt(&self, why: &str) -> anyhow::Error {
         let file = &self.out.halted;
-        match crate::system::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
+        match quorate_datadir::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
             Ok(()) => anyhow::anyhow!("this member has halted permanently: {why}"),
             Err(error) => anyhow::anyhow!(
                 "this member has halted permanently: {why}; and that cannot be noted in {}: {error}",

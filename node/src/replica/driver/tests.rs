@@ -12,8 +12,7 @@ use tokio::sync::Semaphore;
 
 use super::*;
 use crate::mailbox::inbox::{self, Inbox};
-use crate::storage::checkpoints::testing::{Member as MemberDir, small_member};
-use crate::transport::testing::local;
+use crate::transport::testing::{CheckpointedMember, local, small_member};
 
 const OWN: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);
@@ -28,7 +27,7 @@ struct Bench {
     room: Arc<Semaphore>,
     _batches: Receiver<Vec<(WriteSeq, Record)>>,
     _to_apply: Receiver<ApplyInput>,
-    _dir: MemberDir,
+    _dir: CheckpointedMember,
 }
 
 impl Bench {

@@ -12,6 +12,7 @@ mod samples;
 mod snapshot;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_datadir::checkpoints::{RUNS_MAX, RunFile};
 use quorate_member::PeerMessage;
 use quorate_raft::codec;
 use quorate_raft::frame as envelope;
@@ -20,7 +21,6 @@ use quorate_raft::wire::Msg;
 use quorate_register::{Asked, Reply};
 
 use super::Refused;
-use crate::storage::checkpoints::{RUNS_MAX, RunFile};
 
 pub use audit::{AuditAnswer, AuditQuestion};
 use fields::{u8_of, u64_of};

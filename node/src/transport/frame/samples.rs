@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_datadir::checkpoints::{RunFile, RunKind};
 use quorate_log::{Boot, Lineage};
 use quorate_member::{ChangeAnswer, ForwardRefusal, LeaseTime, PeerMessage, ReplicationDemand, ReplicationReport};
 use quorate_raft::io::{Change, Refusal};
@@ -11,7 +12,6 @@ use quorate_raft::wire::Msg;
 use quorate_state::{AuditMark, ClusterVersion, RunEnd};
 
 use super::{AuditAnswer, AuditQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
-use crate::storage::checkpoints::{RunFile, RunKind};
 use crate::transport::Refused;
 
 /// A frame of every kind, for tests and as what a fuzzer begins with.

@@ -1,11 +1,11 @@
 //! The list of checkpoint files that begins a snapshot transfer.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_datadir::checkpoints::{RUNS_MAX, RunFile, RunKind};
 use quorate_state::RunEnd;
 
 use super::PeerFrameError;
 use super::fields::{u8_of, u64_of};
-use crate::storage::checkpoints::{RUNS_MAX, RunFile, RunKind};
 
 pub(super) fn put_runs(runs: &[RunFile], out: &mut BytesMut) {
     out.put_u8(u8::try_from(runs.len()).expect("few runs"));

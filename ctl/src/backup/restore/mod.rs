@@ -1,11 +1,15 @@
 //! Restores a backup into a running cluster: uploads it in parts, then installs it with one log entry.
 
+mod replay;
+mod retry;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use prost::Message;
+use quorate_backup::{BackupError, BackupFile, Living, lease_warning};
 use quorate_client::Connection;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -14,12 +18,11 @@ use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_proto::quorate::v1::{InstallRequest, ReadRegisterRequest, StageRequest, WriteRegisterRequest};
+use quorate_state::auth::AuthImage;
 use tokio::time::{Duration, Instant};
 use tonic::{Code, Response};
 
-use crate::file::{BackupError, BackupFile, Living};
-use crate::retry::{UNDER_WAY, patiently};
-use crate::{replay, users};
+use retry::{UNDER_WAY, patiently};
 
 /// Well below the default request limit. A larger key and value is sent alone.
 const PART_BYTES: usize = 256 << 10;
@@ -87,7 +90,7 @@ pub async fn restore(
             revision
         }
         None => {
-            warnings.extend(users::leave_behind(file.auth())?);
+            warnings.extend(leave_users_behind(file.auth())?);
             warnings.push(replay::WARNING.to_owned());
             replay::replay(&channel, &living, options, count_sent).await?
         }
@@ -100,16 +103,22 @@ pub async fn restore(
     Ok(Restored { keys, revision, warnings })
 }
 
-/// What becomes of the leases in a backup, if it has any.
-pub fn lease_warning(leases: usize) -> Option<String> {
-    (leases > 0).then(|| {
-        format!(
-            "{leases} restored leases cannot be renewed or used for request IDs: they expire with their keys after their TTL, and clients must open new sessions"
-        )
-    })
+/// Returns the warning for a target that cannot take the users of a backup.
+///
+/// # Errors
+/// The backup has authentication enabled, so its keys would lose their protection.
+fn leave_users_behind(image: &AuthImage) -> Result<Option<String>> {
+    ensure!(
+        !image.is_enabled,
+        "the backup has authentication enabled, but the target cannot restore users because it is etcd or below cluster \
+         version 0.3, so nothing was restored: upgrade the target, or use `etcdutl snapshot restore` for etcd"
+    );
+    let (users, roles) = (image.users.len(), image.roles.len());
+    Ok((!image.is_empty())
+        .then(|| format!("{users} users and {roles} roles were not restored: that needs cluster version 0.3")))
 }
 
-pub(crate) async fn count_keys(channel: &Connection) -> Result<RangeResponse> {
+async fn count_keys(channel: &Connection) -> Result<RangeResponse> {
     let every = Bytes::from_static(&[0]);
     let all = RangeRequest { key: every.clone(), range_end: every, count_only: true, ..Default::default() };
     patiently(async || KvClient::new(channel.clone()).range(all.clone()).await).await
@@ -143,7 +152,7 @@ impl Upload<'_> {
                 let request = StageRequest { upload: self.lease, number, ..part? };
                 let mut response = patiently(async || client.clone().stage(request.clone()).await).await?;
                 if !request.auth.is_empty() && !response.accepts_auth {
-                    response.warnings.extend(users::leave_behind(self.file.auth())?);
+                    response.warnings.extend(leave_users_behind(self.file.auth())?);
                 }
                 anyhow::Ok((request.keys.len(), response.warnings))
             })
@@ -237,13 +246,13 @@ fn metadata_parts(file: &BackupFile) -> impl Iterator<Item = StageRequest> {
 }
 
 fn key_parts(living: &Living<'_>) -> impl Iterator<Item = Result<StageRequest, BackupError>> {
-    let keys = living.keys().map(|kv| kv.map(|kv| crate::records::stored(&kv)));
+    let keys = living.keys().map(|kv| kv.map(|kv| quorate_backup::stored(&kv)));
     let batches = batches(keys, usize::MAX, mvccpb::KeyValue::encoded_len);
     batches.map(|keys| Ok(StageRequest { keys: keys?, ..StageRequest::default() }))
 }
 
 /// Groups items into requests of at most `count` items and, unless one item alone is larger, [`PART_BYTES`].
-pub(crate) fn batches<T, E>(
+fn batches<T, E>(
     items: impl Iterator<Item = Result<T, E>>,
     count: usize,
     size: impl Fn(&T) -> usize,

@@ -3,21 +3,21 @@
 use std::io;
 use std::path::Path;
 
-pub(crate) const LOG: &str = "log";
-pub(crate) const CHECKPOINTS: &str = "snap";
-pub(crate) const PEERS: &str = "peers";
-pub(crate) const HALTED: &str = "halted";
-pub(crate) const CLUSTER_VERSION: &str = "cluster-version";
-pub(crate) const REGISTERS: &str = "registers";
-pub(crate) const HAS_REGISTERS: &str = "has-registers";
+pub const LOG: &str = "log";
+pub const CHECKPOINTS: &str = "snap";
+pub const PEERS: &str = "peers";
+pub const HALTED: &str = "halted";
+pub const CLUSTER_VERSION: &str = "cluster-version";
+pub const REGISTERS: &str = "registers";
+pub const HAS_REGISTERS: &str = "has-registers";
 /// Exists from a forced recovery until the first start without `--force-new-cluster`.
-pub(crate) const FORCED: &str = "forced";
+pub const FORCED: &str = "forced";
 
 /// What belongs to one incarnation. A recovery sets these aside.
 pub(crate) const HISTORY_FILES: [&str; 7] =
     [LOG, CHECKPOINTS, PEERS, HALTED, CLUSTER_VERSION, REGISTERS, HAS_REGISTERS];
 
 /// Whether the creation of a log was completed in this directory.
-pub(crate) fn has_log(data_dir: &Path) -> io::Result<bool> {
+pub fn has_log(data_dir: &Path) -> io::Result<bool> {
     data_dir.join(LOG).join(quorate_log::META_NAME).try_exists()
 }

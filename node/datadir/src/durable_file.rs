@@ -28,7 +28,7 @@ const ROOM_BYTES: usize = 64 << 10;
 
 /// Makes the data directory and closes it to everybody but the member's user, also what an earlier release left open. Files of
 /// others are not touched: the directory itself is left as it is beside them.
-pub(crate) fn keep_private(data_dir: &Path) -> io::Result<()> {
+pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     let mut is_shared = false;
     for entry in fs::read_dir(data_dir)? {
@@ -75,7 +75,7 @@ fn close_one(path: &Path) {
 }
 
 /// Makes sure that some room is set aside in a data directory. Without, small files are written for as long as there is any.
-pub(crate) fn set_room_aside(data_dir: &Path) {
+pub fn set_room_aside(data_dir: &Path) {
     let file = data_dir.join(ROOM);
     if fs::metadata(&file).is_ok_and(|found| found.len() == ROOM_BYTES as u64) {
         return;

@@ -9,15 +9,15 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Shared by the thread that asked for a checkpoint and the thread that writes it.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct CheckpointPace(Arc<AtomicBool>);
+pub struct CheckpointPace(Arc<AtomicBool>);
 
 impl CheckpointPace {
     /// Asks for one pause. The checkpoint returns to full speed when the requests stop.
-    pub(crate) fn give_way(&self) {
+    pub fn give_way(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn take_pause(&self) -> Option<Duration> {
+    pub fn take_pause(&self) -> Option<Duration> {
         self.0.swap(false, Ordering::Relaxed).then_some(PAUSE)
     }
 }

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use crate::system::durable_file::{checked_line, write_durably};
+use crate::durable_file::{checked_line, write_durably};
 
-pub(crate) struct VotePromise {
+#[derive(Debug)]
+pub struct VotePromise {
     file: PathBuf,
     own_us: u64,
     longest_us: u64,
@@ -18,7 +19,7 @@ pub(crate) struct VotePromise {
 
 impl VotePromise {
     /// Before the first message leaves: what is promised from now on is durable.
-    pub(crate) fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
+    pub fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
         let kept_us = match std::fs::read(&file) {
             Ok(bytes) => parse(&bytes).with_context(|| {
                 format!(
@@ -39,12 +40,12 @@ impl VotePromise {
     }
 
     /// How long after its start this member votes for nobody.
-    pub(crate) fn refusal_us(&self) -> u64 {
+    pub fn refusal_us(&self) -> u64 {
         self.longest_us
     }
 
     /// That time is over: only the present election timeout binds.
-    pub(crate) fn lower(&self) -> Result<()> {
+    pub fn lower(&self) -> Result<()> {
         if self.longest_us > self.own_us { self.write(self.own_us) } else { Ok(()) }
     }
 

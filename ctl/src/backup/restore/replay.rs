@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use quorate_backup::Living;
 use quorate_client::Connection;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -16,9 +17,8 @@ use quorate_proto::quorate::v1::BumpRevisionRequest;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
 use quorate_state::KeyValue;
 
-use crate::file::Living;
-use crate::restore::{RestoreOptions, batches, count_keys};
-use crate::retry::{UNDER_WAY, patiently};
+use super::retry::{UNDER_WAY, patiently};
+use super::{RestoreOptions, batches, count_keys};
 
 pub const WARNING: &str = "the target is etcd or below cluster version 0.2, so the keys were written again: their revisions \
     and versions are new, the incarnation is unchanged, and settings, registers and transactions were not restored";

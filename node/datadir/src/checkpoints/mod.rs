@@ -12,7 +12,7 @@ mod incoming;
 mod load;
 mod pace;
 #[cfg(test)]
-pub(crate) mod testing;
+mod testing;
 #[cfg(test)]
 mod tests;
 
@@ -30,15 +30,15 @@ use quorate_raft::types::{Index, SnapshotMeta};
 use quorate_state::snapshot::{CHUNK_BYTES, RunPosition};
 use quorate_state::{KeyValue, Machine, RunEnd, SnapshotChunks, View};
 
-use crate::system::durable_file;
+use crate::durable_file;
 
-pub(crate) use incoming::{IncomingSnapshot, PushError, Staged};
+pub use incoming::{IncomingSnapshot, PushError, Staged};
 use load::{Claimed, Newest, ReadPatience};
-pub(crate) use load::{RunReader, Unreadable, is_undecodable};
-pub(crate) use pace::CheckpointPace;
+pub use load::{RunReader, Unreadable, is_undecodable};
+pub use pace::CheckpointPace;
 
 /// Runs of one chain; each is a file to open at start and when a snapshot is sent.
-pub(crate) const RUNS_MAX: usize = 64;
+pub const RUNS_MAX: usize = 64;
 /// Runs of changes may weigh this much whatever the whole weighs.
 const CHANGE_BYTES_MIN: u64 = 64 << 20;
 /// Beyond, runs of changes may weigh a quarter of the whole: a start reads a quarter more, and all checkpoints together
@@ -53,7 +53,8 @@ const UNFINISHED: &str = "tmp";
 const PATIENCE: ReadPatience = ReadPatience { tries: 5, pause: Duration::from_millis(100) };
 
 /// A view to make durable.
-pub(crate) struct Checkpoint {
+#[derive(Debug)]
+pub struct Checkpoint {
     pub meta: SnapshotMeta,
     pub view: View,
     /// Index of the checkpoint or snapshot before it. `None` if a restore replaced the keys since.
@@ -64,10 +65,11 @@ pub(crate) struct Checkpoint {
 }
 
 /// A state and where it stands.
-pub(crate) type LoadedState = (SnapshotMeta, Machine);
+pub type LoadedState = (SnapshotMeta, Machine);
 
 /// What a start finds.
-pub(crate) struct Opened {
+#[derive(Debug)]
+pub struct Opened {
     pub snapshots: Arc<Snapshots>,
     pub loaded: Option<LoadedState>,
     pub unreadable: Vec<Unreadable>,
@@ -89,7 +91,7 @@ pub struct RunFile {
 }
 
 impl RunFile {
-    pub(crate) fn name(&self) -> String {
+    pub fn name(&self) -> String {
         name_of(self.kind, self.end)
     }
 }
@@ -115,7 +117,7 @@ fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
 
 /// A state on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Chain {
+pub struct Chain {
     pub dir: PathBuf,
     pub meta: SnapshotMeta,
     /// The whole first.
@@ -136,7 +138,7 @@ impl Chain {
 
 /// The directory of checkpoints.
 #[derive(Debug)]
-pub(crate) struct Snapshots {
+pub struct Snapshots {
     root: PathBuf,
     chunk_bytes: usize,
     current: Mutex<Option<Chain>>,
@@ -151,8 +153,13 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     /// Opens the directory and loads the newest state that can be read. Removes nothing: see [`Snapshots::tidy`].
-    pub(crate) fn open(root: PathBuf) -> Result<Opened> {
-        Snapshots::open_with(root, CHUNK_BYTES, PATIENCE)
+    pub fn open(root: PathBuf) -> Result<Opened> {
+        Snapshots::open_with_chunk_bytes(root, CHUNK_BYTES)
+    }
+
+    /// Like [`Snapshots::open`], but new checkpoints are written in chunks of the given size.
+    pub fn open_with_chunk_bytes(root: PathBuf, chunk_bytes: usize) -> Result<Opened> {
+        Snapshots::open_with(root, chunk_bytes, PATIENCE)
     }
 
     fn open_with(root: PathBuf, chunk_bytes: usize, patience: ReadPatience) -> Result<Opened> {
@@ -184,7 +191,7 @@ impl Snapshots {
 
     /// Removes what is of no use once the member goes on from what was loaded: what was never finished, and older states. What
     /// could not be read stays until another state is durable in its place.
-    pub(crate) fn tidy(&self) {
+    pub fn tidy(&self) {
         let mut unfinished = dirs(&self.root, is_unfinished).unwrap_or_default();
         if let Some(chain) = self.newest() {
             unfinished.extend(dirs(&chain.dir, is_unfinished).unwrap_or_default());
@@ -196,12 +203,12 @@ impl Snapshots {
         }
     }
 
-    pub(crate) fn chunks_taken(&self) -> u64 {
+    pub fn chunks_taken(&self) -> u64 {
         self.taken.load(Ordering::Relaxed)
     }
 
     /// The newest checkpoint there is.
-    pub(crate) fn newest(&self) -> Option<Chain> {
+    pub fn newest(&self) -> Option<Chain> {
         self.current().clone()
     }
 
@@ -240,7 +247,7 @@ impl Snapshots {
     }
 
     /// Makes a checkpoint durable. False: a snapshot beyond it was installed meanwhile, so it is of no use.
-    pub(crate) fn write(&self, checkpoint: Checkpoint) -> Result<bool> {
+    pub fn write(&self, checkpoint: Checkpoint) -> Result<bool> {
         let index = checkpoint.meta.index;
         let is_late = || self.current().as_ref().is_some_and(|chain| chain.meta.index >= index);
         if is_late() {
@@ -398,7 +405,7 @@ fn sync_dir(path: &Path) -> Result<()> {
 }
 
 /// Does what takes long and nobody waits for.
-pub(crate) fn beside(work: impl FnOnce() + Send + 'static) {
+pub fn beside(work: impl FnOnce() + Send + 'static) {
     if let Err(error) = std::thread::Builder::new().name("tidy".to_owned()).spawn(work) {
         tracing::warn!("cannot start a thread that tidies up: {error}");
     }

@@ -13,18 +13,18 @@ use quorate_raft::types::{MemberId, Membership, Payload};
 use quorate_register::{RegisterOwner, read_registers};
 use quorate_state::{KeyRange, Machine, Range, View};
 
-use super::swap;
-use crate::storage::checkpoints::Snapshots;
-use crate::storage::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS, has_log};
+use crate::checkpoints::Snapshots;
+use crate::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS, has_log};
+use crate::swap;
 
 /// The data of a stopped member. The member cannot start while this exists.
 #[derive(Debug)]
 pub struct Survivor {
-    pub(crate) owner: DirectoryOwner,
+    pub owner: DirectoryOwner,
     /// The newest configuration that the member knew.
-    pub(crate) config: Membership,
-    pub(crate) salvaged: Salvaged,
-    pub(crate) extension: BackupExtension,
+    pub config: Membership,
+    pub salvaged: Salvaged,
+    pub extension: BackupExtension,
     _lock: RealDisk,
 }
 
@@ -110,13 +110,13 @@ fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<BTreeMap<Bytes, B
 
 /// Salvages the log of this running member on top of the state it has applied. A concurrent append can make the read
 /// fail, but cannot make it wrong, because every batch has a checksum.
-pub(crate) fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
+pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     let (_, log) = read_log(&mut RealDisk::read_only(&data_dir.join(LOG))?)?;
     Ok(salvage(applied.to_machine(), &log)?)
 }
 
 /// How the data of one member can differ from what clients were told.
-pub(crate) fn warnings(salvaged: &Salvaged) -> Vec<String> {
+pub fn warnings(salvaged: &Salvaged) -> Vec<String> {
     let Salvaged { last_term, last_index, pending_writes, .. } = salvaged;
     let mut warnings = vec![format!(
         "the data is one member's copy, up to log entry {last_index} of term {last_term}: writes to keys or registers that did not reach that member are missing"

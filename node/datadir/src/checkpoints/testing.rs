@@ -1,4 +1,4 @@
-//! What tests of checkpoints and of their streams share.
+//! Fault injection and fixtures for the tests of checkpoints.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -122,10 +122,6 @@ impl Member {
             }
         }
         chunks
-    }
-
-    pub fn largest_chunk(&self) -> usize {
-        self.chunks().iter().map(Vec::len).max().expect("a chunk")
     }
 }
 

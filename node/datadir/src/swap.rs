@@ -14,8 +14,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use crate::storage::layout::HISTORY_FILES;
-use crate::system::durable_file::rename_durably;
+use crate::durable_file::rename_durably;
+use crate::layout::HISTORY_FILES;
 
 const INCOMPLETE: &str = "restore.tmp";
 const READY: &str = "restore.ready";
@@ -26,7 +26,7 @@ pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
 }
 
 /// Has `write` fill an empty directory, and makes its files those of `data_dir`. If `write` fails, nothing changes.
-pub(crate) fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+pub fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let staging = data_dir.join(INCOMPLETE);
     fs::create_dir(&staging).with_context(|| format!("cannot create {}", staging.display()))?;
     let committed = write(&staging).and_then(|()| Ok(rename_durably(&staging, &data_dir.join(READY))?));
@@ -34,7 +34,7 @@ pub(crate) fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) 
 }
 
 /// Completes a committed replacement, or discards an incomplete one.
-pub(crate) fn resume(data_dir: &Path) -> Result<()> {
+pub fn resume(data_dir: &Path) -> Result<()> {
     while step(data_dir).with_context(|| format!("cannot complete the recovery in {}", data_dir.display()))? {}
     Ok(())
 }

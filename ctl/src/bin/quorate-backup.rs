@@ -1,11 +1,10 @@
-//! `quoratectl backup` as a program of its own, with the ability to read the data directories of stopped members.
+//! `quoratectl backup` as a program of its own.
 
 use std::process::ExitCode;
 
 use clap::Parser;
-use quorate_ctl::backup::{self, BackupCommand, DataDirectoryReader};
+use quorate_ctl::backup::{self, BackupCommand};
 use quorate_ctl::{ConnectionArgs, OutputFormat};
-use quorate_node::recovery::survivor::Survivor;
 
 const HELP: &str = "\
 Examples:
@@ -19,12 +18,6 @@ Examples:
 
 A backup is an etcd snapshot that also holds settings, registers and open transactions. `etcdctl snapshot save` writes
 the same file, `etcdutl` reads it, and `restore` accepts snapshots of etcd. Older versions of keys are not restored.";
-
-const READER: DataDirectoryReader = DataDirectoryReader {
-    recognizes: Survivor::is_at,
-    summary: |path| Ok(Survivor::read(path)?.summary()),
-    backup: |path| Ok(Survivor::read(path)?.into_backup()),
-};
 
 /// Saves and restores the keys of a cluster.
 #[derive(Parser, Debug)]
@@ -42,7 +35,7 @@ struct BackupArgs {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let args = BackupArgs::parse();
-    match backup::run(&args.command, &args.connection, args.write_out, Some(READER)).await {
+    match backup::run(&args.command, &args.connection, args.write_out).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("quorate-backup: {error:#}");

@@ -13,7 +13,7 @@ use quorate_state::snapshot::{self, CHUNK_HEADER_BYTES, ChunkHeader, DecodedChun
 use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd};
 
 use super::{Chain, RunFile, RunKind, decode_meta, parse_name};
-use crate::storage::versions::why_undecodable;
+use crate::versions::why_undecodable;
 
 /// Threads that decode; more than the memory's bandwidth can feed are of no use.
 const DECODERS_MAX: usize = 8;
@@ -22,13 +22,13 @@ const READ_AHEAD: usize = 16;
 
 /// Reads chunks of one run file one after the other. Checks lengths, not checksums.
 #[derive(Debug)]
-pub(crate) struct RunReader {
+pub struct RunReader {
     file: File,
     place: RunPosition,
 }
 
 impl RunReader {
-    pub(crate) fn open(path: &Path) -> Result<RunReader> {
+    pub fn open(path: &Path) -> Result<RunReader> {
         #[cfg(test)]
         super::testing::read_point(path).with_context(|| format!("cannot read {}", path.display()))?;
         let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
@@ -36,13 +36,13 @@ impl RunReader {
     }
 
     /// Goes back to the first chunk.
-    pub(crate) fn rewind(&mut self) -> Result<()> {
+    pub fn rewind(&mut self) -> Result<()> {
         self.place = RunPosition::default();
         Ok(self.file.rewind()?)
     }
 
     /// Passes over the next `chunks`, looking at their heads only.
-    pub(crate) fn skip(&mut self, chunks: u32) -> Result<()> {
+    pub fn skip(&mut self, chunks: u32) -> Result<()> {
         for _ in 0..chunks {
             let (head, _) = self.next_head()?.context("the run has fewer chunks")?;
             self.file.seek_relative(i64::try_from(head.body_bytes)?)?;
@@ -51,7 +51,7 @@ impl RunReader {
     }
 
     /// The next chunk, or none at the end of the file.
-    pub(crate) fn next_chunk(&mut self) -> Result<Option<Vec<u8>>> {
+    pub fn next_chunk(&mut self) -> Result<Option<Vec<u8>>> {
         let Some((head, bytes)) = self.next_head()? else { return Ok(None) };
         let mut chunk = Vec::with_capacity(head.chunk_bytes());
         chunk.extend_from_slice(&bytes);
@@ -95,7 +95,7 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
 
 /// A run in a format of another release. It stays as it is, for a program that can read it.
 #[derive(Debug)]
-pub(crate) struct OtherFormat {
+struct OtherFormat {
     path: PathBuf,
     version: u8,
 }
@@ -172,7 +172,7 @@ impl Claimed {
 
 /// A run that could not be read. It stays where it is.
 #[derive(Debug)]
-pub(crate) struct Unreadable {
+pub struct Unreadable {
     pub path: PathBuf,
     pub error: anyhow::Error,
     /// The disk or the machine refused to give it: what is in it may be whole.
@@ -180,7 +180,7 @@ pub(crate) struct Unreadable {
 }
 
 /// Whether a chunk with a valid checksum holds a record that this build cannot decode. That is not corruption.
-pub(crate) fn is_undecodable(error: &anyhow::Error) -> bool {
+pub fn is_undecodable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| matches!(cause.downcast_ref(), Some(RestoreError::Record(_))))
 }
 

@@ -73,7 +73,7 @@ fn is_complete(run: &RunFile, place: RunPosition, bytes: u64) -> bool {
 
 /// Why a chunk was not taken.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PushError {
+pub enum PushError {
     /// It may be asked for again.
     #[error("{0}")]
     Damaged(#[from] ChunkDamage),
@@ -83,7 +83,7 @@ pub(crate) enum PushError {
 
 /// A snapshot on its way in. Dropped, it leaves what it has for the next one.
 #[derive(Debug)]
-pub(crate) struct IncomingSnapshot {
+pub struct IncomingSnapshot {
     snapshots: Arc<Snapshots>,
     ticket: u64,
     meta: SnapshotMeta,
@@ -94,11 +94,7 @@ pub(crate) struct IncomingSnapshot {
 
 impl IncomingSnapshot {
     /// Takes over from any other stream.
-    pub(crate) fn begin(
-        snapshots: &Arc<Snapshots>,
-        meta: SnapshotMeta,
-        runs: Vec<RunFile>,
-    ) -> Result<IncomingSnapshot> {
+    pub fn begin(snapshots: &Arc<Snapshots>, meta: SnapshotMeta, runs: Vec<RunFile>) -> Result<IncomingSnapshot> {
         check_runs(&meta, &runs)?;
         let dir = snapshots.incoming_dir();
         let mut slot = snapshots.slot();
@@ -120,17 +116,17 @@ impl IncomingSnapshot {
     }
 
     /// How many whole chunks, counted over all runs, are here: the number of the one to come.
-    pub(crate) fn have(&self) -> u64 {
+    pub fn have(&self) -> u64 {
         let complete: u64 = self.progress.complete.iter().map(|run| u64::from(run.chunks)).sum();
         complete + self.progress.next.as_ref().map_or(0, |(_, place, _)| u64::from(place.sequence))
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.progress.complete.len() == self.runs.len()
     }
 
     /// Takes the next chunk, if it is the next and right.
-    pub(crate) fn push(&mut self, chunk: &[u8]) -> Result<(), PushError> {
+    pub fn push(&mut self, chunk: &[u8]) -> Result<(), PushError> {
         let head = snapshot::check(chunk)?;
         let snapshots = self.snapshots.clone();
         let mut slot = snapshots.slot();
@@ -167,7 +163,7 @@ impl IncomingSnapshot {
     }
 
     /// Removes what is here of it: the sender cannot go on from there.
-    pub(crate) fn discard(self) -> Result<()> {
+    pub fn discard(self) -> Result<()> {
         let mut slot = self.snapshots.slot();
         if slot.ticket == self.ticket && !slot.is_staged {
             slot.kept = None;
@@ -194,7 +190,7 @@ impl IncomingSnapshot {
     }
 
     /// Reads everything back: a snapshot that cannot be loaded is refused and removed here, while the old state serves.
-    pub(crate) fn finish(self) -> Result<Staged> {
+    pub fn finish(self) -> Result<Staged> {
         ensure!(self.is_complete(), "the snapshot is not complete");
         {
             let mut slot = self.snapshots.slot();
@@ -265,6 +261,7 @@ impl Snapshots {
 }
 
 /// A verified snapshot that waits for the core to say whether it is wanted. Dropped without that, it is removed.
+#[derive(Debug)]
 pub struct Staged {
     pub meta: SnapshotMeta,
     machine: Option<Machine>,
@@ -273,18 +270,18 @@ pub struct Staged {
 }
 
 impl Staged {
-    #[cfg(test)]
-    pub(crate) fn hash(&self) -> u64 {
+    /// The hash of the state that it holds.
+    pub fn hash(&self) -> u64 {
         self.machine.as_ref().map_or(0, Machine::state_hash)
     }
 
     /// What its cluster had agreed on.
-    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+    pub fn cluster_version(&self) -> ClusterVersion {
         self.machine.as_ref().map_or_else(ClusterVersion::default, Machine::cluster_version)
     }
 
     /// Puts it in place of the checkpoint there was; durable on return.
-    pub(crate) fn adopt(mut self) -> Result<Machine> {
+    pub fn adopt(mut self) -> Result<Machine> {
         let incoming: PathBuf = self.snapshots.incoming_dir();
         let runs = std::mem::take(&mut self.runs);
         if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs)? {

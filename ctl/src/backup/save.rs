@@ -1,0 +1,67 @@
+//! Downloads a backup from a running cluster into a file.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use quorate_backup::partial::{PIECE_WITHIN, PartialFile, publish};
+use quorate_backup::{Contents, KeyHash};
+use quorate_client::Connection;
+use quorate_proto::etcdserverpb::SnapshotRequest;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
+
+/// Writes all keys into a file, which gets its name once it is whole and was read back. What had that name before stays until then.
+///
+/// `consistency` is a level as reads have it: `linearizable`, or `eventual` for what the member asked has.
+///
+/// # Errors
+/// The member refuses or ends, or the file cannot be written.
+pub async fn save(channel: impl Into<Connection>, path: &Path, consistency: &str) -> Result<Contents> {
+    save_with_progress(channel.into(), path, consistency, |_, _| {}).await
+}
+
+/// Like [`save`]. `progress` receives the bytes received and the total.
+///
+/// # Errors
+/// See [`save`].
+pub async fn save_with_progress(
+    channel: Connection,
+    path: &Path,
+    consistency: &str,
+    progress: impl FnMut(u64, u64),
+) -> Result<Contents> {
+    let (fetched, path) = (fetch(channel, path, consistency, progress).await, path.to_owned());
+    tokio::task::spawn_blocking(move || publish(&path, fetched)).await?
+}
+
+async fn fetch(
+    channel: Connection,
+    path: &Path,
+    consistency: &str,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<Option<String>> {
+    let mut file = PartialFile::create(path).context("it cannot be made")?;
+    let mut client = MaintenanceClient::new(channel);
+    let mut request = Request::new(SnapshotRequest::default());
+    let level = consistency.parse().context("--consistency: write linearizable or eventual")?;
+    request.metadata_mut().insert("quorate-consistency", level);
+    request.metadata_mut().insert(KeyHash::HEADER, MetadataValue::from_static("true"));
+    let asked = timeout(PIECE_WITHIN, client.snapshot(request)).await;
+    let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(SnapshotRefused)?.into_parts();
+    let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member says nothing any more");
+    let mut received = 0;
+    while let Some(piece) = next().await?.map_err(SnapshotRefused)? {
+        file.append(&piece.blob)?;
+        received += piece.blob.len() as u64;
+        progress(received, received.saturating_add(piece.remaining_bytes));
+    }
+    file.finish()?;
+    Ok(headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned()))
+}
+
+/// The error of a save that the member refused or ended.
+#[derive(thiserror::Error, Debug)]
+#[error("{}", .0.message())]
+pub struct SnapshotRefused(pub Status);

@@ -1,0 +1,74 @@
+//! The summary of a backup file.
+
+use std::fmt;
+
+use ring::digest::{self, SHA256};
+
+use crate::extension::BackupOrigin;
+use crate::file::{BackupError, BackupFile};
+use crate::key_hash::KeyHash;
+
+/// What a backup has. Clusters whose backups have the same checksum have the same keys and values, whatever their revisions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Contents {
+    pub keys: usize,
+    pub revision: i64,
+    pub registers: usize,
+    pub key_hash: KeyHash,
+    /// Whether there is nothing to restore, not even a revision to continue from.
+    pub is_empty: bool,
+    pub origin: Option<BackupOrigin>,
+    checksum: u64,
+    versions: u64,
+    bytes: u64,
+    /// See [`BackupFile::warnings`].
+    pub warnings: Vec<String>,
+}
+
+impl Contents {
+    /// Reads all of a file.
+    ///
+    /// # Errors
+    /// What reading it meets.
+    pub fn of(file: &BackupFile) -> Result<Contents, BackupError> {
+        let living = file.living()?;
+        let (mut checksum, mut key_hash) = (0, KeyHash::default());
+        for version in living.keys() {
+            let version = version?;
+            key_hash = key_hash.with(&version);
+            let mut pair = digest::Context::new(&SHA256);
+            pair.update(&(version.key.len() as u64).to_le_bytes());
+            pair.update(&version.key);
+            pair.update(&version.value);
+            let begin = pair.finish().as_ref().first_chunk().copied().expect("a digest has 32 bytes");
+            // In whatever order they come.
+            checksum ^= u64::from_le_bytes(begin);
+        }
+        let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());
+        let is_empty = revision == 1 && living.is_empty() && file.auth().is_empty();
+        let origin = file.extension().origin.clone();
+        Ok(Contents {
+            keys,
+            revision,
+            registers: file.extension().registers.len(),
+            key_hash,
+            is_empty,
+            origin,
+            checksum,
+            versions,
+            bytes: file.size_bytes(),
+            warnings: file.warnings(),
+        })
+    }
+}
+
+impl fmt::Display for Contents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Contents { keys, revision, checksum, versions, bytes, .. } = self;
+        write!(
+            f,
+            "{keys} keys at revision {revision}, checksum {checksum:016x} ({versions} versions, {} kB)",
+            bytes / 1_000
+        )
+    }
+}

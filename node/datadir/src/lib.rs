@@ -1,0 +1,11 @@
+//! The files of a member's data directory, other than the write-ahead log and the registers.
+//!
+//! The member reads and writes them. The backup commands read those of a stopped member through [`survivor`].
+
+pub mod checkpoints;
+pub mod durable_file;
+pub mod layout;
+pub mod survivor;
+pub mod swap;
+pub mod versions;
+pub mod vote_promise;

@@ -1,0 +1,67 @@
+//! Fixtures for tests that need a member's checkpoints and peer connections.
+
+use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, RunReader};
+use quorate_raft::types::SnapshotMeta;
+use quorate_state::{Command, Machine, Put};
+
+use super::*;
+use crate::tls::Role;
+
+/// Small enough that a few keys make a stream of many chunks.
+const CHUNK_BYTES: usize = 150;
+
+pub(crate) struct CheckpointedMember {
+    pub dir: tempfile::TempDir,
+    pub snapshots: Arc<Snapshots>,
+    pub machine: Machine,
+}
+
+impl CheckpointedMember {
+    /// The chunks of the newest checkpoint, in the order in which they are sent.
+    pub fn chunks(&self) -> Vec<Vec<u8>> {
+        let chain = self.snapshots.newest().expect("a checkpoint");
+        let readers = chain.runs.iter().map(|run| RunReader::open(&chain.dir.join(run.name())).expect("opens"));
+        readers.flat_map(|mut reader| std::iter::from_fn(move || reader.next_chunk().expect("reads"))).collect()
+    }
+
+    pub fn largest_chunk(&self) -> usize {
+        self.chunks().iter().map(Vec::len).max().expect("a chunk")
+    }
+}
+
+/// A member with one whole run and two runs of changes, each of `keys` keys. Without keys it has no checkpoint.
+pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
+    let dir = tempfile::tempdir().expect("a directory");
+    let snapshots = Snapshots::open_with_chunk_bytes(dir.path().join("snap"), CHUNK_BYTES).expect("opens").snapshots;
+    let mut machine = Machine::new();
+    for round in 0..if keys == 0 { 0 } else { 3 } {
+        let (since, mut changes) = (Some(machine.applied_index()), Vec::new());
+        for n in 0..keys {
+            let put =
+                Put { key: format!("key/{n:03}").into(), value: format!("round {round}").into(), ..Put::default() };
+            let applied = machine.apply(machine.applied_index() + 1, 1, Some(&Command::Put(put)));
+            changes.extend(applied.events.iter().map(|event| event.kv.clone()));
+        }
+        let meta = SnapshotMeta { index: machine.applied_index(), term: 1, ..SnapshotMeta::default() };
+        let checkpoint = Checkpoint { meta, view: machine.view(), since, changes, pace: CheckpointPace::default() };
+        assert!(snapshots.write(checkpoint).expect("writes"));
+    }
+    CheckpointedMember { dir, snapshots, machine }
+}
+
+/// What connections of a member need that knows nobody yet.
+pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
+    Local {
+        hello: Hello { member: MemberId(1), ..Hello::of_nobody(ConnectionPurpose::Control, 0) },
+        inbox,
+        snapshots: member.snapshots.clone(),
+        addresses: Mutex::default(),
+        members: Mutex::default(),
+        identities: Identities::open(member.dir.path().join("peers")).expect("nothing there yet"),
+        versions: Arc::default(),
+        traffic: Arc::default(),
+        peer_restarts: PeerRestarts::default(),
+        plane: Arc::new(Plane::plain(Role::Peer)),
+        handlers: PeerHandlers::default(),
+    }
+}
