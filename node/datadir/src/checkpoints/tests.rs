@@ -405,34 +405,6 @@ fn a_process_that_dies_anywhere_while_it_writes_a_checkpoint_has_the_one_before_
     }
 }
 
-/// Not a test: fills the checkpoint in `FILL_DIR/snap` of a member that is stopped with `FILL_BYTES` of keys and values of
-/// `FILL_VALUE` bytes, for `spikes/storage/restart.sh` to start from.
-#[test]
-#[ignore = "it fills a directory for a measurement"]
-fn fill() {
-    let var = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
-    let bytes: u64 = var("FILL_BYTES").parse().expect("a number");
-    let value = vec![b'v'; var("FILL_VALUE").parse().expect("a number")];
-    let Opened { snapshots, loaded, .. } = Snapshots::open(Path::new(&var("FILL_DIR")).join("snap")).expect("opens");
-    let (meta, mut machine) = loaded.expect("the member has a checkpoint");
-    let (mut n, mut filled): (u64, u64) = (0, 0);
-    while filled < bytes {
-        let key = format!("/registry/pods/namespace-{:03}/pod-{n:010}", n % 100);
-        // Random bytes would only cost time here; the first eight differ.
-        let mut value = value.clone();
-        value.splice(..8, n.to_le_bytes());
-        filled += (key.len() + value.len()) as u64;
-        let put = quorate_state::Put { key: key.into(), value: value.into(), ..quorate_state::Put::default() };
-        machine.apply(machine.applied_index() + 1, meta.term, Some(&Command::Put(put)));
-        n += 1;
-    }
-    let meta = SnapshotMeta { index: machine.applied_index(), ..meta };
-    let checkpoint =
-        Checkpoint { meta, view: machine.view(), since: None, changes: Vec::new(), pace: CheckpointPace::default() };
-    assert!(snapshots.write(checkpoint).expect("writes"));
-    println!("{n} keys, {} MiB by the quota's count", machine.size_bytes() >> 20);
-}
-
 /// The first chunk of a run as a release with another format would have sealed it.
 fn as_of_other_format(run: &mut [u8]) {
     let head = quorate_state::snapshot::CHUNK_HEADER_BYTES;
