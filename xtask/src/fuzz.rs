@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: builds `fuzz/` with coverage instrumentation and runs its targets, one after the other.
+//! `cargo xtask fuzz`: builds `e2e/fuzz` with coverage instrumentation and runs its targets, one after the other.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,6 +7,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 
+use crate::build::host_triple;
 use crate::cmd;
 
 /// Longest input tried. Longer ones reach nothing new in these decoders.
@@ -17,6 +18,14 @@ const KEPT_BYTES_MAX: u64 = 200_000;
 /// One input that takes longer is a finding.
 const INPUT_SECONDS_MAX: u32 = 10;
 const MEMORY_MIB_MAX: u32 = 2048;
+/// Coverage feedback for libFuzzer on the stable compiler.
+const INSTRUMENTATION: [&str; 5] = [
+    "-Cpasses=sancov-module",
+    "-Cllvm-args=-sanitizer-coverage-level=4",
+    "-Cllvm-args=-sanitizer-coverage-inline-8bit-counters",
+    "-Cllvm-args=-sanitizer-coverage-pc-table",
+    "-Cllvm-args=-sanitizer-coverage-trace-compares",
+];
 
 #[derive(Args, Debug)]
 pub struct FuzzArgs {
@@ -28,15 +37,18 @@ pub struct FuzzArgs {
     /// Stop each target after so many seconds all the same
     #[arg(long)]
     seconds: Option<u64>,
-    /// Afterwards keep the smallest corpus with the same coverage in fuzz/corpus
+    /// Afterwards keep the smallest corpus with the same coverage in e2e/fuzz/corpus
     #[arg(long)]
     minimise: bool,
-    /// Write the first corpus anew and stop
+    /// Add the generated seeds to e2e/fuzz/corpus and stop
     #[arg(long)]
     seeds: bool,
     /// Run this one input and stop
     #[arg(long)]
     input: Option<PathBuf>,
+    /// Add the input to the corpus if it passes
+    #[arg(long, requires = "input")]
+    keep: bool,
 }
 
 /// How one target went.
@@ -51,17 +63,23 @@ pub fn fuzz(args: &FuzzArgs) -> Result<()> {
     let dir = cmd::root().join("e2e/fuzz");
     let program = build(&dir)?;
     if args.seeds {
-        return cmd::run(Command::new(&program).env("QUORATE_FUZZ_SEEDS", dir.join("corpus")));
+        return cmd::run(&mut action(&program, "seeds"));
     }
-    let listed = Command::new(&program).env("QUORATE_FUZZ_TARGET", "list").output()?;
-    let known: Vec<String> = String::from_utf8(listed.stdout)?.lines().map(str::to_owned).collect();
+    let listed = cmd::output(&mut action(&program, "list"))?;
+    let known: Vec<String> = listed.lines().map(str::to_owned).collect();
     if let Some(unknown) = args.targets.iter().find(|target| !known.contains(target)) {
         bail!("no fuzz target is called {unknown:?}; there are {}", known.join(", "));
     }
     let chosen = if args.targets.is_empty() { &known } else { &args.targets };
     if let Some(input) = &args.input {
         let [target] = &args.targets[..] else { bail!("--input needs exactly one target") };
-        return cmd::run(Command::new(&program).env("QUORATE_FUZZ_TARGET", target).arg(input));
+        cmd::run(Command::new(&program).env("QUORATE_FUZZ_TARGET", target).arg(input))?;
+        if args.keep {
+            let corpus = unpack(&program, &dir, target)?;
+            std::fs::copy(input, corpus.join("input"))?;
+            pack(&program, target, &corpus)?;
+        }
+        return Ok(());
     }
     println!("{:<24} {:>12} {:>9} {:>7}  result", "target", "executions", "exec/s", "corpus");
     let mut failed = Vec::new();
@@ -76,22 +94,48 @@ pub fn fuzz(args: &FuzzArgs) -> Result<()> {
         }
     }
     if !failed.is_empty() {
-        bail!("failed: {} (inputs in fuzz/artifacts)", failed.join(", "));
+        bail!("failed: {} (inputs in e2e/fuzz/artifacts)", failed.join(", "));
     }
     Ok(())
 }
 
-/// The flags that instrument are in `fuzz/.cargo/config.toml`; naming the target keeps build scripts free of them.
 fn build(dir: &Path) -> Result<PathBuf> {
-    let version = Command::new("rustc").arg("-vV").output().context("cannot run rustc")?;
-    let version = String::from_utf8(version.stdout)?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
-    let target_dir = cmd::target_dir().join("fuzz");
+    let (host, target_dir) = (host_triple()?, cmd::target_dir().join("fuzz"));
     let mut command = cmd::cargo();
-    command.current_dir(dir).args(["build", "--release", "--locked", "--target", host]);
-    command.env("CARGO_TARGET_DIR", &target_dir);
+    command.args(["build", "--locked", "--package", "quorate-fuzz", "--features", "libfuzzer", "--profile", "fuzz"]);
+    // With `--target`, build scripts and procedural macros are not instrumented.
+    command.args(["--target", &host, "--config"]).arg(dir.join("profile.toml"));
+    command.env("CARGO_TARGET_DIR", &target_dir).env("CARGO_ENCODED_RUSTFLAGS", INSTRUMENTATION.join("\x1f"));
     cmd::run(&mut command)?;
-    Ok(target_dir.join(host).join("release/quorate-fuzz"))
+    Ok(target_dir.join(host).join("fuzz/quorate-fuzz"))
+}
+
+/// An action of the program other than fuzzing; see `e2e/fuzz/src/main.rs`.
+fn action(program: &Path, name: &str) -> Command {
+    let mut command = Command::new(program);
+    command.env("QUORATE_FUZZ_ACTION", name).env("QUORATE_FUZZ_CORPUS", cmd::root().join("e2e/fuzz/corpus"));
+    command
+}
+
+/// Replaces the packed corpus of a target with the files of a directory.
+fn pack(program: &Path, target: &str, files: &Path) -> Result<()> {
+    cmd::run(action(program, "pack").env("QUORATE_FUZZ_TARGET", target).arg(files))
+}
+
+/// Returns a directory that holds exactly the packed corpus of a target.
+fn unpack(program: &Path, dir: &Path, target: &str) -> Result<PathBuf> {
+    let files = empty_work_dir(dir, &format!("{target}.corpus"))?;
+    cmd::run(action(program, "unpack").env("QUORATE_FUZZ_TARGET", target).arg(&files))?;
+    Ok(files)
+}
+
+fn empty_work_dir(dir: &Path, name: &str) -> Result<PathBuf> {
+    let path = work_dir(dir, name);
+    if path.exists() {
+        std::fs::remove_dir_all(&path)?;
+    }
+    std::fs::create_dir_all(&path)?;
+    Ok(path)
 }
 
 fn work_dir(dir: &Path, target: &str) -> PathBuf {
@@ -104,7 +148,7 @@ fn run(program: &Path, dir: &Path, target: &str, args: &FuzzArgs) -> Result<Fuzz
     std::fs::create_dir_all(&grown)?;
     std::fs::create_dir_all(&artifacts)?;
     let mut command = Command::new(program);
-    command.env("QUORATE_FUZZ_TARGET", target).arg(&grown).arg(dir.join("corpus").join(target));
+    command.env("QUORATE_FUZZ_TARGET", target).arg(&grown).arg(unpack(program, dir, target)?);
     command.arg(format!("-runs={}", args.runs)).arg(format!("-max_len={INPUT_BYTES_MAX}"));
     command.arg(format!("-timeout={INPUT_SECONDS_MAX}")).arg(format!("-rss_limit_mb={MEMORY_MIB_MAX}"));
     command.arg(format!("-artifact_prefix={}/", artifacts.display())).arg("-print_final_stats=1").arg("-verbosity=0");
@@ -132,13 +176,8 @@ fn run(program: &Path, dir: &Path, target: &str, args: &FuzzArgs) -> Result<Fuzz
 
 /// Merges what was found into the smallest set with the same coverage, and keeps the smaller inputs of it.
 fn minimise(program: &Path, dir: &Path, target: &str) -> Result<()> {
-    let kept = dir.join("corpus").join(target);
-    let merged = work_dir(dir, &format!("{target}.merged"));
-    if merged.exists() {
-        std::fs::remove_dir_all(&merged)?;
-    }
-    std::fs::create_dir_all(&merged)?;
-    std::fs::create_dir_all(&kept)?;
+    let kept = unpack(program, dir, target)?;
+    let merged = empty_work_dir(dir, &format!("{target}.merged"))?;
     let mut command = Command::new(program);
     command.env("QUORATE_FUZZ_TARGET", target).args(["-merge=1", "-verbosity=0"]);
     command.arg(&merged).arg(&kept).arg(work_dir(dir, target));
@@ -152,16 +191,13 @@ fn minimise(program: &Path, dir: &Path, target: &str) -> Result<()> {
         files.push((entry.metadata()?.len(), entry.path()));
     }
     files.sort();
-    for entry in std::fs::read_dir(&kept)? {
-        std::fs::remove_file(entry?.path())?;
-    }
     let mut bytes = 0;
-    for (len, path) in files.into_iter().take(KEPT_FILES_MAX) {
+    for (count, (len, path)) in files.into_iter().enumerate() {
         bytes += len;
-        if bytes > KEPT_BYTES_MAX {
-            break;
+        if count >= KEPT_FILES_MAX || bytes > KEPT_BYTES_MAX {
+            std::fs::remove_file(path)?;
         }
-        std::fs::copy(&path, kept.join(path.file_name().context("a file has a name")?))?;
     }
+    pack(program, target, &merged)?;
     Ok(std::fs::remove_dir_all(&merged)?)
 }

@@ -1,37 +1,64 @@
-//! One program for all targets: `QUORATE_FUZZ_TARGET` names the one to run, `list` prints them, and
-//! `QUORATE_FUZZ_SEEDS` writes the first corpus into a directory.
+//! The libFuzzer program. libFuzzer owns the command line, so `cargo xtask fuzz` controls it through the environment.
+//!
+//! | `QUORATE_FUZZ_ACTION` | Effect |
+//! |---|---|
+//! | not set | fuzz the target that `QUORATE_FUZZ_TARGET` names |
+//! | `list` | print the names of the targets |
+//! | `seeds` | add the generated seeds to every archive in the directory `QUORATE_FUZZ_CORPUS` |
+//! | `unpack`, `pack` | copy the target's archive to or from the directory in the first argument |
 #![no_main]
 
-mod mem;
-mod seeds;
-mod targets;
-
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::OnceLock;
 
+use anyhow::{Context, Result, bail};
 use libfuzzer_sys::fuzz_target;
-
-use targets::{TARGETS, Target};
+use quorate_fuzz::targets::{TARGETS, Target};
+use quorate_fuzz::{corpus, seeds};
 
 static CHOSEN: OnceLock<&'static Target> = OnceLock::new();
 
-fn choose() {
-    if let Ok(dir) = std::env::var("QUORATE_FUZZ_SEEDS") {
-        seeds::write(Path::new(&dir));
-        std::process::exit(0);
-    }
-    let name = std::env::var("QUORATE_FUZZ_TARGET").unwrap_or_else(|_| "list".to_owned());
-    if name == "list" {
-        TARGETS.iter().for_each(|target| println!("{}", target.name));
-        std::process::exit(0);
-    }
-    let Some(target) = TARGETS.iter().find(|target| target.name == name) else {
-        eprintln!("no fuzz target is called {name:?}: QUORATE_FUZZ_TARGET=list prints them");
-        std::process::exit(2);
-    };
-    let _ = CHOSEN.set(target);
+fn target() -> Result<&'static Target> {
+    let name = std::env::var("QUORATE_FUZZ_TARGET").unwrap_or_default();
+    let found = TARGETS.iter().find(|target| target.name == name);
+    found.with_context(|| format!("QUORATE_FUZZ_TARGET {name:?} is not a target: QUORATE_FUZZ_ACTION=list prints them"))
 }
 
-fuzz_target!(init: choose(), |data: &[u8]| {
+fn archive_of(target: &str) -> Result<PathBuf> {
+    let dir =
+        std::env::var_os("QUORATE_FUZZ_CORPUS").context("set QUORATE_FUZZ_CORPUS to the directory of archives")?;
+    Ok(corpus::archive_of(dir.as_ref(), target))
+}
+
+fn act(action: &str) -> Result<()> {
+    let dir = || std::env::args_os().nth(1).map(PathBuf::from).context("give a directory as the first argument");
+    match action {
+        "list" => TARGETS.iter().for_each(|target| println!("{}", target.name)),
+        "seeds" => {
+            for (name, seeds) in seeds::by_target() {
+                let archive = archive_of(name)?;
+                corpus::write(&archive, &corpus::read(&archive)?.into_iter().chain(seeds).collect())?;
+            }
+        }
+        "unpack" => corpus::unpack(&archive_of(target()?.name)?, &dir()?)?,
+        "pack" => corpus::pack(&archive_of(target()?.name)?, &dir()?)?,
+        _ => bail!("QUORATE_FUZZ_ACTION is {action:?}: use list, seeds, unpack or pack"),
+    }
+    Ok(())
+}
+
+/// Returns only if there is a target to fuzz.
+fn start() {
+    let started = match std::env::var("QUORATE_FUZZ_ACTION") {
+        Ok(action) => act(&action).map(|()| std::process::exit(0)),
+        Err(_) => target().map(|target| *CHOSEN.get_or_init(|| target)),
+    };
+    if let Err(error) = started {
+        eprintln!("quorate-fuzz: {error:#}");
+        std::process::exit(2);
+    }
+}
+
+fuzz_target!(init: start(), |data: &[u8]| {
     (CHOSEN.get().expect("chosen before the first input").run)(data);
 });

@@ -1,6 +1,6 @@
-//! The first corpus: one honest input of each kind.
+//! Generated seeds: one valid input of each kind.
 
-use std::path::Path;
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use quorate_log::format::{MetaSlot, SegmentHeader, encode_record};
@@ -12,48 +12,46 @@ use quorate_raft::types::{
 use quorate_raft::wire::{self, Msg};
 use quorate_state::auth::{AuthCommand, Caller, KeyAccess, KeyPermission, PasswordHash};
 use quorate_state::{
-    BeginTransaction, Command, DeleteRange, Fence, Guard, KeyRange, LeaseRemainder, LeaseRemainders, Machine, Put, RequestId, TransactionCommand, Txn, TxnOp,
+    BeginTransaction, Command, DeleteRange, Fence, Guard, KeyRange, LeaseRemainder, LeaseRemainders, Machine, Put,
+    RequestId, TransactionCommand, Txn, TxnOp,
 };
 
 use crate::targets::ID;
 
-/// Writes every target's seeds below `dir`.
-pub fn write(dir: &Path) {
-    let save = |target: &str, seeds: Vec<Vec<u8>>| {
-        let dir = dir.join(target);
-        std::fs::create_dir_all(&dir).expect("the corpus can be written");
-        for (number, seed) in seeds.iter().enumerate() {
-            std::fs::write(dir.join(format!("seed-{number:02}")), seed).expect("the corpus can be written");
-        }
-    };
-    save("log-records", log_records());
-    save("log-blocks", log_blocks());
+/// The seeds of every target, by its name.
+pub fn by_target() -> BTreeMap<&'static str, Vec<Vec<u8>>> {
+    let mut all = BTreeMap::new();
+    let mut add = |target, seeds: Vec<Vec<u8>>| all.insert(target, seeds);
+    add("log-records", log_records());
+    add("log-blocks", log_blocks());
     let edits =
         vec![vec![0, 0, 20, 0, 1], vec![1, 1, 60, 0, 8, 65, 1, 4, 0, 0], vec![200, 2, 0, 0, 0], vec![130, 3, 0, 1, 7]];
-    save("register-file", edits.clone());
-    save("log-directory", edits.clone());
-    save("log-repair", edits.clone());
-    save("log-directory-resealed", edits);
-    save("raft-message", messages());
-    save("raft-values", values());
-    save("frame", quorate_node::fuzzing::frame_seeds());
-    save("frame-stream", quorate_node::fuzzing::frame_seeds());
-    save("json-gateway", quorate_node::fuzzing::json_gateway_seeds());
-    save("hpack-rewriter", quorate_node::fuzzing::hpack_rewriter_seeds());
-    save("backup-file", quorate_node::fuzzing::backup_file_seeds());
-    save("register-records", register_records());
-    save("peers-file", vec![b"00000000\n".to_vec(), b"7 3 33\n9 1 5 halted\n00000000\n".to_vec()]);
-    save("carried", ["1f.1.812", "lock/%C3%A4@1.7", "1f.3"].map(|text| text.as_bytes().to_vec()).to_vec());
+    add("register-file", edits.clone());
+    add("log-directory", edits.clone());
+    add("log-repair", edits.clone());
+    add("log-directory-resealed", edits);
+    add("raft-message", messages());
+    add("raft-values", values());
+    add("frame", quorate_node::fuzzing::frame_seeds());
+    add("frame-stream", quorate_node::fuzzing::frame_seeds());
+    add("json-gateway", quorate_node::fuzzing::json_gateway_seeds());
+    add("hpack-rewriter", quorate_node::fuzzing::hpack_rewriter_seeds());
+    add("backup-file", quorate_node::fuzzing::backup_file_seeds());
+    add("register-records", register_records());
+    add("peers-file", vec![b"00000000\n".to_vec(), b"7 3 33\n9 1 5 halted\n00000000\n".to_vec()]);
+    add("carried", ["1f.1.812", "lock/%C3%A4@1.7", "1f.3"].map(|text| text.as_bytes().to_vec()).to_vec());
     let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();
-    save("policy", texts(&["all", "MAJORITY", "FIRST 2 (zone-a, \"zone b\", *)", "ANY 1 (a)"]));
-    save("level", texts(&["linearizable", "bounded=1m5ms", "rollback", "300ms"]));
-    let settings = ["synchronous=ANY 2 (a, b)", "register-quorum/a/=N=3 W=3 R=2", "participant/b=http://a:1", "consistency=lease"];
-    save("setting", texts(&settings));
-    save("command", commands().iter().map(encoded).collect());
+    add("policy", texts(&["all", "MAJORITY", "FIRST 2 (zone-a, \"zone b\", *)", "ANY 1 (a)"]));
+    add("level", texts(&["linearizable", "bounded=1m5ms", "rollback", "300ms"]));
+    let settings =
+        ["synchronous=ANY 2 (a, b)", "register-quorum/a/=N=3 W=3 R=2", "participant/b=http://a:1", "consistency=lease"];
+    add("setting", texts(&settings));
+    add("command", commands().iter().map(encoded).collect());
     let (chunks, bodies, file) = snapshot();
-    save("checkpoint-file", vec![file]);
-    save("snapshot-chunks", vec![chunks]);
-    save("snapshot-bodies", vec![bodies]);
+    add("checkpoint-file", vec![file]);
+    add("snapshot-chunks", vec![chunks]);
+    add("snapshot-bodies", vec![bodies]);
+    all
 }
 
 fn config() -> Membership {

@@ -16,6 +16,7 @@ use quorate_state::{Command, Machine};
 
 use crate::mem::MemDisk;
 
+#[derive(Debug)]
 pub struct Target {
     pub name: &'static str,
     pub run: fn(&[u8]),
@@ -29,10 +30,10 @@ pub const TARGETS: &[Target] = &[
     Target { name: "log-repair", run: log_repair },
     Target { name: "raft-message", run: raft_message },
     Target { name: "raft-values", run: raft_values },
-    Target { name: "frame", run: frame },
+    Target { name: "frame", run: node::frame },
     Target { name: "frame-stream", run: frame_stream },
-    Target { name: "peers-file", run: peers_file },
-    Target { name: "carried", run: carried },
+    Target { name: "peers-file", run: node::peers_file },
+    Target { name: "carried", run: node::carried },
     Target { name: "policy", run: node::policy },
     Target { name: "level", run: node::level },
     Target { name: "setting", run: node::setting },
@@ -47,9 +48,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "backup-file", run: node::backup_file },
 ];
 
-pub const ID: DirectoryOwner = DirectoryOwner { cluster_id: 0xC1, member_id: 0xA1, incarnation: 3 };
+pub(crate) const ID: DirectoryOwner = DirectoryOwner { cluster_id: 0xC1, member_id: 0xA1, incarnation: 3 };
 
-pub fn options(nonce: u64) -> Options {
+fn options(nonce: u64) -> Options {
     Options { segment_bytes: 16 << 10, ..Options::new(nonce) }
 }
 
@@ -288,10 +289,6 @@ fn raft_values(data: &[u8]) {
     }
 }
 
-fn frame(data: &[u8]) {
-    node::frame(data);
-}
-
 fn frame_stream(data: &[u8]) {
     node::frame_stream(data);
     // And with the header of an honest frame in front.
@@ -300,15 +297,6 @@ fn frame_stream(data: &[u8]) {
     bytes.put_u32_le(crc32c::crc32c(data));
     bytes.put_slice(data);
     node::frame_stream(&bytes);
-}
-
-fn peers_file(data: &[u8]) {
-    node::peers_file(data);
-}
-
-/// Headers of clients.
-fn carried(data: &[u8]) {
-    node::carried(data);
 }
 
 fn command(data: &[u8]) {
@@ -366,4 +354,5 @@ fn checkpoint_file(data: &[u8]) {
         dir.join(format!("quorate-fuzz-{}.run", std::process::id()))
     });
     node::run_file(path, data);
+    std::fs::remove_file(path).expect("the target wrote it");
 }
