@@ -5,6 +5,19 @@
 //! A [`View`] is an immutable picture of everything, taken in O(1): readers, watchers and snapshots work on views
 //! while the machine goes on. [`StateReader`] says how they come by one.
 //!
+//! # Layers
+//!
+//! Each module imports only those listed before it.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `model` | plain types, their encodings, and checks that need no state |
+//! | `storage` | the key store, the leases, the catalog with its tables, and `State`, which holds them |
+//! | `rules` | what each command and read does to a `State` |
+//! | [`view`] | immutable reads |
+//! | [`machine`] | applies log entries in order |
+//! | [`snapshot`], `live` | write a machine to checkpoints, and share it between threads |
+//!
 //! # Revisions
 //!
 //! The store counts its changes. An empty store is at revision 1; each command that changes something makes the next
@@ -66,61 +79,73 @@
 //! What is not here: the clock by which leases expire, password checks, quotas, watch delivery. This crate must not know about Raft
 //! messages, protobuf, files or sockets.
 
-pub mod audit;
-pub mod auth;
-pub mod catalog;
-pub mod cluster_version;
-pub mod codec;
-pub mod command;
-mod corruption;
-pub mod error;
-pub mod guard;
-mod hash;
-pub mod history;
-pub mod lease;
-mod lease_remainder;
 mod live;
 pub mod machine;
-mod outcome;
-pub mod pending_write;
-mod read;
-pub mod register_epoch;
-pub mod response;
-pub mod restore;
-pub mod sessions;
-pub mod setting;
+mod model;
+mod rules;
 pub mod snapshot;
-pub mod store;
-pub mod transaction;
-mod tree;
-mod txn;
-mod validate;
-pub mod version;
+mod storage;
 pub mod view;
 
-pub use audit::AuditMark;
-pub use auth::{AuthCommand, AuthError, Caller, KeyAccess};
-pub use catalog::Catalog;
-pub use cluster_version::{ClusterVersion, Feature};
-pub use codec::DecodeError;
-pub use command::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range, SortOrder, SortTarget, Txn,
-    TxnOp,
-};
-pub use corruption::{AlarmOrigin, CorruptAlarm};
-pub use error::StateError;
-pub use guard::{Fence, Guard, RequestId};
-pub use history::RestoreStamp;
-pub use lease::{Lease, Leases};
-pub use lease_remainder::{LeaseRemainder, LeaseRemainders, REMAINDERS_MAX};
 pub use live::{PublishedState, StateReader, StateTurn, StateWriter};
 pub use machine::{Applied, Machine};
-pub use pending_write::{PendingWrite, WriteDecision};
-pub use response::{DecidedWrite, DeleteRangeResult, Event, EventKind, PutResult, RangeResult, Response, TxnResult};
-pub use restore::{ImageSource, RestoreCommand, RestoreImage, RestorePlan, RestoreRefusal};
-pub use setting::SettingChange;
+pub use model::auth::{AuthCommand, Caller, KeyAccess};
+pub use model::cluster_version::{ClusterVersion, Feature};
+pub use model::codec::DecodeError;
+pub use model::command::Command;
+pub use model::command::pending_write::{PendingWrite, WriteDecision};
+pub use model::corruption::{AlarmOrigin, CorruptAlarm};
+pub use model::error::{AuthError, RestoreRefusal, StateError};
+pub use model::guard::{Fence, Guard, RequestId};
+pub use model::history::RestoreStamp;
+pub use model::kv::validate::Limits;
+pub use model::kv::{
+    Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
+};
+pub use model::lease::Lease;
+pub use model::lease_remainder::{LeaseRemainder, LeaseRemainders, REMAINDERS_MAX};
+pub use model::response::{
+    DecidedWrite, DeleteRangeResult, Event, EventKind, PutResult, RangeResult, Response, TxnResult,
+};
+pub use model::restore::{ImageSource, RestoreCommand, RestoreImage, RestorePlan};
+pub use model::setting::SettingChange;
+pub use model::transaction::{BeginTransaction, TransactionAnswer, TransactionCommand};
+pub use model::version::KeyValue;
 pub use snapshot::{RestoreError, RestoredMachine, Restorer, RunEnd, SnapshotChunks};
-pub use transaction::{BeginTransaction, TransactionAnswer, TransactionCommand};
-pub use validate::Limits;
-pub use version::KeyValue;
+pub use storage::catalog::Catalog;
+pub use storage::catalog::records::AuditMark;
+pub use storage::leases::Leases;
 pub use view::{Events, HashKv, Overview, View};
+
+pub use model::command::pending_write;
+pub use model::{cluster_version, codec, error, guard, history, lease, response, restore, sessions, setting, version};
+pub use storage::{catalog, store};
+
+/// Users, roles and permissions, with etcd's semantics.
+pub mod auth {
+    pub use crate::model::auth::{
+        AuthCommand, AuthImage, Caller, KeyAccess, KeyPermission, PasswordHash, ROOT, UserRecord,
+    };
+    pub use crate::model::error::AuthError;
+    pub use crate::rules::auth::rights::Rights;
+    pub use crate::storage::catalog::auth::AuthStore;
+}
+
+/// Commands and the operations on keys that they contain.
+pub mod command {
+    pub use crate::model::command::Command;
+    pub use crate::model::kv::{
+        Compare, CompareResult, CompareTarget, DeleteRange, FROM_KEY, KeyRange, Put, Range, SortOrder, SortTarget, Txn,
+        TxnOp,
+    };
+}
+
+/// Transactions across clusters.
+pub mod transaction {
+    pub use crate::model::log_tail::unconfirmed_decisions;
+    pub use crate::model::transaction::{
+        BeginTransaction, PARTICIPANTS_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_MAX, TransactionAnswer,
+        TransactionCommand, made_ms, share_keys,
+    };
+    pub use crate::storage::catalog::transaction::export::describe_transactions;
+}

@@ -9,8 +9,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use crate::command::Command;
 use crate::machine::{Applied, Machine};
+use crate::model::command::Command;
 use crate::view::{Overview, View};
 
 #[derive(Debug)]
@@ -178,7 +178,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::command::{DeleteRange, KeyRange, Put};
+    use crate::model::kv::{DeleteRange, KeyRange, Put};
 
     fn put(key: &str, value: &str) -> Command {
         let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), Bytes::copy_from_slice(value.as_bytes()));

@@ -21,14 +21,17 @@ use std::vec::IntoIter;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::catalog::{self, Catalog};
-use crate::cluster_version::ClusterVersion;
-use crate::codec::{DecodeError, get_i64, get_u8, get_u16, get_u64, put_bytes, put_i64, put_u64};
-use crate::hash;
-use crate::lease::{LEASE_BYTES, Lease, Leases};
-use crate::machine::{ALARMS_MAX, Machine, State};
-use crate::store::{ChangePosition, Loader, Store, TreeStore};
-use crate::version::KeyValue;
+use crate::machine::Machine;
+use crate::model::cluster_version::ClusterVersion;
+use crate::model::codec::{DecodeError, get_i64, get_u8, get_u16, get_u64, put_bytes, put_i64, put_u64};
+use crate::model::hash;
+use crate::model::lease::{LEASE_BYTES, Lease};
+use crate::model::version::{ChangePosition, KeyValue};
+use crate::storage::catalog;
+use crate::storage::catalog::Catalog;
+use crate::storage::leases::Leases;
+use crate::storage::state::{ALARMS_MAX, State};
+use crate::storage::store::{Loader, Store, TreeStore};
 use crate::view::View;
 
 /// A chunk ends with the record that brings it here: large enough that a stream of them is as fast as the disk, small
@@ -828,4 +831,28 @@ pub(crate) fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Restore
         restorer.push(decode(&chunk, at)?)?;
     }
     restorer.finish()
+}
+
+impl View {
+    /// The whole state as a run of chunks in key order, each with a checksum and its place. `meta` travels along and
+    /// comes back from [`crate::Machine::restore`].
+    pub fn snapshot_chunks(&self, meta: &[u8]) -> SnapshotChunks {
+        SnapshotChunks::whole(self.clone(), meta)
+    }
+
+    /// The run that leads from the run ending at `follows` to this view. `changes` are all changes that were made in
+    /// between, in any order: what [`crate::Applied::events`] told.
+    pub fn change_chunks(&self, changes: Vec<Arc<KeyValue>>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
+        SnapshotChunks::changes(self, changes, follows, meta)
+    }
+}
+
+impl Machine {
+    /// Rebuilds a machine from all chunks of [`View::snapshot_chunks`], in order.
+    ///
+    /// # Errors
+    /// Any byte that differs, any chunk missing, doubled or out of place. Nothing of the chunks is to be trusted then.
+    pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<RestoredMachine, RestoreError> {
+        restore(chunks)
+    }
 }

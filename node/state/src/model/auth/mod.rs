@@ -1,0 +1,165 @@
+//! Users, roles and permissions, with etcd's semantics.
+//!
+//! A member authenticates a request and proposes its command together with the [`Caller`]. Permissions are checked when the
+//! command is applied, so a revocation takes effect at one log index on every member. A cluster that has never had a user or
+//! a role has no catalog entries for them, and its commands carry no caller.
+
+pub(crate) mod codec;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::codec::DecodeError;
+use super::kv::KeyRange;
+use codec::AuthField;
+
+/// The role that permits everything, and the user who must have it.
+pub const ROOT: &[u8] = b"root";
+
+pub(crate) const FIRST_REVISION: u64 = 1;
+
+/// On whose behalf a request runs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Caller {
+    Anonymous,
+    /// Presented a token that is malformed, expired or not from this cluster.
+    InvalidToken,
+    /// Logged in at this [auth revision](AuthStore::revision).
+    Token {
+        user: Bytes,
+        revision: u64,
+    },
+    /// The common name of a verified client certificate.
+    Certificate {
+        user: Bytes,
+    },
+    /// The initiator of a cross-cluster transaction, as local roles.
+    Delegated {
+        roles: BTreeSet<Bytes>,
+    },
+    /// The member itself or a client of the admin port.
+    System,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum KeyAccess {
+    Read,
+    Write,
+    ReadWrite,
+}
+
+impl KeyAccess {
+    /// Accepts the numbers of etcd's `Permission.Type`, which the discriminants match.
+    pub fn from_number(number: i32) -> Option<KeyAccess> {
+        [KeyAccess::Read, KeyAccess::Write, KeyAccess::ReadWrite].into_iter().find(|access| *access as i32 == number)
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct KeyPermission {
+    pub access: KeyAccess,
+    pub range: KeyRange,
+}
+
+/// A bcrypt hash. An empty one matches no password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PasswordHash(pub Bytes);
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PasswordHash(..)")
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UserRecord {
+    /// `None` if the user was created without a password.
+    pub password: Option<PasswordHash>,
+    pub roles: BTreeSet<Bytes>,
+    /// The auth revision that created the user or last set its password. Older tokens are invalid.
+    pub tokens_from: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AuthCommand {
+    Enable,
+    Disable,
+    AddUser {
+        user: Bytes,
+        password: Option<PasswordHash>,
+    },
+    DeleteUser {
+        user: Bytes,
+    },
+    SetPassword {
+        user: Bytes,
+        password: PasswordHash,
+    },
+    GrantRole {
+        user: Bytes,
+        role: Bytes,
+    },
+    RevokeRole {
+        user: Bytes,
+        role: Bytes,
+    },
+    AddRole {
+        role: Bytes,
+    },
+    DeleteRole {
+        role: Bytes,
+    },
+    GrantPermission {
+        role: Bytes,
+        permission: KeyPermission,
+    },
+    RevokePermission {
+        role: Bytes,
+        range: KeyRange,
+    },
+    /// Publishes the key that verifies the tokens of one member process.
+    AddTokenKey {
+        public_key: Bytes,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AuthHeader {
+    pub is_enabled: bool,
+    pub revision: u64,
+    /// The revision of the last restore or `Disable`. Older tokens are invalid.
+    pub tokens_from: u64,
+}
+
+impl Default for AuthHeader {
+    fn default() -> AuthHeader {
+        AuthHeader { is_enabled: false, revision: FIRST_REVISION, tokens_from: FIRST_REVISION }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct AuthImage {
+    pub is_enabled: bool,
+    /// `tokens_from` is 0: no token survives a restore.
+    pub users: BTreeMap<Bytes, UserRecord>,
+    pub roles: BTreeMap<Bytes, Vec<KeyPermission>>,
+}
+
+impl AuthImage {
+    pub fn is_empty(&self) -> bool {
+        *self == AuthImage::default()
+    }
+
+    /// The value of [`crate::RestoreImage::auth`].
+    pub fn encode(&self) -> Vec<u8> {
+        if self.is_empty() { Vec::new() } else { self.to_bytes().into() }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<AuthImage, DecodeError> {
+        let input = &mut Bytes::copy_from_slice(bytes);
+        let image = if input.is_empty() { AuthImage::default() } else { AuthImage::get(input)? };
+        if input.is_empty() { Ok(image) } else { Err(DecodeError::Trailing { left: input.len() }) }
+    }
+}

@@ -1,0 +1,56 @@
+//! Checks that need no state. The API layer runs them before it proposes; apply runs them again, because a log may
+//! hold commands of another version or of a buggy peer.
+
+use super::Command;
+use crate::model::error::StateError;
+use crate::model::kv::validate::Limits;
+use crate::model::lease::TTL_MAX;
+use crate::model::setting;
+
+/// Two configurations and a few quorums.
+pub const REGISTER_EPOCH_BYTES_MAX: usize = 8 << 10;
+
+impl Command {
+    /// # Errors
+    /// [`StateError`] with etcd's text; the command must not be proposed.
+    pub fn validate(&self, limits: Limits) -> Result<(), StateError> {
+        match self {
+            Command::As { command, .. } => command.validate(limits),
+            Command::Put(put) => put.validate(),
+            Command::DeleteRange(delete) => delete.validate(),
+            Command::Txn(txn) => txn.validate(limits),
+            Command::KeepWrite(pending) => pending.validate(limits),
+            Command::Configure(changes) => setting::validate(changes),
+            Command::Transaction(command) => command.validate(limits),
+            Command::RegisterEpoch { epoch, .. } => validate_register_epoch(epoch),
+            Command::Guarded { guard, write } if write.is_guardable() => {
+                guard.validate()?;
+                write.validate(limits)
+            }
+            Command::Guarded { .. } => Err(StateError::NotGuardable),
+            Command::LeaseGrant { id: 0, .. } => Err(StateError::LeaseNotFound),
+            Command::LeaseGrant { ttl, .. } if *ttl > TTL_MAX => Err(StateError::LeaseTtlTooLarge),
+            Command::Compact { .. }
+            | Command::BumpRevision { .. }
+            | Command::Restore(_)
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::DecideWrite(_)
+            | Command::Audit { .. }
+            | Command::LeaseGrant { .. }
+            | Command::LeaseRevoke { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_)
+            | Command::Auth(_) => Ok(()),
+        }
+    }
+
+    fn is_guardable(&self) -> bool {
+        matches!(self, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_))
+    }
+}
+
+pub(crate) fn validate_register_epoch(epoch: &[u8]) -> Result<(), StateError> {
+    if epoch.len() <= REGISTER_EPOCH_BYTES_MAX { Ok(()) } else { Err(StateError::SettingTooLong) }
+}

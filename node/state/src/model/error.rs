@@ -1,0 +1,284 @@
+//! Why a command or a read was refused. All of these are deterministic: every member gives the same one.
+
+use quorate_patterns::TransactionId;
+
+/// A refusal with etcd's words. Clients recognise errors by this text, so it is part of the interface.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
+pub enum StateError {
+    /// The revision asked for is below the compact revision.
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+    /// The revision asked for does not exist yet.
+    #[error("etcdserver: mvcc: required revision is a future revision")]
+    FutureRevision,
+    /// The revision of a store can be chosen before its first write only, and only upwards.
+    #[error("etcdserver: the revision can be raised before the first write only: restore into a new cluster")]
+    AlreadyWritten,
+    /// A backup was not installed.
+    #[error("{}", .0.message())]
+    Restore(RestoreRefusal),
+    /// The caller lacks a permission, or a change of users or roles is invalid.
+    #[error("{}", .0.message())]
+    Auth(AuthError),
+    /// A key is empty.
+    #[error("etcdserver: key is not provided")]
+    EmptyKey,
+    /// `ignore_value` or `ignore_lease` on a key that does not exist; also what an operation without a request gets.
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    /// `ignore_value` together with a value.
+    #[error("etcdserver: value is provided")]
+    ValueProvided,
+    /// `ignore_lease` together with a lease.
+    #[error("etcdserver: lease is provided")]
+    LeaseProvided,
+    /// More compares or operations than the limit.
+    #[error("etcdserver: too many operations in txn request")]
+    TooManyOps,
+    /// One branch puts a key twice, or puts a key that it also deletes.
+    #[error("etcdserver: duplicate key given in txn request")]
+    DuplicateKey,
+    /// The lease of a put does not exist.
+    #[error("etcdserver: requested lease not found")]
+    LeaseNotFound,
+    /// A lease with this id exists.
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    /// Above [`crate::lease::TTL_MAX`].
+    #[error("etcdserver: too large lease TTL")]
+    LeaseTtlTooLarge,
+    /// More leases than [`crate::lease::LEASES_MAX`].
+    #[error("etcdserver: too many leases: revoke some first")]
+    TooManyLeases,
+    /// An expiry was decided in an earlier term than the one it was appended in: the lease may have been renewed since.
+    #[error("etcdserver: leader changed")]
+    LeaderChanged,
+    /// An alarm that was raised stands against what grows.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    /// An administrator has raised the CORRUPT alarm.
+    #[error("etcdserver: corrupt cluster")]
+    Corrupt,
+    /// More alarms than `ALARMS_MAX`.
+    #[error("etcdserver: too many alarms are raised: lower some first")]
+    TooManyAlarms,
+    /// More or longer settings than [`crate::setting::SETTINGS_MAX`] and [`crate::setting::SETTING_BYTES_MAX`], or one without a name.
+    #[error("etcdserver: too many settings, or too long ones")]
+    SettingTooLong,
+    /// A transaction across clusters has locked the key, and will end soon.
+    #[error("etcdserver: key is locked by transaction {0}")]
+    KeyLocked(TransactionId),
+    /// More transactions than [`crate::transaction::TRANSACTIONS_MAX`] are under way, or larger ones.
+    #[error("etcdserver: too many transactions across clusters are under way")]
+    TooManyTransactions,
+    /// A client's id of a transaction stands for another request.
+    #[error("etcdserver: client_id was given for another transaction: make a new one")]
+    ClientIdUsed,
+    /// It may have been executed: what became of it is forgotten.
+    #[error(
+        "etcdserver: client_id is too old to tell whether its transaction was executed: look at the keys, then make a new one"
+    )]
+    ClientIdForgotten,
+    /// A decision on a write that does not wait, or not any more; or a request that cannot wait.
+    #[error("etcdserver: no such write is pending")]
+    NoPendingWrite,
+    /// More writes, or more bytes of them, than [`crate::pending_write::PENDING_WRITES_MAX`] allows.
+    #[error("etcdserver: too many writes wait for their replicas: try again, or ask for fewer")]
+    TooManyPendingWrites,
+    /// A pending write was dropped. It was never executed, and never will be.
+    #[error("etcdserver: the write was rolled back")]
+    RolledBack,
+    /// A pending write was dropped, but another one with the same request ID may still be executed.
+    #[error(
+        "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
+    )]
+    AttemptPending,
+    /// The command was proposed before a restore and applied after it.
+    #[error("etcdserver: the cluster was restored while the request was in progress, so nothing was done: try again")]
+    RestoredMeanwhile,
+    /// The version that all members understand is below that of the feature.
+    #[error("etcdserver: not every member can do that yet: upgrade all of them first")]
+    NotAllMembersCan,
+    /// The lock key of a fence stands in no line.
+    #[error("fence: the lock key has no \"/\": use the fence that the lock's answer carries")]
+    NotALockKey,
+    /// The lock key of a fence is not there, or is a later one of that name.
+    #[error("fence: the lock is lost, as its lease has ended or it was unlocked: take it again")]
+    LockLost,
+    /// Another key stands before the lock key of a fence.
+    #[error("fence: another one holds the lock: wait until it is your turn")]
+    LockNotHeld,
+    /// The lease that a request id names is not there.
+    #[error(
+        "request id: its session is over or never was, so nothing was done now; an earlier attempt may have been executed: read, then go on under a new lease"
+    )]
+    SessionNotFound,
+    /// The session keeps later requests only.
+    #[error(
+        "request id: the session keeps only its newest requests, so nothing was done now; an earlier attempt may have been executed: read, then use a higher number"
+    )]
+    RequestForgotten,
+    /// Another request was made under this id.
+    #[error("request id: another request had this number, so nothing was done: use each number for one request")]
+    RequestDiffers,
+    /// More sessions than [`crate::sessions::SESSIONS_MAX`].
+    #[error("request id: too many sessions are open: revoke leases that are not needed")]
+    TooManySessions,
+    /// Only writes of keys can have a guard. A fault of the caller, never of the client.
+    #[error("etcdserver: this command cannot have a guard")]
+    NotGuardable,
+    /// A transaction that writes was given to a view. A fault of the caller, never of the client.
+    #[error("etcdserver: txn with writes cannot be evaluated on a view")]
+    NotReadOnly,
+}
+
+impl StateError {
+    /// The text without what differs between two errors of one kind.
+    pub fn message(self) -> &'static str {
+        match self {
+            StateError::Compacted => "etcdserver: mvcc: required revision has been compacted",
+            StateError::FutureRevision => "etcdserver: mvcc: required revision is a future revision",
+            StateError::AlreadyWritten => {
+                "etcdserver: the revision can be raised before the first write only: restore into a new cluster"
+            }
+            StateError::Restore(refusal) => refusal.message(),
+            StateError::Auth(error) => error.message(),
+            StateError::EmptyKey => "etcdserver: key is not provided",
+            StateError::KeyNotFound => "etcdserver: key not found",
+            StateError::ValueProvided => "etcdserver: value is provided",
+            StateError::LeaseProvided => "etcdserver: lease is provided",
+            StateError::TooManyOps => "etcdserver: too many operations in txn request",
+            StateError::DuplicateKey => "etcdserver: duplicate key given in txn request",
+            StateError::LeaseNotFound => "etcdserver: requested lease not found",
+            StateError::LeaseExists => "etcdserver: lease already exists",
+            StateError::LeaseTtlTooLarge => "etcdserver: too large lease TTL",
+            StateError::TooManyLeases => "etcdserver: too many leases: revoke some first",
+            StateError::LeaderChanged => "etcdserver: leader changed",
+            StateError::NoSpace => "etcdserver: mvcc: database space exceeded",
+            StateError::Corrupt => "etcdserver: corrupt cluster",
+            StateError::TooManyAlarms => "etcdserver: too many alarms are raised: lower some first",
+            StateError::SettingTooLong => "etcdserver: too many settings, or too long ones",
+            StateError::KeyLocked(_) => "etcdserver: key is locked by a transaction",
+            StateError::TooManyTransactions => "etcdserver: too many transactions across clusters are under way",
+            StateError::ClientIdUsed => "etcdserver: client_id was given for another transaction: make a new one",
+            StateError::ClientIdForgotten => {
+                "etcdserver: client_id is too old to tell whether its transaction was executed: look at the keys, then make a new one"
+            }
+            StateError::NoPendingWrite => "etcdserver: no such write is pending",
+            StateError::TooManyPendingWrites => {
+                "etcdserver: too many writes wait for their replicas: try again, or ask for fewer"
+            }
+            StateError::RolledBack => "etcdserver: the write was rolled back",
+            StateError::AttemptPending => {
+                "request id: another attempt of this request is still waiting for its replicas: send it again to learn the outcome"
+            }
+            StateError::RestoredMeanwhile => {
+                "etcdserver: the cluster was restored while the request was in progress, so nothing was done: try again"
+            }
+            StateError::NotAllMembersCan => "etcdserver: not every member can do that yet: upgrade all of them first",
+            StateError::NotALockKey => "fence: the lock key has no \"/\": use the fence that the lock's answer carries",
+            StateError::LockLost => "fence: the lock is lost, as its lease has ended or it was unlocked: take it again",
+            StateError::LockNotHeld => "fence: another one holds the lock: wait until it is your turn",
+            StateError::SessionNotFound => {
+                "request id: its session is over or never was, so nothing was done now; an earlier attempt may have been executed: read, then go on under a new lease"
+            }
+            StateError::RequestForgotten => {
+                "request id: the session keeps only its newest requests, so nothing was done now; an earlier attempt may have been executed: read, then use a higher number"
+            }
+            StateError::RequestDiffers => {
+                "request id: another request had this number, so nothing was done: use each number for one request"
+            }
+            StateError::TooManySessions => "request id: too many sessions are open: revoke leases that are not needed",
+            StateError::NotGuardable => "etcdserver: this command cannot have a guard",
+            StateError::NotReadOnly => "etcdserver: txn with writes cannot be evaluated on a view",
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum AuthError {
+    /// Also the answer to a request without credentials.
+    UserEmpty,
+    UserExists,
+    UserNotFound,
+    RoleEmpty,
+    RoleExists,
+    RoleNotFound,
+    RoleNotGranted,
+    PermissionNotGiven,
+    PermissionNotGranted,
+    PermissionDenied,
+    RootUserMissing,
+    RootRoleMissing,
+    InvalidManagement,
+    InvalidToken,
+    LoginFailed,
+    NoPasswordUser,
+    NameTooLong,
+    StoreFull,
+}
+
+impl AuthError {
+    pub fn message(self) -> &'static str {
+        match self {
+            AuthError::UserEmpty => "etcdserver: user name is empty",
+            AuthError::UserExists => "etcdserver: user name already exists",
+            AuthError::UserNotFound => "etcdserver: user name not found",
+            AuthError::RoleEmpty => "etcdserver: role name is empty",
+            AuthError::RoleExists => "etcdserver: role name already exists",
+            AuthError::RoleNotFound => "etcdserver: role name not found",
+            AuthError::RoleNotGranted => "etcdserver: role is not granted to the user",
+            AuthError::PermissionNotGiven => "etcdserver: permission not given",
+            AuthError::PermissionNotGranted => "etcdserver: permission is not granted to the role",
+            AuthError::PermissionDenied => "etcdserver: permission denied",
+            AuthError::RootUserMissing => "etcdserver: root user does not exist",
+            AuthError::RootRoleMissing => "etcdserver: root user does not have root role",
+            AuthError::InvalidManagement => "etcdserver: invalid auth management",
+            AuthError::InvalidToken => "etcdserver: invalid auth token",
+            AuthError::LoginFailed => "etcdserver: authentication failed, invalid user ID or password",
+            AuthError::NoPasswordUser => "auth: authentication failed, password was given for no password user",
+            AuthError::NameTooLong => "etcdserver: name is too long: use at most 1024 bytes",
+            AuthError::StoreFull => "etcdserver: users and roles have reached their limit of 16 MiB: delete some first",
+        }
+    }
+}
+
+impl From<AuthError> for StateError {
+    fn from(error: AuthError) -> StateError {
+        StateError::Auth(error)
+    }
+}
+
+/// Why a backup was not installed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum RestoreRefusal {
+    NotEmpty,
+    TransactionsOpen,
+    Incomplete,
+    Invalid,
+}
+
+impl RestoreRefusal {
+    pub fn message(self) -> &'static str {
+        match self {
+            RestoreRefusal::NotEmpty => {
+                "restore: the cluster has keys: restore into a new cluster, or use --overwrite to replace the keys that are in the backup"
+            }
+            RestoreRefusal::TransactionsOpen => {
+                "restore: the cluster has open cross-cluster transactions: wait for them to finish, or resolve them with quorate-tx"
+            }
+            RestoreRefusal::Incomplete => {
+                "restore: the upload is incomplete because it expired or another restore began: run the restore again"
+            }
+            RestoreRefusal::Invalid => {
+                "restore: the backup has inconsistent keys, leases, settings or transactions, or the revision would exceed 2^62: use another backup or a lower --bump-revision"
+            }
+        }
+    }
+}
+
+impl From<RestoreRefusal> for StateError {
+    fn from(refusal: RestoreRefusal) -> StateError {
+        StateError::Restore(refusal)
+    }
+}

@@ -1,0 +1,159 @@
+//! Checks of operations on keys that need no state.
+
+use bytes::Bytes;
+
+use super::{DeleteRange, FROM_KEY, KeyRange, Put, Range, Txn, TxnOp};
+use crate::model::error::StateError;
+
+/// What a request may ask for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Limits {
+    /// Most compares, and most operations of each branch. A nested transaction has what its parent left.
+    pub txn_ops_max: usize,
+    /// Whether a transaction may put keys that it has just deleted. See [`Txn::replacing_puts`].
+    pub may_replace_keys: bool,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { txn_ops_max: 128, may_replace_keys: false }
+    }
+}
+
+impl Limits {
+    /// What apply accepts: above every configurable limit, because a limit that differs between members must not
+    /// make them apply different things.
+    pub const APPLY: Limits = Limits { txn_ops_max: 65_536, may_replace_keys: false };
+}
+
+impl Put {
+    pub fn validate(&self) -> Result<(), StateError> {
+        if self.key.is_empty() {
+            return Err(StateError::EmptyKey);
+        }
+        if self.ignore_value && !self.value.is_empty() {
+            return Err(StateError::ValueProvided);
+        }
+        if self.ignore_lease && self.lease != 0 {
+            return Err(StateError::LeaseProvided);
+        }
+        Ok(())
+    }
+}
+
+impl DeleteRange {
+    pub fn validate(&self) -> Result<(), StateError> {
+        if self.range.key.is_empty() { Err(StateError::EmptyKey) } else { Ok(()) }
+    }
+}
+
+impl Range {
+    pub fn validate(&self) -> Result<(), StateError> {
+        if self.range.key.is_empty() { Err(StateError::EmptyKey) } else { Ok(()) }
+    }
+}
+
+impl Txn {
+    pub fn validate(&self, limits: Limits) -> Result<(), StateError> {
+        self.validate_shape(limits.txn_ops_max)?;
+        Changes::of(&self.success, limits)?;
+        Changes::of(&self.failure, limits)?;
+        Ok(())
+    }
+
+    /// If `ops` begins with a delete that has no upper bound, returns the plain puts that directly follow it.
+    ///
+    /// etcd accepts this overlap, and clients use it to replace all keys at once. No operation can observe the state between the
+    /// delete and these puts, so a replaced key needs no tombstone and keeps one version per revision.
+    pub fn replacing_puts(ops: &[TxnOp]) -> impl Iterator<Item = &Put> {
+        let following = match ops {
+            [TxnOp::DeleteRange(delete), rest @ ..] if delete.range.range_end == FROM_KEY => rest,
+            _ => &[],
+        };
+        following.iter().map_while(|op| match op {
+            TxnOp::Put(put) if !put.ignore_value && !put.ignore_lease => Some(put),
+            _ => None,
+        })
+    }
+
+    fn validate_shape(&self, ops_max: usize) -> Result<(), StateError> {
+        let ops = self.compares.len().max(self.success.len()).max(self.failure.len());
+        if ops > ops_max {
+            return Err(StateError::TooManyOps);
+        }
+        if self.compares.iter().any(|compare| compare.range.key.is_empty()) {
+            return Err(StateError::EmptyKey);
+        }
+        for op in self.success.iter().chain(&self.failure) {
+            match op {
+                TxnOp::Range(range) => range.validate()?,
+                TxnOp::Put(put) => put.validate()?,
+                TxnOp::DeleteRange(delete) => delete.validate()?,
+                TxnOp::Txn(txn) => txn.validate_shape(ops_max - ops)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What a list of operations may change.
+///
+/// Two operations of one list must not both put a key, nor one put what another deletes, whichever comes first and
+/// however deep they are nested. The two branches of a nested transaction exclude each other, so they may. (etcd
+/// overlooks a nested put followed by a nested delete; refusing it keeps "one version per key and main revision".)
+#[derive(Default)]
+struct Changes<'a> {
+    /// The key, the position of its operation in the list, and its group.
+    puts: Vec<(&'a Bytes, usize, usize)>,
+    /// The range and its group. A delete may overlap only the puts of its own group.
+    deletes: Vec<(&'a KeyRange, usize)>,
+}
+
+impl<'a> Changes<'a> {
+    fn of(ops: &'a [TxnOp], limits: Limits) -> Result<Changes<'a>, StateError> {
+        let mut all = Changes::default();
+        let mut replacement = 0..0;
+        for (at, op) in ops.iter().enumerate() {
+            match op {
+                TxnOp::Range(_) => {}
+                TxnOp::Put(put) => {
+                    all.puts.push((&put.key, at, if replacement.contains(&at) { replacement.start } else { at }));
+                }
+                TxnOp::DeleteRange(delete) => {
+                    all.deletes.push((&delete.range, at));
+                    if limits.may_replace_keys {
+                        replacement = at..at + 1 + Txn::replacing_puts(&ops[at..]).count();
+                    }
+                }
+                TxnOp::Txn(txn) => {
+                    for branch in [&txn.success, &txn.failure] {
+                        let nested = Changes::of(branch, limits)?;
+                        all.puts.extend(nested.puts.iter().map(|(key, ..)| (*key, at, at)));
+                        all.deletes.extend(nested.deletes.iter().map(|(range, _)| (*range, at)));
+                    }
+                }
+            }
+        }
+        all.puts.sort();
+        if all.has_conflict() { Err(StateError::DuplicateKey) } else { Ok(all) }
+    }
+
+    /// Requires sorted puts. Takes O(n log n), because nesting admits tens of thousands of operations and every member runs this.
+    fn has_conflict(&self) -> bool {
+        if self.puts.windows(2).any(|pair| pair[0].0 == pair[1].0 && pair[0].1 != pair[1].1) {
+            return true;
+        }
+        if self.deletes.is_empty() {
+            return false;
+        }
+        let group_starts: Vec<usize> =
+            (1..self.puts.len()).filter(|at| self.puts[*at].2 != self.puts[at - 1].2).collect();
+        self.deletes.iter().any(|(range, group)| {
+            // Either the first put in the range or the first put of the next run belongs to another group.
+            let first = self.puts.partition_point(|(key, ..)| **key < range.key);
+            let next = group_starts.get(group_starts.partition_point(|start| *start <= first));
+            let mut candidates = std::iter::once(&first).chain(next).filter_map(|at| self.puts.get(*at));
+            candidates.any(|(key, _, other)| other != group && range.contains(key))
+        })
+    }
+}

@@ -1,0 +1,28 @@
+//! Leases: groups of keys that are deleted when nobody renews the lease any more.
+//!
+//! The machine knows which leases there are and which keys belong to each. It knows no time: a leader decides by its own
+//! clock that a lease has expired, and says so with [`crate::Command::LeaseExpire`].
+
+use super::hash;
+
+/// Longest time to live in seconds, as in etcd.
+pub const TTL_MAX: i64 = 9_000_000_000;
+/// Most leases at one time. Every checkpoint holds all of them.
+pub const LEASES_MAX: usize = 1_000_000;
+/// Bytes by which a lease grows the state: an estimate, but the same on every member.
+pub const LEASE_BYTES: u64 = 128;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Lease {
+    /// Time to live in seconds.
+    pub ttl: i64,
+    /// Index of the entry that granted it. Tells it from an earlier lease with the same id.
+    pub granted_at: u64,
+}
+
+impl Lease {
+    pub(crate) fn hash(self, id: i64) -> u64 {
+        const KIND: u64 = 0x1ea5e;
+        hash::of_numbers(&[KIND, id.cast_unsigned(), self.ttl.cast_unsigned(), self.granted_at])
+    }
+}

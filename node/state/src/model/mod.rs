@@ -1,0 +1,22 @@
+//! Plain types, their encodings, and the checks that need no state.
+
+pub(crate) mod auth;
+pub mod cluster_version;
+pub mod codec;
+pub(crate) mod command;
+pub(crate) mod corruption;
+pub mod error;
+pub mod guard;
+pub(crate) mod hash;
+pub mod history;
+pub(crate) mod kv;
+pub mod lease;
+pub(crate) mod lease_remainder;
+pub(crate) mod log_tail;
+mod outcome;
+pub mod response;
+pub mod restore;
+pub mod sessions;
+pub mod setting;
+pub(crate) mod transaction;
+pub mod version;

@@ -1,0 +1,129 @@
+//! The bytes of restore commands in the log and of staged parts in the catalog.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{ImageSource, RestoreCommand, RestoreImage, RestorePlan};
+use crate::model::codec::{
+    DecodeError, get_bytes, get_flags, get_i64, get_u8, get_u64, put_bytes, put_flags, put_i64, put_u64,
+};
+use crate::model::history::RestoreStamp;
+use crate::model::version::KeyValue;
+
+const IDENTIFY: u8 = 1;
+const STAGE: u8 = 2;
+const INSTALL: u8 = 3;
+
+/// Users and roles are stored under a name that no setting can have, so parts without them keep the format of version 0.2.
+const AUTH_SETTING: &[u8] = b"";
+
+impl RestoreCommand {
+    pub(crate) fn put(&self, out: &mut BytesMut) {
+        match self {
+            RestoreCommand::Identify { dataset_id } => {
+                out.put_u8(IDENTIFY);
+                put_u64(out, *dataset_id);
+            }
+            RestoreCommand::Stage { upload, number, part } => {
+                out.put_u8(STAGE);
+                put_i64(out, *upload);
+                put_u64(out, *number);
+                put_bytes(out, part);
+            }
+            RestoreCommand::Install { upload, parts, keys, plan } => {
+                let RestorePlan { source, stamp, bump, overwrite } = plan;
+                out.put_u8(INSTALL);
+                put_flags(out, [bump.is_some(), *overwrite]);
+                put_i64(out, *upload);
+                put_i64(out, source.revision);
+                let bump = bump.unwrap_or_default();
+                for number in [*parts, *keys, source.incarnation, source.dataset_id, stamp.unix_us, stamp.nonce, bump] {
+                    put_u64(out, number);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn get(input: &mut Bytes) -> Result<RestoreCommand, DecodeError> {
+        match get_u8(input, "restore command")? {
+            IDENTIFY => Ok(RestoreCommand::Identify { dataset_id: get_u64(input, "dataset_id")? }),
+            STAGE => Ok(RestoreCommand::Stage {
+                upload: get_i64(input, "upload")?,
+                number: get_u64(input, "part number")?,
+                part: get_bytes(input, "part")?,
+            }),
+            INSTALL => {
+                let [has_bump, overwrite] = get_flags(input, "restore flags")?;
+                let (upload, revision) = (get_i64(input, "upload")?, get_i64(input, "revision")?);
+                let mut number = |field| get_u64(input, field);
+                let (parts, keys) = (number("parts")?, number("keys")?);
+                let source =
+                    ImageSource { revision, incarnation: number("incarnation")?, dataset_id: number("dataset_id")? };
+                let stamp = RestoreStamp { unix_us: number("time")?, nonce: number("nonce")? };
+                let bump = has_bump.then_some(number("revision bump")?);
+                Ok(RestoreCommand::Install {
+                    upload,
+                    parts,
+                    keys,
+                    plan: RestorePlan { source, stamp, bump, overwrite },
+                })
+            }
+            got => Err(DecodeError::Tag { field: "restore command", got }),
+        }
+    }
+}
+
+impl RestoreImage {
+    /// The `part` of a [`RestoreCommand::Stage`].
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        put_u64(&mut out, self.keys.len() as u64);
+        for kv in &self.keys {
+            put_bytes(&mut out, &kv.key);
+            put_bytes(&mut out, &kv.value);
+            for number in [kv.create_revision, kv.mod_revision, kv.version, kv.lease] {
+                put_i64(&mut out, number);
+            }
+        }
+        put_u64(&mut out, self.leases.len() as u64);
+        for (id, ttl) in &self.leases {
+            put_i64(&mut out, *id);
+            put_i64(&mut out, *ttl);
+        }
+        let auth = (!self.auth.is_empty()).then_some((AUTH_SETTING, &self.auth[..]));
+        put_u64(&mut out, self.settings.len() as u64 + u64::from(auth.is_some()));
+        for (name, value) in self.settings.iter().map(|(name, value)| (&name[..], &value[..])).chain(auth) {
+            put_bytes(&mut out, name);
+            put_bytes(&mut out, value);
+        }
+        out.put_slice(&self.transactions);
+        out.freeze()
+    }
+
+    pub(crate) fn decode(mut part: Bytes) -> Result<RestoreImage, DecodeError> {
+        // A slice would keep the whole part in memory.
+        let copy = |input: &mut Bytes, field| get_bytes(input, field).map(|bytes| Bytes::copy_from_slice(&bytes));
+        let (input, mut image) = (&mut part, RestoreImage::default());
+        for _ in 0..get_u64(input, "keys")? {
+            image.keys.push(Arc::new(KeyValue {
+                key: copy(input, "key")?,
+                value: copy(input, "value")?,
+                create_revision: get_i64(input, "create revision")?,
+                mod_revision: get_i64(input, "mod revision")?,
+                sub_revision: 0,
+                version: get_i64(input, "version")?,
+                lease: get_i64(input, "lease")?,
+            }));
+        }
+        for _ in 0..get_u64(input, "leases")? {
+            image.leases.insert(get_i64(input, "lease")?, get_i64(input, "ttl")?);
+        }
+        for _ in 0..get_u64(input, "settings")? {
+            image.settings.insert(copy(input, "setting")?, copy(input, "value of a setting")?);
+        }
+        image.auth = image.settings.remove(AUTH_SETTING).unwrap_or_default().into();
+        image.transactions = part.to_vec();
+        Ok(image)
+    }
+}

@@ -1,0 +1,153 @@
+//! What became of the last requests of each session, so that one that is sent again is not executed again.
+//!
+//! A session is a lease: [`crate::Command::LeaseGrant`] opens it, keep-alives keep it, and with the lease it ends. So sessions begin and
+//! expire through the log and need no clock of their own. Each keeps the outcomes of its newest [`REQUESTS_KEPT`] requests. One that
+//! is older, or whose session is over, may have been executed: nobody can tell any more, so it is refused.
+//!
+//! A session has one entry in the catalog, from its first request on. The entry with the empty key holds how many there are.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::cluster_version::ClusterVersion;
+use super::codec::{DecodeError, get_len, get_u64, put_bytes, put_u64};
+use super::error::StateError;
+use super::outcome::{get_outcome, kept_outcome};
+use super::response::Response;
+
+/// Most sessions that have made a request with an id, at one time.
+pub const SESSIONS_MAX: u64 = 4_096;
+/// Requests of a session whose outcomes are known. A client has fewer under way at one time.
+pub const REQUESTS_KEPT: usize = 32;
+/// By which a request with an id grows the state at most: its outcome, the session's entry and the count.
+pub(crate) const REQUEST_BYTES: u64 = 768;
+
+/// Every write with a request ID updates its session on every member, so the requests stay encoded and are spliced.
+///
+/// # Invariants
+/// - `requests` holds `count` well-formed requests. They ascend by number, all above `forgotten`.
+/// - `count` is at most [`REQUESTS_KEPT`].
+#[derive(Default, Debug)]
+pub(crate) struct ClientSession {
+    /// The highest number that was let go.
+    forgotten: u64,
+    /// The highest number in `requests`.
+    newest: u64,
+    pub count: usize,
+    requests: Bytes,
+}
+
+#[derive(Debug)]
+struct KeptRequest<'a> {
+    number: u64,
+    /// Tells it from another request under the same number.
+    content: u64,
+    outcome: &'a [u8],
+}
+
+impl<'a> KeptRequest<'a> {
+    fn take(input: &mut &'a [u8]) -> Option<KeptRequest<'a>> {
+        let number = get_u64(input, "request number").ok()?;
+        let content = input.try_get_u64_le().ok()?;
+        let length = usize::try_from(get_u64(input, "outcome").ok()?).ok()?;
+        Some(KeptRequest { number, content, outcome: input.split_off(..length)? })
+    }
+}
+
+impl ClientSession {
+    /// The encoded requests below `number`, and the others.
+    fn split(&self, number: u64) -> (&[u8], &[u8]) {
+        if number > self.newest {
+            return (&self.requests, &[]);
+        }
+        let (mut rest, mut at) = (&self.requests[..], 0);
+        while KeptRequest::take(&mut rest).is_some_and(|request| request.number < number) {
+            at = self.requests.len() - rest.len();
+        }
+        self.requests.split_at(at)
+    }
+
+    /// The outcome of this request. None: it is a new one.
+    pub fn find(&self, number: u64, content: u64) -> Result<Option<Result<Response, StateError>>, StateError> {
+        let (older, mut rest) = self.split(number);
+        match KeptRequest::take(&mut rest).filter(|request| request.number == number) {
+            Some(kept) if kept.content != content => Err(StateError::RequestDiffers),
+            Some(kept) => {
+                get_outcome(self.requests.slice_ref(kept.outcome)).map(Some).map_err(|_| StateError::RequestForgotten)
+            }
+            None if number <= self.forgotten => Err(StateError::RequestForgotten),
+            // It would be let go at once.
+            None if older.is_empty() && self.count >= REQUESTS_KEPT => Err(StateError::RequestForgotten),
+            None => Ok(None),
+        }
+    }
+
+    /// Encodes the session with a request that [`ClientSession::find`] reported as new.
+    /// None: this refusal says nothing about the next attempt.
+    pub fn encode_with(
+        &self,
+        number: u64,
+        content: u64,
+        outcome: &Result<Response, StateError>,
+        version: ClusterVersion,
+    ) -> Option<Bytes> {
+        /// Four variable-length integers and the content hash.
+        const FIELDS_BYTES_MAX: usize = 48;
+        let outcome = kept_outcome(outcome, version)?;
+        let (mut older, newer) = self.split(number);
+        let dropped = if self.count < REQUESTS_KEPT { None } else { KeptRequest::take(&mut older) };
+        let mut out = BytesMut::with_capacity(older.len() + newer.len() + outcome.len() + FIELDS_BYTES_MAX);
+        put_u64(&mut out, dropped.as_ref().map_or(self.forgotten, |oldest| oldest.number));
+        put_u64(&mut out, self.count as u64 + u64::from(dropped.is_none()));
+        out.put_slice(older);
+        put_u64(&mut out, number);
+        out.put_u64_le(content);
+        put_bytes(&mut out, &outcome);
+        out.put_slice(newer);
+        Some(out.freeze())
+    }
+
+    pub(crate) fn decode(mut requests: Bytes) -> Result<ClientSession, DecodeError> {
+        let forgotten = get_u64(&mut requests, "forgotten requests")?;
+        let count = get_len(&mut requests, "requests")?;
+        let (mut rest, mut newest) = (&requests[..], 0);
+        for _ in 0..count {
+            newest = KeptRequest::take(&mut rest).ok_or(DecodeError::Short { field: "request" })?.number;
+        }
+        requests.truncate(requests.len() - rest.len());
+        Ok(ClientSession { forgotten, newest, count, requests })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// The bytes are part of the state hash, so they must equal those of release 0.1.
+    #[test]
+    fn splicing_gives_the_bytes_of_a_full_encoding() {
+        let (outcome, version) = (Err(StateError::LockLost), ClusterVersion::SPOKEN);
+        let (mut session, mut kept, mut forgotten) = (ClientSession::default(), BTreeSet::new(), 0);
+        for number in (8..400).map(|n: u64| n ^ 5) {
+            assert_eq!(session.find(number, !number), Ok(None));
+            kept.insert(number);
+            if kept.len() > REQUESTS_KEPT {
+                forgotten = kept.pop_first().unwrap();
+            }
+            let mut expected = BytesMut::new();
+            put_u64(&mut expected, forgotten);
+            put_u64(&mut expected, kept.len() as u64);
+            for number in &kept {
+                put_u64(&mut expected, *number);
+                expected.put_u64_le(!number);
+                put_bytes(&mut expected, &kept_outcome(&outcome, version).unwrap());
+            }
+            let encoded = session.encode_with(number, !number, &outcome, version).unwrap();
+            assert_eq!(encoded, expected);
+            session = ClientSession::decode(encoded).unwrap();
+            assert_eq!(session.find(number, !number), Ok(Some(outcome.clone())));
+            assert_eq!(session.find(forgotten, !forgotten), Err(StateError::RequestForgotten));
+        }
+    }
+}

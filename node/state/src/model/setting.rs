@@ -1,0 +1,65 @@
+//! Settings of a cluster: texts by name, the same on every member from one entry of the log on, so that none needs a restart.
+//!
+//! The machine keeps them and knows no meaning. Whoever takes a setting from a person checks it first; whoever reads one takes what
+//! it cannot read as not set, as it may come from a later release.
+
+use bytes::{Bytes, BytesMut};
+
+use super::codec::{DecodeError, get_bytes, get_flags, get_len, put_bytes, put_flags, put_u64};
+use super::error::StateError;
+
+/// Most settings at one time, and in one command.
+pub const SETTINGS_MAX: usize = 1_024;
+/// Longest name, and longest value.
+pub const SETTING_BYTES_MAX: usize = 4_096;
+
+/// A setting's new value; `None` takes it back to its default.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SettingChange {
+    pub name: Bytes,
+    pub value: Option<Bytes>,
+}
+
+/// Omits the value, which may be a secret.
+impl std::fmt::Debug for SettingChange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SettingChange").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+impl SettingChange {
+    pub fn new(name: &str, value: Option<&str>) -> SettingChange {
+        SettingChange {
+            name: Bytes::copy_from_slice(name.as_bytes()),
+            value: value.map(|value| Bytes::copy_from_slice(value.as_bytes())),
+        }
+    }
+}
+
+pub(crate) fn validate(changes: &[SettingChange]) -> Result<(), StateError> {
+    let is_short = |change: &SettingChange| {
+        let value_bytes = change.value.as_ref().map_or(0, Bytes::len);
+        !change.name.is_empty() && change.name.len().max(value_bytes) <= SETTING_BYTES_MAX
+    };
+    let is_valid = changes.len() <= SETTINGS_MAX && changes.iter().all(is_short);
+    if is_valid { Ok(()) } else { Err(StateError::SettingTooLong) }
+}
+
+pub(crate) fn put_changes(out: &mut BytesMut, changes: &[SettingChange]) {
+    put_u64(out, changes.len() as u64);
+    for SettingChange { name, value } in changes {
+        put_bytes(out, name);
+        put_flags(out, [value.is_some()]);
+        put_bytes(out, value.as_deref().unwrap_or_default());
+    }
+}
+
+pub(crate) fn get_changes(input: &mut Bytes) -> Result<Vec<SettingChange>, DecodeError> {
+    let change = |input: &mut Bytes| {
+        let name = get_bytes(input, "setting")?;
+        let [is_set] = get_flags(input, "setting flags")?;
+        let value = get_bytes(input, "value of a setting")?;
+        Ok(SettingChange { name, value: is_set.then_some(value) })
+    };
+    (0..get_len(input, "settings")?).map(|_| change(input)).collect()
+}

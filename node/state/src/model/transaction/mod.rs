@@ -1,0 +1,248 @@
+//! Transactions across clusters: what this cluster's log notes as their coordinator and as a participant.
+//!
+//! The rules are those of [`quorate_patterns`]; this module gives them tables, and keys to lock. What a participant has prepared is in
+//! the catalog only, so no reader and no watcher sees it before it is committed. Then all of it is one revision.
+
+pub(crate) mod codec;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_patterns::{
+    AcceptorAnswer, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, NoVote, Protocol, TransactionState,
+    Unresolvable,
+};
+
+use super::cluster_version::Feature;
+use super::error::StateError;
+use super::guard::Fence;
+use super::history::FIRST_INCARNATION;
+use super::kv::validate::Limits;
+use super::kv::{KeyRange, Txn, TxnOp};
+use super::version::KeyValue;
+
+/// Transactions under way that this cluster coordinates, and those that it has prepared, each.
+pub const TRANSACTIONS_MAX: u64 = 4_096;
+/// Bytes of their operations, for each of the two.
+pub const TRANSACTION_BYTES_MAX: u64 = 32 << 20;
+/// Participants of one transaction.
+pub const PARTICIPANTS_MAX: usize = 64;
+
+/// A step of a transaction across clusters.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TransactionCommand {
+    /// The transaction gets its number, which follows from the index of this entry.
+    Begin(BeginTransaction),
+    /// Begins a transaction that commits only if `fence` still holds when all participants have voted.
+    BeginFenced {
+        begin: BeginTransaction,
+        fence: Fence,
+        incarnation: u64,
+    },
+    /// A step in a restored cluster. [`TransactionCommand::Step`] is valid in the first incarnation only.
+    StepAfterRestore {
+        incarnation: u64,
+        number: u64,
+        step: CoordinatorStep,
+    },
+    /// One step of a record that this cluster coordinates.
+    Step {
+        number: u64,
+        step: CoordinatorStep,
+    },
+    /// This cluster is asked for its vote on `share`: what it is to compare, read and change.
+    Prepare {
+        message: Addressed,
+        now_ms: u64,
+        /// When the transaction began, by its coordinator's clock.
+        began_ms: u64,
+        /// Whether to wait for locks that others hold.
+        waits: bool,
+        share: Txn,
+        /// With three phases: all participants.
+        acceptors: Vec<ClusterHistory>,
+    },
+    Commit(Addressed),
+    Abort(Addressed),
+    /// This cluster will decide with the other participants, as the coordinator is silent.
+    TakeOver(Addressed),
+    /// Somebody takes over, and asks this cluster to take nothing under a lower ballot.
+    Promise {
+        message: Addressed,
+        ballot: Ballot,
+    },
+    /// This cluster is asked to accept a decision.
+    Accept {
+        message: Addressed,
+        ballot: Ballot,
+        commits: bool,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BeginTransaction {
+    /// By which the client may ask again. Its upper 48 bits are the time when it was made, in milliseconds: what is older than
+    /// the ids forgotten is refused, so none is executed twice.
+    pub client_id: Option<u128>,
+    /// Of what the client asked for: an id stands for one request.
+    pub request_hash: u64,
+    pub now_ms: u64,
+    pub lock_wait_ms: u64,
+    pub protocol: Protocol,
+    pub participants: Vec<Enlisted>,
+}
+
+/// What becomes of a command about a transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TransactionAnswer {
+    /// It has this number, since now or since the client asked first.
+    Begun {
+        number: u64,
+    },
+    /// The state that the record is in now. None: there is no record.
+    Stepped(Option<TransactionState>),
+    /// This cluster's vote, with the keys it was asked to read.
+    Voted(Result<Vec<Arc<KeyValue>>, NoVote>),
+    /// Done, at this revision if it was a commit.
+    Ended(Result<i64, Unresolvable>),
+    /// Under which ballot. None: there is nothing to take over.
+    TakenOver(Option<Ballot>),
+    Acceptor(Result<AcceptorAnswer, Unresolvable>),
+}
+
+impl TransactionCommand {
+    /// A step of the record that has this number in this incarnation.
+    pub fn step(incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
+        if incarnation == FIRST_INCARNATION {
+            TransactionCommand::Step { number, step }
+        } else {
+            TransactionCommand::StepAfterRestore { incarnation, number, step }
+        }
+    }
+
+    pub fn decide(message: Addressed, commits: bool) -> TransactionCommand {
+        if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) }
+    }
+
+    /// What every member must support before the command is proposed.
+    pub fn feature(&self) -> Feature {
+        match self {
+            TransactionCommand::BeginFenced { .. }
+            | TransactionCommand::StepAfterRestore { .. }
+            | TransactionCommand::Step {
+                step: CoordinatorStep::Impose { .. } | CoordinatorStep::Abandon { .. }, ..
+            } => Feature::CombinedGuarantees,
+            _ => Feature::Transactions,
+        }
+    }
+
+    /// The incarnation in which the command was proposed. `None` if it is valid in any.
+    pub(crate) fn proposed_in(&self) -> Option<u64> {
+        match self {
+            TransactionCommand::Begin(_) => None,
+            TransactionCommand::Step { .. } => Some(FIRST_INCARNATION),
+            TransactionCommand::BeginFenced { incarnation, .. }
+            | TransactionCommand::StepAfterRestore { incarnation, .. } => Some(*incarnation),
+            TransactionCommand::Prepare { message, .. }
+            | TransactionCommand::Commit(message)
+            | TransactionCommand::Abort(message)
+            | TransactionCommand::TakeOver(message)
+            | TransactionCommand::Promise { message, .. }
+            | TransactionCommand::Accept { message, .. } => Some(message.own.incarnation),
+        }
+    }
+
+    pub(crate) fn validate(&self, limits: Limits) -> Result<(), StateError> {
+        match self {
+            TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {
+                let count = begin.participants.len();
+                if count == 0 || count > PARTICIPANTS_MAX { Err(StateError::TooManyOps) } else { Ok(()) }
+            }
+            TransactionCommand::Prepare { share, .. } => share.validate(limits),
+            TransactionCommand::Step { .. }
+            | TransactionCommand::StepAfterRestore { .. }
+            | TransactionCommand::Commit(_)
+            | TransactionCommand::Abort(_)
+            | TransactionCommand::TakeOver(_)
+            | TransactionCommand::Promise { .. }
+            | TransactionCommand::Accept { .. } => Ok(()),
+        }
+    }
+
+    /// Only what has not been promised may be refused for want of room.
+    pub(crate) fn grows(&self) -> bool {
+        match self {
+            TransactionCommand::Begin(_)
+            | TransactionCommand::BeginFenced { .. }
+            | TransactionCommand::Prepare { .. } => true,
+            TransactionCommand::Step { .. }
+            | TransactionCommand::StepAfterRestore { .. }
+            | TransactionCommand::Commit(_)
+            | TransactionCommand::Abort(_)
+            | TransactionCommand::TakeOver(_)
+            | TransactionCommand::Promise { .. }
+            | TransactionCommand::Accept { .. } => false,
+        }
+    }
+
+    /// A share counts twice: as an intent now, and as versions of keys once it is committed.
+    pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
+        match self {
+            TransactionCommand::Begin(begin) | TransactionCommand::BeginFenced { begin, .. } => {
+                begin.participants.iter().map(|one| one.operations.len() as u64).sum()
+            }
+            TransactionCommand::Prepare { share, .. } => 2 * share.growth(value_bytes),
+            TransactionCommand::Step { .. }
+            | TransactionCommand::StepAfterRestore { .. }
+            | TransactionCommand::Commit(_)
+            | TransactionCommand::Abort(_)
+            | TransactionCommand::TakeOver(_)
+            | TransactionCommand::Promise { .. }
+            | TransactionCommand::Accept { .. } => 0,
+        }
+    }
+}
+
+/// When the client made the id, as the id itself says.
+pub fn made_ms(client_id: u128) -> u64 {
+    u64::try_from(client_id >> 80).expect("48 bits are left")
+}
+
+/// The keys that a participant locks for its share.
+///
+/// # Errors
+/// What a transaction across clusters cannot contain, and what to use instead.
+pub fn share_keys(share: &Txn) -> Result<Vec<Bytes>, String> {
+    if !share.failure.is_empty() {
+        return Err("failure: a transaction across clusters is aborted when a compare fails: leave it empty".to_owned());
+    }
+    let mut keys = Vec::with_capacity(share.compares.len() + share.success.len());
+    let mut lock = |range: &KeyRange| {
+        if range.is_one() {
+            keys.push(range.key.clone());
+            return Ok(());
+        }
+        let key = String::from_utf8_lossy(&range.key);
+        Err(format!("range_end of {key:?}: only single keys can be locked: name each key"))
+    };
+    share.compares.iter().try_for_each(|compare| lock(&compare.range))?;
+    for op in &share.success {
+        match op {
+            TxnOp::Range(range) if range.revision > 0 => {
+                return Err("revision: reads see the newest values: leave it 0".to_owned());
+            }
+            TxnOp::Range(range) => lock(&range.range)?,
+            TxnOp::Put(put) if put.lease != 0 => {
+                return Err("lease: a key that ends by itself cannot be promised: put it without a lease".to_owned());
+            }
+            TxnOp::Put(put) => lock(&KeyRange::one(put.key.clone()))?,
+            TxnOp::DeleteRange(delete) => lock(&delete.range)?,
+            TxnOp::Txn(_) => {
+                return Err("a transaction in a transaction cannot be promised: name its operations".to_owned());
+            }
+        }
+    }
+    keys.sort_unstable();
+    keys.dedup();
+    Ok(keys)
+}

@@ -1,0 +1,184 @@
+//! Commands that change users and roles. They do not change the store revision.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::model::auth::codec::AuthField;
+use crate::model::auth::{AuthCommand, AuthHeader, AuthImage, KeyPermission, ROOT, UserRecord};
+use crate::model::cluster_version::Feature;
+use crate::model::error::{AuthError, StateError};
+use crate::model::response::Response;
+use crate::storage::catalog::Table;
+use crate::storage::catalog::auth::{AuthStore, HEADER, ROLE, TOKEN_KEY, USER};
+use crate::storage::state::State;
+use crate::storage::store::Store;
+
+const NAME_BYTES_MAX: usize = 1_024;
+/// Replaces the quota, which must not keep an administrator from logging in to free space.
+const STORE_BYTES_MAX: u64 = 16 << 20;
+/// Each start of a member adds at most one key. Tokens of a dropped key need a new login.
+const TOKEN_KEYS_MAX: usize = 64;
+
+fn ensure(holds: bool, otherwise: AuthError) -> Result<(), AuthError> {
+    if holds { Ok(()) } else { Err(otherwise) }
+}
+
+impl AuthStore {
+    fn existing_user(&self, name: &[u8]) -> Result<UserRecord, AuthError> {
+        self.user(name).cloned().ok_or(AuthError::UserNotFound)
+    }
+
+    fn existing_role(&self, name: &[u8]) -> Result<Vec<KeyPermission>, AuthError> {
+        self.role(name).map(<[_]>::to_vec).ok_or(AuthError::RoleNotFound)
+    }
+
+    fn check_change(&self, command: &AuthCommand) -> Result<(), AuthError> {
+        let has_room = ensure(self.size_bytes < STORE_BYTES_MAX, AuthError::StoreFull);
+        let keeps_root = |is_root: bool| ensure(!(self.is_enabled() && is_root), AuthError::InvalidManagement);
+        match command {
+            AuthCommand::Enable => {
+                let root = self.user(ROOT).ok_or(AuthError::RootUserMissing)?;
+                ensure(root.roles.contains(ROOT), AuthError::RootRoleMissing)
+            }
+            AuthCommand::AddUser { user, .. } => {
+                ensure(!user.is_empty(), AuthError::UserEmpty)?;
+                ensure(user.len() <= NAME_BYTES_MAX, AuthError::NameTooLong)?;
+                ensure(self.user(user).is_none(), AuthError::UserExists).and(has_room)
+            }
+            AuthCommand::AddRole { role } => {
+                ensure(!role.is_empty(), AuthError::RoleEmpty)?;
+                ensure(role.len() <= NAME_BYTES_MAX, AuthError::NameTooLong)?;
+                ensure(self.role(role).is_none(), AuthError::RoleExists).and(has_room)
+            }
+            AuthCommand::GrantRole { user, role } => {
+                self.existing_user(user)?;
+                ensure(role == ROOT || self.role(role).is_some(), AuthError::RoleNotFound).and(has_room)
+            }
+            AuthCommand::GrantPermission { permission: KeyPermission { range, .. }, .. } => {
+                ensure(!range.key.is_empty() && !range.is_empty(), AuthError::InvalidManagement).and(has_room)
+            }
+            AuthCommand::DeleteUser { user } => keeps_root(user == ROOT).and(self.existing_user(user).map(drop)),
+            AuthCommand::DeleteRole { role } => keeps_root(role == ROOT).and(self.existing_role(role).map(drop)),
+            AuthCommand::RevokeRole { user, role } => keeps_root(user == ROOT && role == ROOT),
+            AuthCommand::Disable
+            | AuthCommand::SetPassword { .. }
+            | AuthCommand::RevokePermission { .. }
+            | AuthCommand::AddTokenKey { .. } => Ok(()),
+        }
+    }
+}
+
+impl<S: Store> State<S> {
+    pub(crate) fn manage_auth(&mut self, command: &AuthCommand) -> Result<Response, StateError> {
+        self.require(Feature::Authentication)?;
+        let before = self.catalog.auth().clone();
+        before.check_change(command)?;
+        if let Some(header) = self.change_auth(&before, command)? {
+            self.put_auth(HEADER, b"", &header);
+        }
+        Ok(Response::Nothing { revision: self.revision })
+    }
+
+    /// Returns the new header if it changes.
+    fn change_auth(&mut self, before: &AuthStore, command: &AuthCommand) -> Result<Option<AuthHeader>, AuthError> {
+        let revision = before.revision() + 1;
+        match command {
+            AuthCommand::Enable => return Ok(Some(AuthHeader { is_enabled: true, ..before.header })),
+            AuthCommand::Disable => {
+                return Ok(before.is_enabled().then_some(AuthHeader {
+                    is_enabled: false,
+                    revision,
+                    tokens_from: revision,
+                }));
+            }
+            AuthCommand::AddTokenKey { public_key } => {
+                self.add_token_key(before, public_key);
+                return Ok(None);
+            }
+            AuthCommand::AddUser { user, password } => {
+                let record = UserRecord { password: password.clone(), roles: BTreeSet::new(), tokens_from: revision };
+                self.put_auth(USER, user, &record);
+            }
+            AuthCommand::DeleteUser { user } => self.remove_auth(USER, user),
+            AuthCommand::SetPassword { user, password } => {
+                let record = before.existing_user(user)?;
+                // As in etcd, a user without a password never gets one.
+                let password = record.password.map(|_| password.clone());
+                self.put_auth(USER, user, &UserRecord { password, tokens_from: revision, roles: record.roles });
+            }
+            AuthCommand::GrantRole { user, role } => {
+                let mut record = before.existing_user(user)?;
+                if !record.roles.insert(role.clone()) {
+                    return Ok(None);
+                }
+                self.put_auth(USER, user, &record);
+            }
+            AuthCommand::RevokeRole { user, role } => self.revoke_role(user, role)?,
+            AuthCommand::AddRole { role } => self.put_auth(ROLE, role, &Vec::new()),
+            AuthCommand::DeleteRole { role } => {
+                self.remove_auth(ROLE, role);
+                let mut holders = before.users.iter().filter(|(_, user)| user.roles.contains(role));
+                holders.try_for_each(|(user, _)| self.revoke_role(user, role))?;
+            }
+            AuthCommand::GrantPermission { role, permission } => {
+                let mut permissions = before.existing_role(role)?;
+                permissions.retain(|known| known.range != permission.range);
+                let position = permissions.partition_point(|known| known.range.key <= permission.range.key);
+                permissions.insert(position, permission.clone());
+                self.put_auth(ROLE, role, &permissions);
+            }
+            AuthCommand::RevokePermission { role, range } => {
+                let mut permissions = before.existing_role(role)?;
+                ensure(permissions.iter().any(|known| known.range == *range), AuthError::PermissionNotGranted)?;
+                permissions.retain(|known| known.range != *range);
+                self.put_auth(ROLE, role, &permissions);
+            }
+        }
+        Ok(Some(AuthHeader { revision, ..before.header }))
+    }
+
+    fn revoke_role(&mut self, user: &[u8], role: &[u8]) -> Result<(), AuthError> {
+        let mut record = self.catalog.auth().existing_user(user)?;
+        ensure(record.roles.remove(role), AuthError::RoleNotGranted)?;
+        self.put_auth(USER, user, &record);
+        Ok(())
+    }
+
+    fn add_token_key(&mut self, before: &AuthStore, public_key: &Bytes) {
+        if before.token_key_index(public_key).is_some() {
+            return;
+        }
+        if let Some((oldest, _)) = before.token_keys.get_min().filter(|_| before.token_keys.len() >= TOKEN_KEYS_MAX) {
+            self.remove_auth(TOKEN_KEY, oldest);
+        }
+        self.put_auth(TOKEN_KEY, &self.applied_index.to_be_bytes(), public_key);
+    }
+
+    pub(super) fn put_auth(&mut self, kind: u8, name: &[u8], value: &impl AuthField) {
+        self.set_entry(Table::Auth, &[&[kind], name].concat(), Some(value.to_bytes()));
+    }
+
+    fn remove_auth(&mut self, kind: u8, name: &[u8]) {
+        self.set_entry(Table::Auth, &[&[kind], name].concat(), None);
+    }
+
+    /// Adds the users and roles of a backup and invalidates all tokens. If authentication is enabled here, existing names keep
+    /// their definition, so that a restore neither brings back an old password nor locks out the administrator.
+    pub(crate) fn import_auth(&mut self, image: &AuthImage) {
+        let own = self.catalog.auth().clone();
+        if image.is_empty() && !own.is_in_use() {
+            return;
+        }
+        for (name, user) in image.users.iter().filter(|(name, _)| !own.is_enabled() || own.user(name).is_none()) {
+            self.put_auth(USER, name, user);
+        }
+        for (name, role) in image.roles.iter().filter(|(name, _)| !own.is_enabled() || own.role(name).is_none()) {
+            self.put_auth(ROLE, name, role);
+        }
+        // The incarnation derives from the clock, so it exceeds the auth revisions of the lost history.
+        let revision = self.catalog.incarnation().max(own.revision() + 1);
+        let is_enabled = own.is_enabled() || image.is_enabled;
+        self.put_auth(HEADER, b"", &AuthHeader { is_enabled, revision, tokens_from: revision });
+    }
+}

@@ -1,0 +1,4 @@
+//! Changes to users and roles, and permission checks.
+
+mod manage;
+pub(crate) mod rights;

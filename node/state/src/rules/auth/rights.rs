@@ -1,0 +1,200 @@
+//! What a caller may do in one state.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::model::auth::{AuthCommand, Caller, KeyAccess, ROOT};
+use crate::model::command::Command;
+use crate::model::error::{AuthError, StateError};
+use crate::model::kv::{DeleteRange, FROM_KEY, KeyRange, Put, Txn, TxnOp};
+use crate::model::response::Response;
+use crate::model::restore::RestoreCommand;
+use crate::model::transaction::TransactionCommand;
+use crate::storage::catalog::auth::AuthStore;
+use crate::storage::catalog::key_intervals::IntervalEnd;
+use crate::storage::leases::Leases;
+use crate::storage::state::State;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Rights<'a> {
+    store: &'a AuthStore,
+    leases: &'a Leases,
+    /// `None` permits everything.
+    roles: Option<&'a BTreeSet<Bytes>>,
+}
+
+impl<S> State<S> {
+    pub(crate) fn rights<'a>(&'a self, caller: &'a Caller) -> Result<Rights<'a>, AuthError> {
+        let store = self.catalog.auth();
+        let roles = match caller {
+            _ if !store.is_enabled() => None,
+            Caller::System => None,
+            Caller::Anonymous => return Err(AuthError::UserEmpty),
+            Caller::InvalidToken => return Err(AuthError::InvalidToken),
+            Caller::Token { user, revision } => {
+                let user = store.user(user).ok_or(AuthError::InvalidToken)?;
+                if !(user.tokens_from.max(store.header.tokens_from)..=store.revision()).contains(revision) {
+                    return Err(AuthError::InvalidToken);
+                }
+                Some(&user.roles)
+            }
+            Caller::Certificate { user } => Some(&store.user(user).ok_or(AuthError::PermissionDenied)?.roles),
+            Caller::Delegated { roles } => Some(roles),
+        };
+        Ok(Rights { store, leases: &self.leases, roles: roles.filter(|roles| !roles.contains(ROOT)) })
+    }
+
+    /// A stored answer is found by a hash that a caller can make collide, so the keys in it need their own check. The answer
+    /// of a command that was just authorized and executed always passes.
+    pub(crate) fn disclose(&self, command: &Command, response: Response) -> Result<Response, StateError> {
+        if let Command::As { caller, command } = command
+            && matches!(**command, Command::Guarded { .. })
+        {
+            self.rights(caller)?.response(&response)?;
+        }
+        Ok(response)
+    }
+
+    pub(crate) fn authorize(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
+        if !self.catalog.auth().is_enabled() {
+            return Ok(());
+        }
+        let rights = || self.rights(caller);
+        match command {
+            Command::As { caller, command } => self.authorize(caller, command),
+            Command::KeepWrite(pending) => self.authorize(caller, &pending.write),
+            Command::Put(put) => rights()?.put(put),
+            Command::DeleteRange(delete) => rights()?.delete(delete),
+            Command::Txn(txn) | Command::Transaction(TransactionCommand::Prepare { share: txn, .. }) => {
+                rights()?.txn(txn)
+            }
+            Command::Guarded { guard, write } => {
+                let rights = rights()?;
+                guard.fence.iter().try_for_each(|fence| rights.key(KeyAccess::Read, &fence.lock_key))?;
+                guard.request.iter().try_for_each(|request| rights.lease(KeyAccess::Write, request.session))?;
+                self.authorize(caller, write)
+            }
+            Command::LeaseGrant { .. } | Command::Transaction(TransactionCommand::Begin(_)) => rights().map(drop),
+            Command::LeaseRevoke { id } => rights()?.lease(KeyAccess::Write, *id),
+            Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
+                rights()?.key(KeyAccess::Read, &fence.lock_key)
+            }
+            // Members propose these on their own, and no revocation may block them. The RPCs that also lead to some of them
+            // are authorized before they propose.
+            Command::Auth(AuthCommand::AddTokenKey { .. })
+            | Command::Restore(RestoreCommand::Identify { .. })
+            | Command::Transaction(_)
+            | Command::Compact { .. }
+            | Command::ClusterVersion(_)
+            | Command::Alarm { .. }
+            | Command::CorruptAlarm { .. }
+            | Command::DecideWrite(_)
+            | Command::Configure(_)
+            | Command::RegisterEpoch { .. }
+            | Command::Audit { .. }
+            | Command::LeaseExpire { .. }
+            | Command::LeaseRemainders(_) => Ok(()),
+            Command::Auth(_) | Command::Restore(_) | Command::BumpRevision { .. } => rights()?.root(),
+        }
+    }
+}
+
+fn permit(is_permitted: bool) -> Result<(), AuthError> {
+    if is_permitted { Ok(()) } else { Err(AuthError::PermissionDenied) }
+}
+
+fn write_access(returns_previous: bool) -> KeyAccess {
+    if returns_previous { KeyAccess::ReadWrite } else { KeyAccess::Write }
+}
+
+/// Each check fails with [`AuthError::PermissionDenied`].
+impl Rights<'_> {
+    pub fn root(self) -> Result<(), AuthError> {
+        permit(self.roles.is_none())
+    }
+
+    /// The caller must have this role or be root.
+    pub fn role(self, name: &[u8]) -> Result<(), AuthError> {
+        permit(self.roles.is_none_or(|roles| roles.contains(name)))
+    }
+
+    pub fn key(self, access: KeyAccess, key: &[u8]) -> Result<(), AuthError> {
+        permit(self.covers(access, key, &|_| true))
+    }
+
+    /// The caller's permissions together must cover the whole range, whichever keys exist.
+    pub fn range(self, access: KeyAccess, range: &KeyRange) -> Result<(), AuthError> {
+        permit(self.covers(access, &range.key, &|end| range.range_end != FROM_KEY && *end >= range.range_end))
+    }
+
+    /// The caller needs the access to every key that is attached to the lease.
+    pub fn lease(self, access: KeyAccess, id: i64) -> Result<(), AuthError> {
+        if id == 0 || self.roles.is_none() {
+            return Ok(());
+        }
+        // Skipping whole intervals keeps a put to a lease with many keys cheap.
+        let mut next = self.leases.keys(id).next();
+        while let Some(key) = next {
+            next = match self.reach(access, key).ok_or(AuthError::PermissionDenied)? {
+                IntervalEnd::Before(end) => self.leases.keys_from(id, end.clone()).next(),
+                IntervalEnd::Unbounded => None,
+            };
+        }
+        Ok(())
+    }
+
+    /// Checks the compares and both branches at every depth.
+    pub fn txn(self, txn: &Txn) -> Result<(), AuthError> {
+        txn.compares.iter().try_for_each(|compare| self.range(KeyAccess::Read, &compare.range))?;
+        txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
+            TxnOp::Range(range) => self.range(KeyAccess::Read, &range.range),
+            TxnOp::Put(put) => self.put(put),
+            TxnOp::DeleteRange(delete) => self.delete(delete),
+            TxnOp::Txn(nested) => self.txn(nested),
+        })
+    }
+
+    /// The caller must be able to read every key in the response.
+    pub fn response(self, response: &Response) -> Result<(), AuthError> {
+        let versions = match response {
+            Response::Put(put) => put.prev_kv.as_slice(),
+            Response::DeleteRange(delete) => delete.prev_kvs.as_slice(),
+            Response::Range(range) => range.kvs.as_slice(),
+            Response::Txn(txn) => return txn.responses.iter().try_for_each(|nested| self.response(nested)),
+            _ => return Ok(()),
+        };
+        versions.iter().try_for_each(|version| self.key(KeyAccess::Read, &version.key))
+    }
+
+    fn put(self, put: &Put) -> Result<(), AuthError> {
+        self.key(write_access(put.prev_kv), &put.key)?;
+        self.lease(KeyAccess::Write, put.lease)
+    }
+
+    fn delete(self, delete: &DeleteRange) -> Result<(), AuthError> {
+        self.range(write_access(delete.prev_kv), &delete.range)
+    }
+
+    /// Whether permissions extend without a gap from `start` to an end that is far enough.
+    fn covers(self, access: KeyAccess, start: &[u8], is_far_enough: &dyn Fn(&Bytes) -> bool) -> bool {
+        let mut position = start;
+        loop {
+            match self.reach(access, position) {
+                Some(IntervalEnd::Before(end)) if !is_far_enough(end) => position = end,
+                reached => return reached.is_some(),
+            }
+        }
+    }
+
+    /// The end of a permitted interval that contains `key`.
+    fn reach(&self, access: KeyAccess, key: &[u8]) -> Option<&IntervalEnd> {
+        let Some(names) = self.roles else { return Some(&IntervalEnd::Unbounded) };
+        let roles = names.iter().filter_map(|name| self.store.roles.get(name));
+        match access {
+            KeyAccess::Read => roles.filter_map(|role| role.readable.end_after(key)).max(),
+            KeyAccess::Write => roles.filter_map(|role| role.writable.end_after(key)).max(),
+            KeyAccess::ReadWrite => self.reach(KeyAccess::Read, key).min(self.reach(KeyAccess::Write, key)),
+        }
+    }
+}

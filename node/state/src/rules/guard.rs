@@ -1,0 +1,66 @@
+//! Checks fences, and stores the sessions that make a request execute at most once.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::model::codec::{get_u64, put_u64};
+use crate::model::error::StateError;
+use crate::model::guard::Fence;
+use crate::model::sessions::{ClientSession, SESSIONS_MAX};
+use crate::storage::catalog::Table;
+use crate::storage::state::State;
+use crate::storage::store::Store;
+
+const SESSION_COUNT: &[u8] = b"";
+
+impl<S: Store> State<S> {
+    pub(crate) fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
+        let line = fence.line().ok_or(StateError::NotALockKey)?;
+        if self.living(&fence.lock_key).is_none_or(|kv| kv.create_revision != fence.token)
+            || self.catalog.predates_restore(fence.token)
+        {
+            return Err(StateError::LockLost);
+        }
+        // Whoever only waits has a key as well.
+        let is_first = self.store.scan(&line, self.revision).all(|kv| kv.create_revision >= fence.token);
+        if is_first { Ok(()) } else { Err(StateError::LockNotHeld) }
+    }
+
+    /// The session of a lease, which may have made no request yet.
+    pub(crate) fn session(&self, lease: i64) -> Result<ClientSession, StateError> {
+        if self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
+            return Err(StateError::SessionNotFound);
+        }
+        match self.catalog.get(Table::Sessions, &lease.to_be_bytes()) {
+            // A later release may have written it otherwise; then nothing is known of its requests.
+            Some(known) => ClientSession::decode(known.clone()).map_err(|_| StateError::RequestForgotten),
+            None if self.session_count() >= SESSIONS_MAX => Err(StateError::TooManySessions),
+            None => Ok(ClientSession::default()),
+        }
+    }
+
+    pub(crate) fn store_session(&mut self, lease: i64, before: &ClientSession, encoded: Bytes) {
+        if before.count == 0 {
+            self.set_session_count(self.session_count() + 1);
+        }
+        self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(encoded));
+    }
+
+    /// Its lease has ended.
+    pub(crate) fn close_session(&mut self, lease: i64) {
+        if self.catalog.get(Table::Sessions, &lease.to_be_bytes()).is_some() {
+            self.set_entry(Table::Sessions, &lease.to_be_bytes(), None);
+            self.set_session_count(self.session_count().saturating_sub(1));
+        }
+    }
+
+    fn session_count(&self) -> u64 {
+        let count = self.catalog.get(Table::Sessions, SESSION_COUNT).cloned();
+        count.and_then(|mut count| get_u64(&mut count, "sessions").ok()).unwrap_or(0)
+    }
+
+    fn set_session_count(&mut self, count: u64) {
+        let mut bytes = BytesMut::new();
+        put_u64(&mut bytes, count);
+        self.set_entry(Table::Sessions, SESSION_COUNT, Some(bytes.freeze()).filter(|_| count > 0));
+    }
+}

@@ -1,0 +1,123 @@
+//! Evaluating a range on a store.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::model::error::StateError;
+use crate::model::kv::{Range, SortOrder, SortTarget};
+use crate::model::response::RangeResult;
+use crate::model::version::KeyValue;
+use crate::storage::state::State;
+use crate::storage::store::Store;
+
+impl<S: Store> State<S> {
+    /// Whether `revision` can be read, 0 and below meaning the current one.
+    pub(crate) fn check_revision(&self, revision: i64) -> Result<(), StateError> {
+        if revision > self.revision {
+            return Err(StateError::FutureRevision);
+        }
+        if revision > 0 && revision < self.compact_revision {
+            return Err(StateError::Compacted);
+        }
+        Ok(())
+    }
+
+    /// Reads a range whose revision was checked. `current` is what revision 0 stands for: inside a transaction that
+    /// has written, one above the revision before it.
+    ///
+    /// Filters and any order but the natural one work on every key of the range, then the limit cuts. (etcd cuts
+    /// before it sorts when a sort target comes without an order; that loses the keys sorted for.)
+    pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
+        self.read_counted(range, current, None)
+    }
+
+    /// [`State::read`] for a caller that may already know how many keys the range holds.
+    pub(crate) fn read_counted(&self, range: &Range, current: i64, count: Option<usize>) -> RangeResult {
+        let revision = if range.revision > 0 { range.revision } else { current };
+        let limit = limit_of(range);
+        let count = || count.unwrap_or_else(|| self.store.count(&range.range, revision));
+        if range.range.is_one() {
+            let found = self.store.at(&range.range.key, revision).filter(|version| !version.is_tombstone());
+            return answer(range, current, found.into_iter(), limit);
+        }
+        if range.count_only {
+            return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(count()) };
+        }
+        let scan = self.store.scan(&range.range, revision);
+        if is_shaped(range) {
+            return answer(range, current, scan, limit);
+        }
+        let kvs: Vec<_> = scan.take(limit).map(|kv| project(range, kv)).collect();
+        let count = if kvs.len() < limit { kvs.len() } else { count() };
+        RangeResult { revision: current, more: count > kvs.len(), kvs, count: as_i64(count) }
+    }
+}
+
+pub(crate) fn limit_of(range: &Range) -> usize {
+    usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+}
+
+/// Whether the answer is more than the first keys in natural order.
+pub(crate) fn is_shaped(range: &Range) -> bool {
+    let filtered =
+        [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision]
+            .iter()
+            .any(|bound| *bound != 0);
+    filtered || range.sort_order == SortOrder::Descend || range.sort_target != SortTarget::Key
+}
+
+/// Filters, sorts and cuts `all`, every living version of the range. With a limit, takes linear time and O(limit) memory.
+fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a Arc<KeyValue>>, limit: usize) -> RangeResult {
+    if range.count_only {
+        return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(all.count()) };
+    }
+    let order = |a: &SortCandidate<'_>, b: &SortCandidate<'_>| compare(range, a, b);
+    let candidates_max = limit.saturating_mul(2).max(CANDIDATES_MIN);
+    let (mut candidates, mut count, mut passed) = (Vec::new(), 0, 0);
+    for kv in all.inspect(|_| count += 1).filter(|kv| passes(range, kv)) {
+        candidates.push((passed, kv));
+        passed += 1;
+        if candidates.len() == candidates_max {
+            candidates.select_nth_unstable_by(limit - 1, order);
+            candidates.truncate(limit);
+        }
+    }
+    candidates.sort_unstable_by(order);
+    let kvs = candidates.iter().take(limit).map(|(_, kv)| project(range, kv)).collect();
+    RangeResult { revision: current, kvs, more: passed > limit, count }
+}
+
+pub(crate) fn passes(range: &Range, kv: &KeyValue) -> bool {
+    let within = |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
+    within(kv.mod_revision, range.min_mod_revision, range.max_mod_revision)
+        && within(kv.create_revision, range.min_create_revision, range.max_create_revision)
+}
+
+/// A version and its position in key order.
+pub(crate) type SortCandidate<'a> = (usize, &'a Arc<KeyValue>);
+
+/// Candidates collected between two selections when the limit is small.
+const CANDIDATES_MIN: usize = 64;
+
+/// Ties stay in key order. The default order is ascending.
+fn compare(range: &Range, (a_at, a): &SortCandidate<'_>, (b_at, b): &SortCandidate<'_>) -> Ordering {
+    let ordering = match range.sort_target {
+        SortTarget::Key => a_at.cmp(b_at),
+        SortTarget::Version => a.version.cmp(&b.version),
+        SortTarget::CreateRevision => a.create_revision.cmp(&b.create_revision),
+        SortTarget::ModRevision => a.mod_revision.cmp(&b.mod_revision),
+        SortTarget::Value => a.value.cmp(&b.value),
+    };
+    let ordering = if range.sort_order == SortOrder::Descend { ordering.reverse() } else { ordering };
+    ordering.then(a_at.cmp(b_at))
+}
+
+fn project(range: &Range, kv: &Arc<KeyValue>) -> Arc<KeyValue> {
+    if range.keys_only { Arc::new(KeyValue { value: Bytes::new(), ..KeyValue::clone(kv) }) } else { kv.clone() }
+}
+
+pub(crate) fn as_i64(count: usize) -> i64 {
+    i64::try_from(count).expect("a count of things in memory fits an i64")
+}

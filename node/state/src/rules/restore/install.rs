@@ -1,0 +1,147 @@
+//! Replaces the state with an image. Every check comes before the first change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::model::auth::AuthImage;
+use crate::model::error::RestoreRefusal;
+use crate::model::hash;
+use crate::model::kv::KeyRange;
+use crate::model::lease::{LEASE_BYTES, LEASES_MAX, Lease, TTL_MAX};
+use crate::model::restore::{RestoreImage, RestorePlan};
+use crate::model::setting::{SETTING_BYTES_MAX, SETTINGS_MAX};
+use crate::model::version::KeyValue;
+use crate::storage::catalog::history::{DATASET_ID, INCARNATION, RESTORED_INDEX, RESTORED_REVISION};
+use crate::storage::catalog::transaction::export::describe_transactions;
+use crate::storage::catalog::{Table, entry_bytes};
+use crate::storage::leases::Leases;
+use crate::storage::state::{BUMPED_REVISION_MAX, State};
+use crate::storage::store::Store;
+
+impl RestorePlan {
+    /// The revision at which the cluster continues, given the highest one that it or the backup has used.
+    fn revision_after(&self, used: i64) -> Option<i64> {
+        // A watch that has seen `used` resumes at the next revision, which must be compacted too.
+        let least = used.unsigned_abs() + 2;
+        let revision = match self.bump {
+            Some(0) => least,
+            bump => self.stamp.above(least).max(least.saturating_add(bump.unwrap_or_default())),
+        };
+        i64::try_from(revision).ok().filter(|revision| *revision <= BUMPED_REVISION_MAX)
+    }
+}
+
+impl<S: Store> State<S> {
+    pub(crate) fn install(&mut self, mut image: RestoreImage, plan: &RestorePlan) -> Result<(), RestoreRefusal> {
+        if !plan.overwrite && self.store.count(&KeyRange::all(), self.revision) > 0 {
+            return Err(RestoreRefusal::NotEmpty);
+        }
+        if self.catalog.open_transaction_count() + self.catalog.in_doubt_count() > 0 {
+            return Err(RestoreRefusal::TransactionsOpen);
+        }
+        image.keys.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        let incarnation = plan.stamp.above(plan.source.incarnation.max(self.catalog.incarnation()));
+        if !image.is_valid(plan.source.revision) || i64::try_from(incarnation).is_err() {
+            return Err(RestoreRefusal::Invalid);
+        }
+        let auth = AuthImage::decode(&image.auth).map_err(|_| RestoreRefusal::Invalid)?;
+        let used = self.merge_own_keys(&mut image, plan.source.revision.max(self.revision));
+        let revision = plan.revision_after(used).ok_or(RestoreRefusal::Invalid)?;
+
+        (self.revision, self.compact_revision) = (revision, revision);
+        for table in [Table::RestoreParts, Table::Sessions, Table::LeaseRemainders] {
+            self.remove_entries(table, |_| true);
+        }
+        self.replace_keys(image.keys, &image.leases);
+        for (name, value) in image.settings {
+            if self.catalog.get(Table::Settings, &name).is_none() {
+                self.set_entry(Table::Settings, &name, Some(value));
+            }
+        }
+        self.set_history_number(INCARNATION, incarnation);
+        self.set_history_number(RESTORED_INDEX, self.applied_index);
+        self.set_history_number(RESTORED_REVISION, revision.cast_unsigned());
+        if plan.source.dataset_id != 0 {
+            self.set_history_number(DATASET_ID, plan.source.dataset_id);
+        }
+        self.import_auth(&auth);
+        self.import_transactions(&image.transactions.into());
+        self.expire_client_ids(plan.stamp.unix_us / 1_000);
+        Ok(())
+    }
+
+    /// Adds the keys and leases that the image does not replace, and returns the highest revision in use.
+    ///
+    /// Two histories can give the same create revision to two contenders for one lock. This cluster's leased keys
+    /// therefore queue behind the backup's, in their previous order.
+    fn merge_own_keys(&self, image: &mut RestoreImage, mut used: i64) -> i64 {
+        let is_kept = |kv: &&Arc<KeyValue>| image.keys.binary_search_by(|saved| saved.key.cmp(&kv.key)).is_err();
+        let mut kept: Vec<_> = self.store.scan(&KeyRange::all(), self.revision).filter(is_kept).cloned().collect();
+        if image.keys.iter().any(|kv| kv.lease != 0) {
+            kept.sort_by_key(|kv| kv.create_revision);
+            for kv in kept.iter_mut().filter(|kv| kv.lease != 0).map(Arc::make_mut) {
+                used += 1;
+                (kv.create_revision, kv.mod_revision) = (used, used);
+            }
+        }
+        image.keys.append(&mut kept);
+        image.keys.sort_by(|a, b| a.key.cmp(&b.key));
+        for (id, lease) in self.leases.iter() {
+            image.leases.entry(id).and_modify(|ttl| *ttl = lease.ttl.max(*ttl)).or_insert(lease.ttl);
+        }
+        used
+    }
+
+    /// Rebuilds the store, the leases, the hash and the size. The keys are sorted.
+    fn replace_keys(&mut self, mut keys: Vec<Arc<KeyValue>>, leases: &BTreeMap<i64, i64>) {
+        (self.hash, self.size_bytes, self.leases) = (0, 0, Leases::default());
+        for (key, value) in self.catalog.entries() {
+            self.hash = self.hash.wrapping_add(hash::of_entry(key, value));
+            self.size_bytes += entry_bytes(key, value);
+        }
+        for (&id, &ttl) in leases {
+            let lease = Lease { ttl: ttl.max(1), granted_at: self.applied_index };
+            self.leases.insert(id, lease);
+            self.hash = self.hash.wrapping_add(lease.hash(id));
+            self.size_bytes += LEASE_BYTES;
+        }
+        for (position, kv) in (0..).zip(&mut keys) {
+            // Backup files need a distinct (revision, sub-revision) for each version.
+            Arc::make_mut(kv).sub_revision = position;
+            self.account(kv);
+            self.leases.move_key(&kv.key, 0, kv.lease);
+        }
+        self.store = S::load(keys.into_iter(), None, 0);
+    }
+}
+
+impl RestoreImage {
+    /// Whether a cluster can have held this at `revision`. The keys must be sorted.
+    pub(super) fn is_valid(&self, revision: i64) -> bool {
+        let is_valid_key = |kv: &Arc<KeyValue>| {
+            !kv.key.is_empty()
+                && (1..=kv.mod_revision).contains(&kv.create_revision)
+                && kv.mod_revision <= revision
+                && (1..=BUMPED_REVISION_MAX).contains(&kv.version)
+                && (kv.lease == 0 || self.leases.contains_key(&kv.lease))
+        };
+        let is_valid_setting =
+            |(name, value): (&Bytes, &Bytes)| !name.is_empty() && name.len().max(value.len()) <= SETTING_BYTES_MAX;
+        (1..=BUMPED_REVISION_MAX).contains(&revision)
+            && self.keys.iter().all(is_valid_key)
+            && self.keys.is_sorted_by(|a, b| a.key < b.key)
+            && self.leases.len() <= LEASES_MAX
+            && self.leases.iter().all(|(id, ttl)| *id != 0 && *ttl <= TTL_MAX)
+            && self.settings.len() <= SETTINGS_MAX
+            && self.settings.iter().all(is_valid_setting)
+            && describe_transactions(&Bytes::copy_from_slice(&self.transactions)).is_ok()
+    }
+}
+
+impl<S: Store> State<S> {
+    pub(crate) fn set_history_number(&mut self, key: &[u8], number: u64) {
+        self.set_entry(Table::History, key, Some(Bytes::copy_from_slice(&number.to_le_bytes())));
+    }
+}

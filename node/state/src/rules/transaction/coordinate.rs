@@ -1,0 +1,184 @@
+//! Begins and advances the transactions that this cluster coordinates.
+//!
+//! Finished records are kept for a while, for retries and inspection. The oldest are deleted as new transactions begin. The time
+//! of the newest deleted client ID is kept permanently, and unknown IDs up to that time are refused.
+
+use bytes::Bytes;
+use quorate_patterns::{CoordinatorStep, TransactionRecord, TransactionState};
+
+use crate::model::cluster_version::Feature;
+use crate::model::codec::put_u64;
+use crate::model::error::StateError;
+use crate::model::guard::Fence;
+use crate::model::transaction::codec::{get_fence, put_fence, put_record, read, write};
+use crate::model::transaction::{BeginTransaction, made_ms};
+use crate::storage::catalog::Table;
+use crate::storage::catalog::transaction::coordinator::{ABANDONED, FENCE, FORGOTTEN, OPEN, OVER, USAGE, client_key};
+use crate::storage::catalog::transaction::{put_usage, table_key};
+use crate::storage::state::State;
+use crate::storage::store::Store;
+
+/// A client that asks again within this time hears what became of its transaction, however many came after it.
+const OVER_KEPT_MS: u64 = 10 * 60 * 1000;
+/// So many that are over are kept for longer, for a person who looks back.
+const OVER_KEPT: u64 = 4_096;
+/// There is room for this much of them: some 50,000 that have read nothing.
+const OVER_BYTES_MAX: u64 = 8 << 20;
+/// Forgotten at most with each one that begins: a backlog shrinks, and no entry takes long.
+const FORGOTTEN_AT_ONCE: usize = 4;
+/// Forgotten at most for the room of one that ends. It may have read much, and the oldest little.
+const FORGOTTEN_FOR_ROOM: usize = 1_000;
+
+impl<S: Store> State<S> {
+    pub(super) fn begin(&mut self, begin: &BeginTransaction, fence: Option<&Fence>) -> Result<u64, StateError> {
+        self.require(Feature::Transactions)?;
+        if let Some(id) = begin.client_id
+            && let Some(number) = self.catalog.begun(id, begin.request_hash)?
+        {
+            return Ok(number);
+        }
+        fence.map_or(Ok(()), |fence| self.check_fence(fence))?;
+        let record = TransactionRecord {
+            state: TransactionState::Initiated,
+            protocol: begin.protocol,
+            term: self.applied_term,
+            began_ms: begin.now_ms,
+            lock_wait_ms: begin.lock_wait_ms,
+            client_id: begin.client_id,
+            participants: begin.participants.clone(),
+            why: String::new(),
+        };
+        let value = write(|out| put_record(out, &record, begin.request_hash));
+        if !self.catalog.coordinated(OPEN).has_room_for(value.len()) {
+            return Err(StateError::TooManyTransactions);
+        }
+        self.forget_old(begin.now_ms);
+        let number = self.catalog.transaction_number_at(self.applied_index);
+        self.insert_record(number, &record, value);
+        if let Some(fence) = fence {
+            self.set_entry(Table::Transactions, &table_key(FENCE, [number]), Some(write(|out| put_fence(out, fence))));
+        }
+        Ok(number)
+    }
+
+    /// `value` is the encoding of `record`.
+    pub(super) fn insert_record(&mut self, number: u64, record: &TransactionRecord, value: Bytes) {
+        self.keep(if record.state.is_over() { OVER } else { OPEN }, number, Some(value));
+        if let Some(id) = record.client_id {
+            self.set_entry(Table::Transactions, &client_key(id), Some(write(|out| put_u64(out, number))));
+        }
+    }
+
+    /// Turns the last vote into an abort if the fence no longer holds. Every key is locked at this point, so the next
+    /// holder of the lock cannot read or write ahead of a transaction that passes.
+    fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
+        if matches!(step, CoordinatorStep::Decide { .. })
+            && let Some(fence) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
+            && let Err(lost) = self.check_fence(&read(fence, get_fence))
+        {
+            return CoordinatorStep::Abort { why: lost.to_string() };
+        }
+        step.clone()
+    }
+
+    /// Updates what depends on a record after its votes were counted.
+    fn after_voting(&mut self, number: u64, record: &mut TransactionRecord) {
+        self.set_entry(Table::Transactions, &table_key(FENCE, [number]), None);
+        if record.decision() == Some(false) {
+            // An unreachable participant must not tie up capacity with shares that will never be applied.
+            record.participants.iter_mut().for_each(|one| one.operations = Bytes::new());
+        } else if record.participants.iter().any(|one| one.is_abandoned) {
+            let highest = self.catalog.highest_abandoned().max(number);
+            self.set_entry(Table::Transactions, &[ABANDONED], Some(write(|out| put_u64(out, highest))));
+        }
+    }
+
+    pub(crate) fn step(&mut self, number: u64, step: &CoordinatorStep) -> Option<TransactionState> {
+        let (mut record, request_hash) = self.catalog.transaction(number)?;
+        let is_allowed = matches!(step, CoordinatorStep::Impose { .. }) || !self.catalog.is_orphaned(number, &record);
+        if is_allowed && record.take(self.fenced(number, step)).is_ok() {
+            if !record.is_voting() && self.require(Feature::CombinedGuarantees).is_ok() {
+                self.after_voting(number, &mut record);
+            }
+            let value = write(|out| put_record(out, &record, request_hash));
+            if record.state.is_over() {
+                self.keep(OPEN, number, None);
+                self.keep(OVER, number, Some(value));
+                self.make_room(record.began_ms);
+            } else {
+                self.keep(OPEN, number, Some(value));
+            }
+        }
+        Some(record.state)
+    }
+
+    fn keep(&mut self, kind: u8, number: u64, value: Option<Bytes>) {
+        let key = table_key(kind, [number]);
+        let mut usage = self.catalog.coordinated(kind);
+        if let Some(before) = self.catalog.get(Table::Transactions, &key) {
+            usage.remove(before);
+        }
+        value.iter().for_each(|value| usage.add(value));
+        self.set_entry(Table::Transactions, &key, value);
+        let usage = write(|out| put_usage(out, usage));
+        self.set_entry(Table::Transactions, &table_key(USAGE, [u64::from(kind)]), Some(usage));
+    }
+
+    /// Forgets what is past its time.
+    fn forget_old(&mut self, now_ms: u64) {
+        self.forget_client_ids(now_ms);
+        for _ in 0..FORGOTTEN_AT_ONCE {
+            let is_enough = self.catalog.coordinated(OVER).count < OVER_KEPT;
+            let Some((number, record)) = self.catalog.transactions(true, 0).next().filter(|_| !is_enough) else {
+                return;
+            };
+            if now_ms < record.began_ms.saturating_add(OVER_KEPT_MS) {
+                return;
+            }
+            self.forget(number, &record, now_ms);
+        }
+    }
+
+    /// Forgets what there is no room for.
+    fn make_room(&mut self, now_ms: u64) {
+        for _ in 0..FORGOTTEN_FOR_ROOM {
+            let usage = self.catalog.coordinated(OVER);
+            if usage.bytes <= OVER_BYTES_MAX || usage.count <= 1 {
+                return;
+            }
+            let Some((number, record)) = self.catalog.transactions(true, 0).next() else { return };
+            self.forget(number, &record, now_ms);
+        }
+    }
+
+    fn forget(&mut self, number: u64, record: &TransactionRecord, now_ms: u64) {
+        self.keep(OVER, number, None);
+        if let Some(id) = record.client_id {
+            self.forget_client_id(id, now_ms);
+        }
+    }
+
+    /// All ids that are no younger are refused from now on. So one that a fast clock made is kept until its time has come: it must not shut
+    /// out clients whose clocks are right.
+    fn forget_client_id(&mut self, id: u128, now_ms: u64) {
+        if made_ms(id) <= now_ms {
+            self.set_entry(Table::Transactions, &client_key(id), None);
+            self.expire_client_ids(made_ms(id));
+        }
+    }
+
+    /// Refuses every unknown client ID made up to `until_ms`. A restore calls this with its own time, because transactions that
+    /// ran after the backup have no record here and must not run twice in other clusters.
+    pub(crate) fn expire_client_ids(&mut self, until_ms: u64) {
+        let forgotten = self.catalog.forgotten_ms().max(until_ms);
+        self.set_entry(Table::Transactions, &[FORGOTTEN], Some(write(|out| put_u64(out, forgotten))));
+    }
+
+    /// Those that were kept beyond their transactions. They are in the order of their times.
+    fn forget_client_ids(&mut self, now_ms: u64) {
+        let oldest = self.catalog.client_ids().take(FORGOTTEN_AT_ONCE);
+        let left: Vec<u128> =
+            oldest.filter(|(_, number)| !self.catalog.has_transaction(*number)).map(|(id, _)| id).collect();
+        left.into_iter().for_each(|id| self.forget_client_id(id, now_ms));
+    }
+}

@@ -1,0 +1,61 @@
+//! Replaces the transaction tables with those of a backup.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_patterns::{ClusterHistory, CoordinatorNote, ParticipantState, ParticipantTables};
+
+use crate::model::transaction::codec::{put_record, write};
+use crate::storage::catalog::transaction::coordinator::{LINEAGE, REPLACED_OUTCOME};
+use crate::storage::catalog::transaction::export::{ExportedTransactions, get_whole};
+use crate::storage::catalog::transaction::lineage::put_lineage;
+use crate::storage::catalog::transaction::participant::id_key;
+use crate::storage::catalog::{Catalog, Table};
+use crate::storage::state::State;
+use crate::storage::store::Store;
+
+impl<S: Store> State<S> {
+    /// A cluster that is overwritten with its own backup may be the only one that knows how the open transactions ended.
+    fn keep_replaced_outcomes(&mut self, exported: &ExportedTransactions, replaced: &Catalog) {
+        let records = exported.open_records().map(|(id, record)| (id, record.began_ms));
+        for (id, began_ms) in records.chain(exported.prepared().map(|(id, share)| (*id, share.began_ms))) {
+            // The replaced history's ID is not known here, so a record is matched by its number and start time.
+            let record = replaced.transaction(id.number).filter(|(record, _)| record.began_ms == began_ms);
+            let decision = match replaced.participation(id).map(|share| share.state) {
+                Some(ParticipantState::Committed) => Some(true),
+                Some(ParticipantState::Aborted) => Some(false),
+                _ => record.and_then(|(record, _)| record.decision()),
+            };
+            let value = decision.map(|commits| Bytes::from(vec![u8::from(commits)]));
+            self.set_entry(Table::Transactions, &id_key(REPLACED_OUTCOME, id), value);
+        }
+    }
+
+    /// Replaces all transaction state. Bytes that [`describe_transactions`] rejects change nothing.
+    pub(crate) fn import_transactions(&mut self, exported: &Bytes) {
+        let Ok(exported) = get_whole(exported.clone(), ExportedTransactions::get) else { return };
+        let replaced = self.catalog.clone();
+        for table in [Table::Transactions, Table::Prepared, Table::TransactionLocks] {
+            replaced.scan(table, b"").for_each(|(key, _)| self.set_entry(table, key, None));
+        }
+        if exported.lineage.is_empty() {
+            return;
+        }
+        self.set_entry(Table::Transactions, &[LINEAGE], Some(write(|out| put_lineage(out, &exported.lineage))));
+        self.expire_client_ids(exported.forgotten_ms);
+        self.keep_replaced_outcomes(&exported, &replaced);
+        for (number, (record, request_hash)) in exported.records {
+            self.insert_record(number, &record, write(|out| put_record(out, &record, request_hash)));
+        }
+        let mut tombstones = BTreeMap::<ClusterHistory, u64>::new();
+        for (id, share) in exported.shares {
+            *tombstones.entry(id.coordinator).or_default() += u64::from(share.state != ParticipantState::Prepared);
+            share.keys.iter().for_each(|key| self.set_lock(key, Some(id)));
+            self.set_participation(id, Some(share));
+        }
+        for (coordinator, forgotten) in exported.coordinators {
+            let tombstones = tombstones.get(&coordinator).copied().unwrap_or_default();
+            self.import_coordinator(coordinator, CoordinatorNote { forgotten, tombstones });
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Prepares, commits and aborts this cluster's shares.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_patterns::participant::WriteIntent;
+use quorate_patterns::{
+    AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NoVote, ParticipantState,
+    ParticipantTables, Participation, TransactionId, Unresolvable, participant,
+};
+
+use crate::model::cluster_version::Feature;
+use crate::model::codec::TXN_DEPTH_MAX;
+use crate::model::kv::codec::{get_txn, put_txn};
+use crate::model::kv::{Txn, TxnOp};
+use crate::model::response::Event;
+use crate::model::transaction::codec::{get_note, put_holder, put_note, put_participation, read, write};
+use crate::model::transaction::share_keys;
+use crate::model::version::KeyValue;
+use crate::rules::write::RevisionWriter;
+use crate::storage::catalog::Table;
+use crate::storage::catalog::transaction::participant::{
+    COORDINATOR, IN_DOUBT, SILENT, TOMBSTONE, USAGE, WAITING, coordinator_key, coordinator_of, id_key, id_of,
+};
+use crate::storage::catalog::transaction::{put_usage, table_key};
+use crate::storage::state::State;
+use crate::storage::store::Store;
+
+/// Coordinators that are remembered with their tombstones. When one more comes, those of the longest silent are forgotten.
+const COORDINATORS_MAX: u64 = 256;
+/// Of a silent one only the highest number that has ended here is kept, so that none is ever prepared again.
+const SILENT_MAX: u64 = 65_536;
+
+/// A transaction with longer keys is refused where another one would wait.
+const WAITING_KEYS_BYTES_MAX: usize = 64 << 10;
+
+impl<S: Store> State<S> {
+    pub(super) fn prepare(
+        &mut self,
+        message: Addressed,
+        intent: WriteIntent<'_>,
+        share: &Txn,
+    ) -> Result<Vec<Arc<KeyValue>>, NoVote> {
+        self.require(Feature::Transactions).map_err(|refused| NoVote::Refused(refused.to_string()))?;
+        let keys = share_keys(share).map_err(NoVote::Refused)?;
+        let operations = write(|out| put_txn(out, share));
+        if self.require(Feature::CombinedGuarantees).is_ok()
+            && self.catalog.prepared(message.id).is_some_and(|prepared| prepared.operations != operations)
+        {
+            return Err(NoVote::Refused(format!(
+                "transaction {} is already prepared with a different share",
+                message.id
+            )));
+        }
+        let bytes = operations.len();
+        let waits = intent.waits && keys.iter().map(Bytes::len).sum::<usize>() <= WAITING_KEYS_BYTES_MAX;
+        let intent = WriteIntent { keys: &keys, operations, waits, ..intent };
+        participant::prepare(self, message, intent, |state| state.check_share(message, share, &keys, bytes))?;
+        let reads = share.success.iter().filter_map(|op| match op {
+            TxnOp::Range(range) => Some(self.read(range, self.revision).kvs),
+            TxnOp::Put(_) | TxnOp::DeleteRange(_) | TxnOp::Txn(_) => None,
+        });
+        Ok(reads.flatten().collect())
+    }
+
+    fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), String> {
+        let keys_bytes: usize = keys.iter().map(Bytes::len).sum();
+        if !self.catalog.usage(IN_DOUBT).has_room_for(bytes + keys_bytes) {
+            return Err("this cluster has too many transactions in doubt: see to their coordinators".to_owned());
+        }
+        if !self.may_take(message.id.coordinator) {
+            return Err("this cluster has taken part in transactions of too many coordinators".to_owned());
+        }
+        let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
+        if let Some(compare) = share.compares.iter().find(|compare| !self.holds(compare)) {
+            return Err(format!("the compare of key {} does not hold", text(&compare.range.key)));
+        }
+        let leased = keys.iter().find(|key| self.store.latest(key).is_some_and(|version| version.lease != 0));
+        if let Some(key) = leased {
+            return Err(format!("key {} has a lease, so it may end at any time: put it without one first", text(key)));
+        }
+        share.success.iter().try_for_each(|op| match op {
+            TxnOp::Put(put) => self.check_put(put).map_err(|refused| format!("key {}: {refused}", text(&put.key))),
+            TxnOp::Range(_) | TxnOp::DeleteRange(_) | TxnOp::Txn(_) => Ok(()),
+        })
+    }
+
+    fn may_take(&self, coordinator: ClusterHistory) -> bool {
+        self.catalog.coordinator_note(coordinator).is_some() || self.catalog.usage(SILENT).count < SILENT_MAX
+    }
+
+    /// Forgets the tombstones of the coordinator from which nothing has ended here for the longest time. A late message about one of them
+    /// still finds that it has ended.
+    fn silence_a_coordinator(&mut self) {
+        let known = self.catalog.scan(Table::Prepared, &[COORDINATOR]).take_while(|(key, _)| key[0] == COORDINATOR);
+        let notes = known.map(|(key, value)| (coordinator_of(key), read(value, get_note)));
+        let Some((coordinator, (note, at))) = notes.min_by_key(|(_, (_, at))| *at) else { return };
+        let mut forgotten = note.forgotten;
+        while let Some(oldest) = self.oldest_tombstone(coordinator) {
+            forgotten = forgotten.max(oldest.number);
+            self.set_participation(oldest, None);
+        }
+        let note = CoordinatorNote { forgotten, tombstones: 0 };
+        self.note(COORDINATOR, &coordinator_key(COORDINATOR, coordinator), None);
+        self.note(SILENT, &coordinator_key(SILENT, coordinator), Some(write(|out| put_note(out, note, at))));
+    }
+
+    pub(super) fn abort(&mut self, message: Addressed) -> Result<i64, Unresolvable> {
+        if self.will_never_vote(message) {
+            return Ok(0);
+        }
+        participant::abort(self, message).map(|()| 0)
+    }
+
+    /// Of a coordinator that is not taken nothing will ever be prepared, so there is nothing to remember.
+    fn will_never_vote(&self, message: Addressed) -> bool {
+        self.catalog.participation(message.id).is_none() && !self.may_take(message.id.coordinator)
+    }
+
+    pub(super) fn as_acceptor(
+        &mut self,
+        message: Addressed,
+        answer: impl FnOnce(&mut Self) -> Result<AcceptorAnswer, Unresolvable>,
+    ) -> Result<AcceptorAnswer, Unresolvable> {
+        if self.will_never_vote(message) { Ok(AcceptorAnswer::Decided(false)) } else { answer(self) }
+    }
+
+    pub(super) fn commit(&mut self, message: Addressed, events: &mut Vec<Event>) -> Result<i64, Unresolvable> {
+        participant::commit(self, message, |state, prepared| {
+            let share = read(&prepared.operations, |input| get_txn(input, TXN_DEPTH_MAX));
+            let mut writer = RevisionWriter::new(state);
+            for op in &share.success {
+                match op {
+                    TxnOp::Put(put) => drop(writer.put(put)),
+                    TxnOp::DeleteRange(delete) => drop(writer.delete(delete)),
+                    TxnOp::Range(_) | TxnOp::Txn(_) => {}
+                }
+            }
+            *events = writer.finish();
+            state.revision
+        })
+    }
+
+    pub(super) fn import_coordinator(&mut self, coordinator: ClusterHistory, note: CoordinatorNote) {
+        let kind = if note.tombstones > 0 { COORDINATOR } else { SILENT };
+        self.note(kind, &coordinator_key(kind, coordinator), Some(write(|out| put_note(out, note, 0))));
+    }
+
+    fn note(&mut self, kind: u8, key: &[u8], value: Option<Bytes>) {
+        let mut usage = self.catalog.usage(kind);
+        if let Some(before) = self.catalog.get(Table::Prepared, key) {
+            usage.remove(before);
+        }
+        value.iter().for_each(|value| usage.add(value));
+        self.set_entry(Table::Prepared, key, value);
+        let usage = write(|out| put_usage(out, usage));
+        self.set_entry(Table::Prepared, &table_key(USAGE, [u64::from(kind)]), Some(usage));
+    }
+}
+
+impl<S: Store> LockTables for State<S> {
+    fn participation(&self, id: TransactionId) -> Option<Participation> {
+        self.catalog.participation(id)
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = (TransactionId, Participation)> {
+        self.catalog.waiting()
+    }
+
+    fn lock_holder(&self, key: &[u8]) -> Option<TransactionId> {
+        self.catalog.lock_holder(key)
+    }
+}
+
+impl<S: Store> ParticipantTables for State<S> {
+    fn set_participation(&mut self, id: TransactionId, participation: Option<Participation>) {
+        let kind = participation.as_ref().map(|one| match one.state {
+            ParticipantState::Active => WAITING,
+            ParticipantState::Prepared => IN_DOUBT,
+            ParticipantState::Committed | ParticipantState::Aborted => TOMBSTONE,
+        });
+        let value = participation.map(|one| write(|out| put_participation(out, &one)));
+        for other in [WAITING, IN_DOUBT, TOMBSTONE] {
+            let key = id_key(other, id);
+            let value = value.clone().filter(|_| kind == Some(other));
+            if value.is_some() || self.catalog.get(Table::Prepared, &key).is_some() {
+                self.note(other, &key, value);
+            }
+        }
+    }
+
+    fn oldest_tombstone(&self, coordinator: ClusterHistory) -> Option<TransactionId> {
+        let first = id_key(TOMBSTONE, TransactionId { coordinator, number: 0 });
+        let (key, _) = self.catalog.scan(Table::Prepared, &first).next()?;
+        (key[0] == TOMBSTONE && id_of(key).coordinator == coordinator).then(|| id_of(key))
+    }
+
+    fn coordinator(&self, coordinator: ClusterHistory) -> CoordinatorNote {
+        self.catalog.coordinator_note(coordinator).unwrap_or_default()
+    }
+
+    fn set_coordinator(&mut self, coordinator: ClusterHistory, note: CoordinatorNote) {
+        let (key, silent) = (coordinator_key(COORDINATOR, coordinator), coordinator_key(SILENT, coordinator));
+        let is_new = self.catalog.get(Table::Prepared, &key).is_none();
+        if is_new && self.catalog.usage(COORDINATOR).count >= COORDINATORS_MAX {
+            self.silence_a_coordinator();
+        }
+        if is_new && self.catalog.get(Table::Prepared, &silent).is_some() {
+            self.note(SILENT, &silent, None);
+        }
+        let at = self.applied_index;
+        self.note(COORDINATOR, &key, Some(write(|out| put_note(out, note, at))));
+    }
+
+    fn set_lock(&mut self, key: &[u8], holder: Option<TransactionId>) {
+        self.set_entry(Table::TransactionLocks, key, holder.map(|id| write(|out| put_holder(out, &id))));
+    }
+}

@@ -1,0 +1,113 @@
+//! The decoded form of the catalog's `Auth` table. The catalog keeps it in step with the entries.
+
+use bytes::Bytes;
+use imbl::OrdMap;
+
+use super::entry_bytes;
+use super::key_intervals::KeyIntervals;
+use crate::model::auth::codec::AuthField;
+use crate::model::auth::{AuthHeader, AuthImage, FIRST_REVISION, KeyAccess, KeyPermission, UserRecord};
+
+/// The first byte of an entry's key within the table.
+pub(crate) const HEADER: u8 = 0;
+
+pub(crate) const USER: u8 = 1;
+
+pub(crate) const ROLE: u8 = 2;
+
+pub(crate) const TOKEN_KEY: u8 = 3;
+
+#[derive(Clone, Debug)]
+pub(super) struct RoleRecord {
+    pub permissions: Vec<KeyPermission>,
+    pub readable: KeyIntervals,
+    pub writable: KeyIntervals,
+}
+
+impl RoleRecord {
+    fn new(permissions: Vec<KeyPermission>) -> RoleRecord {
+        let all_except =
+            |other| KeyIntervals::union(permissions.iter().filter(|one| one.access != other).map(|one| &one.range));
+        RoleRecord { readable: all_except(KeyAccess::Write), writable: all_except(KeyAccess::Read), permissions }
+    }
+}
+
+#[derive(Clone, Default, Debug)]
+pub struct AuthStore {
+    pub(crate) header: AuthHeader,
+    pub(crate) users: OrdMap<Bytes, UserRecord>,
+    pub(crate) roles: OrdMap<Bytes, RoleRecord>,
+    /// Public keys by the big-endian log index that added them.
+    pub(crate) token_keys: OrdMap<Bytes, Bytes>,
+    pub(crate) size_bytes: u64,
+}
+
+impl AuthStore {
+    pub fn is_enabled(&self) -> bool {
+        self.header.is_enabled
+    }
+
+    /// Whether the cluster has ever had a user or a role.
+    pub fn is_in_use(&self) -> bool {
+        self.header.revision > FIRST_REVISION
+    }
+
+    /// Rises with every change. As in etcd, enabling authentication does not count.
+    pub fn revision(&self) -> u64 {
+        self.header.revision
+    }
+
+    pub fn user(&self, name: &[u8]) -> Option<&UserRecord> {
+        self.users.get(name)
+    }
+
+    pub fn user_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.users.keys()
+    }
+
+    pub fn role(&self, name: &[u8]) -> Option<&[KeyPermission]> {
+        self.roles.get(name).map(|role| &role.permissions[..])
+    }
+
+    pub fn role_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.roles.keys()
+    }
+
+    /// The public key that the log entry at `index` added.
+    pub fn token_key(&self, index: u64) -> Option<&Bytes> {
+        self.token_keys.get(&index.to_be_bytes()[..])
+    }
+
+    pub fn token_key_index(&self, public_key: &[u8]) -> Option<u64> {
+        let (index, _) = self.token_keys.iter().find(|(_, known)| *known == public_key)?;
+        index.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
+    /// Follows the change of one entry. `key` is without the table's prefix.
+    pub(crate) fn update(&mut self, key: &Bytes, before: Option<&Bytes>, after: Option<&Bytes>) {
+        fn decode<T: AuthField>(value: Option<&Bytes>) -> Option<T> {
+            T::get(&mut value?.clone()).ok()
+        }
+        fn set<T: Clone>(map: &mut OrdMap<Bytes, T>, name: Bytes, value: Option<T>) {
+            match value {
+                Some(value) => map.insert(name, value),
+                None => map.remove(&name),
+            };
+        }
+        let bytes = |value: Option<&Bytes>| value.map_or(0, |value| entry_bytes(key, value));
+        self.size_bytes = self.size_bytes + bytes(after) - bytes(before);
+        match key.first().copied() {
+            Some(HEADER) => self.header = decode(after).unwrap_or_default(),
+            Some(USER) => set(&mut self.users, key.slice(1..), decode(after)),
+            Some(ROLE) => set(&mut self.roles, key.slice(1..), decode(after).map(RoleRecord::new)),
+            Some(TOKEN_KEY) => set(&mut self.token_keys, key.slice(1..), decode(after)),
+            _ => {}
+        }
+    }
+
+    pub fn image(&self) -> AuthImage {
+        let users = self.users.iter().map(|(name, user)| (name.clone(), UserRecord { tokens_from: 0, ..user.clone() }));
+        let roles = self.roles.iter().map(|(name, role)| (name.clone(), role.permissions.clone()));
+        AuthImage { is_enabled: self.is_enabled(), users: users.collect(), roles: roles.collect() }
+    }
+}

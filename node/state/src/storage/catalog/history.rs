@@ -1,0 +1,44 @@
+//! The table that records the latest restore.
+
+use super::{Catalog, Table};
+use crate::model::history::FIRST_INCARNATION;
+use crate::model::lease::Lease;
+
+pub(crate) const INCARNATION: &[u8] = b"incarnation";
+pub(crate) const DATASET_ID: &[u8] = b"dataset_id";
+pub(crate) const RESTORED_INDEX: &[u8] = b"index";
+pub(crate) const RESTORED_REVISION: &[u8] = b"revision";
+pub(crate) const RESTORED_UPLOAD: &[u8] = b"upload";
+
+impl Catalog {
+    pub fn incarnation(&self) -> u64 {
+        self.history_number(INCARNATION).unwrap_or(FIRST_INCARNATION)
+    }
+
+    /// A random number that identifies the data across restores, drawn at the first backup. Cluster IDs cannot do that:
+    /// they derive from flags, so an empty replacement of a lost cluster has the same one.
+    pub fn dataset_id(&self) -> Option<u64> {
+        self.history_number(DATASET_ID)
+    }
+
+    /// Whether the lease was granted in an earlier incarnation. Such a lease runs out but cannot be renewed, because its
+    /// owner may rely on a lock or a write that the restore lost.
+    pub fn is_inherited(&self, lease: Lease) -> bool {
+        self.history_number(RESTORED_INDEX).is_some_and(|index| lease.granted_at <= index)
+    }
+
+    /// Whether a revision belongs to an earlier incarnation. A lock key created then grants nothing any more: the lock
+    /// may have changed hands after the backup.
+    pub fn predates_restore(&self, revision: i64) -> bool {
+        self.history_number(RESTORED_REVISION).is_some_and(|restored| revision <= restored.cast_signed())
+    }
+
+    /// Whether the latest restore installed this upload.
+    pub fn has_installed(&self, upload: i64) -> bool {
+        self.history_number(RESTORED_UPLOAD) == Some(upload.cast_unsigned())
+    }
+
+    fn history_number(&self, key: &[u8]) -> Option<u64> {
+        self.get(Table::History, key)?.first_chunk().copied().map(u64::from_le_bytes)
+    }
+}

@@ -1,0 +1,38 @@
+//! The table of pending writes, keyed by the index of the entry that stored each one.
+
+use bytes::Bytes;
+
+use super::{Catalog, Table};
+use crate::model::codec::get_u64;
+use crate::model::command::pending_write::PendingWrite;
+
+/// Of the entry that counts all others: theirs are eight bytes long.
+pub(crate) const TOTAL_KEY: &[u8] = b"";
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct PendingTotal {
+    pub writes: u64,
+    pub bytes: u64,
+}
+
+impl Catalog {
+    /// The writes that wait and were brought by this entry or a later one, in that order.
+    pub fn pending_writes(&self, from: u64) -> impl Iterator<Item = (u64, PendingWrite)> {
+        let entries = self.scan(Table::PendingWrites, &from.to_be_bytes());
+        entries.filter_map(|(key, value)| Some((u64::from_be_bytes(key.try_into().ok()?), decode_pending(value)?)))
+    }
+
+    pub fn is_pending(&self, index: u64) -> bool {
+        self.get(Table::PendingWrites, &index.to_be_bytes()).is_some()
+    }
+
+    pub(crate) fn pending_total(&self) -> PendingTotal {
+        let mut total = self.get(Table::PendingWrites, TOTAL_KEY).cloned().unwrap_or_default();
+        let number = |input: &mut Bytes| get_u64(input, "total").unwrap_or_default();
+        PendingTotal { writes: number(&mut total), bytes: number(&mut total) }
+    }
+}
+
+pub(crate) fn decode_pending(value: &Bytes) -> Option<PendingWrite> {
+    PendingWrite::get(&mut value.clone()).ok()
+}

@@ -1,0 +1,92 @@
+//! Readers of the small tables: the auditor's mark, CORRUPT alarms, lease remainders, settings and the register epoch.
+//!
+//! The register epoch is opaque here; `quorate-register` decodes it.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::{Catalog, Table};
+use crate::model::corruption::{AlarmOrigin, CorruptAlarm};
+
+pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
+
+/// The index comes first.
+pub(crate) const EPOCH_INDEX_BYTES: usize = 8;
+
+/// The newest mark of the auditor.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct AuditMark {
+    /// Index of the entry that wrote it.
+    pub index: u64,
+    /// What was written.
+    pub round: u64,
+}
+
+impl AuditMark {
+    pub(crate) fn to_entry(self) -> Bytes {
+        let mut bytes = BytesMut::with_capacity(16);
+        bytes.put_u64_le(self.index);
+        bytes.put_u64_le(self.round);
+        bytes.freeze()
+    }
+}
+
+impl Catalog {
+    /// None: nothing was audited yet.
+    pub fn audit_mark(&self) -> Option<AuditMark> {
+        let (index, round) = self.get(Table::Audit, b"")?.split_at_checked(8)?;
+        let number = |bytes: &[u8]| Some(u64::from_le_bytes(bytes.try_into().ok()?));
+        Some(AuditMark { index: number(index)?, round: number(round)? })
+    }
+
+    /// Does not allocate while there is no alarm.
+    pub fn corrupt_alarms(&self) -> impl Iterator<Item = CorruptAlarm> {
+        let entries = self.has_entries(Table::CorruptAlarms).then(|| self.scan(Table::CorruptAlarms, b""));
+        entries.into_iter().flatten().filter_map(|(key, _)| CorruptAlarm::get(&mut Bytes::copy_from_slice(key)).ok())
+    }
+
+    pub fn is_write_protected(&self) -> bool {
+        self.corrupt_alarms().any(|alarm| alarm.origin == AlarmOrigin::Administrator)
+    }
+
+    pub fn is_quarantined(&self, member: u64) -> bool {
+        self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::Auditor })
+    }
+
+    /// Seconds that were left of a lease when it was noted last; `None` for its whole time.
+    pub fn lease_remainder(&self, id: i64) -> Option<u64> {
+        number_of(self.get(Table::LeaseRemainders, &id.to_be_bytes()))
+    }
+
+    /// None: it has its default.
+    pub fn setting(&self, name: &str) -> Option<&str> {
+        std::str::from_utf8(self.get(Table::Settings, name.as_bytes())?).ok()
+    }
+
+    /// All settings that are set and whose name begins with `prefix`, ascending.
+    pub fn settings(&self, prefix: &str) -> impl Iterator<Item = (&str, &str)> {
+        let texts = |(name, value)| Some((std::str::from_utf8(name).ok()?, std::str::from_utf8(value).ok()?));
+        self.scan(Table::Settings, prefix.as_bytes())
+            .take_while(move |(name, _)| name.starts_with(prefix.as_bytes()))
+            .filter_map(move |(name, value)| texts((name, &value[..])))
+    }
+
+    /// The newest epoch and the index of its entry, which numbers it. None: there are no registers yet.
+    pub fn register_epoch(&self) -> Option<(u64, &[u8])> {
+        let (index, epoch) = self.get(Table::Registers, EPOCH_KEY)?.split_at_checked(EPOCH_INDEX_BYTES)?;
+        Some((u64::from_le_bytes(index.try_into().ok()?), epoch))
+    }
+}
+
+fn number_of(entry: Option<&Bytes>) -> Option<u64> {
+    entry.and_then(|bytes| (&bytes[..]).try_get_u64_le().ok())
+}
+
+/// The newest command that took something back, in the entry without a key: term and number.
+pub(crate) fn newest_taken_back(catalog: &Catalog) -> (u64, u64) {
+    let Some((term, number)) = catalog.get(Table::LeaseRemainders, b"").and_then(|bytes| bytes.split_at_checked(8))
+    else {
+        return (0, 0);
+    };
+    let read = |mut bytes: &[u8]| bytes.try_get_u64_le().unwrap_or_default();
+    (read(term), read(number))
+}

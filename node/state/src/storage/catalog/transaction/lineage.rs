@@ -1,0 +1,98 @@
+//! Transaction IDs across restores, and what this cluster can say about an ID.
+//!
+//! Restored records keep their numbers, and new numbers continue above them whatever the log index is. Each range of
+//! numbers therefore belongs to one history, and the lineage lists those ranges.
+
+use bytes::{Bytes, BytesMut};
+use quorate_patterns::resolution::{ShareStatus, TransactionEvidence};
+use quorate_patterns::{ClusterHistory, ParticipantState, TransactionId, TransactionRecord};
+
+use super::coordinator::{LINEAGE, REPLACED_OUTCOME};
+use super::participant::id_key;
+use crate::model::codec::{DecodeError, get_u64, put_u64};
+use crate::model::transaction::codec::{get_history, get_list, put_history, put_list, read};
+use crate::storage::catalog::{Catalog, Table};
+
+/// A history that this cluster was restored from. It began the records above the previous one's `last_number`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PastHistory {
+    pub history: ClusterHistory,
+    pub last_number: u64,
+}
+
+pub(crate) fn put_lineage(out: &mut BytesMut, lineage: &[PastHistory]) {
+    put_list(out, lineage, |out, past| {
+        put_history(out, &past.history);
+        put_u64(out, past.last_number);
+    });
+}
+
+pub(super) fn get_lineage(input: &mut Bytes) -> Result<Vec<PastHistory>, DecodeError> {
+    get_list(input, "histories", |input| {
+        Ok(PastHistory { history: get_history(input)?, last_number: get_u64(input, "transaction")? })
+    })
+}
+
+/// The past history that began the record with this number.
+pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHistory> {
+    lineage.get(lineage.partition_point(|past| past.last_number < number)).map(|past| past.history)
+}
+
+impl Catalog {
+    /// Oldest first.
+    pub(super) fn lineage(&self) -> Vec<PastHistory> {
+        self.get(Table::Transactions, &[LINEAGE]).map_or_else(Vec::new, |value| read(value, get_lineage))
+    }
+
+    pub(super) fn last_restored_number(&self) -> u64 {
+        self.lineage().last().map_or(0, |past| past.last_number)
+    }
+
+    /// The number of a transaction that begins at this log index.
+    pub(crate) fn transaction_number_at(&self, index: u64) -> u64 {
+        self.last_restored_number() + index
+    }
+
+    /// The present history of this cluster, whose ID is `cluster`.
+    pub fn own_history(&self, cluster: u64) -> ClusterHistory {
+        ClusterHistory { cluster, incarnation: self.incarnation() }
+    }
+
+    /// The ID of the record with this number. A restored record keeps its ID.
+    pub fn transaction_id(&self, cluster: u64, number: u64) -> TransactionId {
+        let coordinator = issuer(&self.lineage(), number).unwrap_or_else(|| self.own_history(cluster));
+        TransactionId { coordinator, number }
+    }
+
+    /// The record with exactly this ID.
+    pub fn transaction_by_id(&self, cluster: u64, id: TransactionId) -> Option<TransactionRecord> {
+        let (record, _) = self.transaction(id.number)?;
+        (self.transaction_id(cluster, id.number) == id).then_some(record)
+    }
+
+    /// Whether a record was backed up before its votes were counted. The lost history may have decided either way.
+    pub fn is_orphaned(&self, number: u64, record: &TransactionRecord) -> bool {
+        record.is_voting() && number <= self.last_restored_number()
+    }
+
+    /// Everything this cluster has recorded about a transaction.
+    pub fn evidence(&self, cluster: u64, id: TransactionId) -> TransactionEvidence {
+        let noted = self.participation(id);
+        let is_forgotten = self.coordinator_note(id.coordinator).is_some_and(|note| id.number <= note.forgotten);
+        let (share, ended) = match noted.as_ref().map(|noted| noted.state) {
+            Some(ParticipantState::Prepared) => (ShareStatus::Prepared, None),
+            Some(ParticipantState::Committed) => (ShareStatus::Ended, Some(true)),
+            Some(ParticipantState::Aborted) => (ShareStatus::Ended, Some(false)),
+            None if is_forgotten => (ShareStatus::Ended, None),
+            Some(ParticipantState::Active) | None => (ShareStatus::Absent, None),
+        };
+        let replaced = self.get(Table::Transactions, &id_key(REPLACED_OUTCOME, id)).map(|value| value[..] == [1]);
+        TransactionEvidence {
+            history: self.own_history(cluster),
+            predecessors: self.lineage().iter().map(|past| past.history).collect(),
+            decision: ended.or_else(|| self.transaction_by_id(cluster, id)?.decision()).or(replaced),
+            share,
+            accepted: noted.and_then(|noted| noted.acceptor?.accepted),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The tables of transactions across clusters: their keys, usage counters and readers.
+
+pub(crate) mod coordinator;
+pub(crate) mod export;
+pub(crate) mod lineage;
+pub(crate) mod participant;
+mod visibility;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::model::codec::{Result, get_u64, put_u64};
+use crate::model::transaction::{TRANSACTION_BYTES_MAX, TRANSACTIONS_MAX};
+
+/// A key of a table: its kind, then numbers that sort.
+pub(crate) fn table_key<const N: usize>(kind: u8, numbers: [u64; N]) -> Vec<u8> {
+    let mut key = vec![kind];
+    numbers.iter().for_each(|number| key.extend(number.to_be_bytes()));
+    key
+}
+
+/// How much of a table is in use. It stands in the table itself, so that nobody has to count.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Usage {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl Usage {
+    pub(crate) fn add(&mut self, value: &Bytes) {
+        self.count += 1;
+        self.bytes += value.len() as u64;
+    }
+
+    pub(crate) fn remove(&mut self, value: &Bytes) {
+        self.count -= 1;
+        self.bytes -= value.len() as u64;
+    }
+
+    pub(crate) fn has_room_for(self, bytes: usize) -> bool {
+        self.count < TRANSACTIONS_MAX && self.bytes + bytes as u64 <= TRANSACTION_BYTES_MAX
+    }
+}
+
+pub(crate) fn put_usage(out: &mut BytesMut, usage: Usage) {
+    put_u64(out, usage.count);
+    put_u64(out, usage.bytes);
+}
+
+pub(super) fn get_usage(input: &mut Bytes) -> Result<Usage> {
+    Ok(Usage { count: get_u64(input, "count")?, bytes: get_u64(input, "bytes")? })
+}

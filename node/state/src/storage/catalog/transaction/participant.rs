@@ -1,0 +1,120 @@
+//! The tables of the shares that this cluster has prepared and of the keys that they lock.
+
+use bytes::Bytes;
+use quorate_patterns::{ClusterHistory, CoordinatorNote, LockTables, Participation, TransactionId};
+
+use super::{Usage, get_usage, table_key};
+use crate::model::kv::{FROM_KEY, KeyRange};
+use crate::model::transaction::codec::{get_holder, get_note, get_participation, read};
+use crate::storage::catalog::{Catalog, Table};
+
+pub(crate) const USAGE: u8 = 0;
+
+pub(crate) const IN_DOUBT: u8 = 1;
+
+pub(crate) const TOMBSTONE: u8 = 2;
+
+pub(crate) const COORDINATOR: u8 = 3;
+
+pub(crate) const WAITING: u8 = 4;
+
+pub(crate) const SILENT: u8 = 5;
+
+pub(crate) fn id_key(kind: u8, id: TransactionId) -> Vec<u8> {
+    table_key(kind, [id.coordinator.cluster, id.coordinator.incarnation, id.number])
+}
+
+fn number_at(key: &[u8], at: usize) -> u64 {
+    key[at..at + 8].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+pub(crate) fn coordinator_of(key: &[u8]) -> ClusterHistory {
+    ClusterHistory { cluster: number_at(key, 1), incarnation: number_at(key, 9) }
+}
+
+pub(crate) fn id_of(key: &[u8]) -> TransactionId {
+    TransactionId { coordinator: coordinator_of(key), number: number_at(key, 17) }
+}
+
+/// `kind` is [`COORDINATOR`] or [`SILENT`].
+pub(crate) fn coordinator_key(kind: u8, coordinator: ClusterHistory) -> Vec<u8> {
+    table_key(kind, [coordinator.cluster, coordinator.incarnation])
+}
+
+impl Catalog {
+    /// What this cluster has prepared and does not know the end of, from `id` on.
+    pub fn in_doubt(&self, id: TransactionId) -> impl Iterator<Item = (TransactionId, Participation)> {
+        self.participations(IN_DOUBT, id)
+    }
+
+    pub fn in_doubt_count(&self) -> u64 {
+        self.usage(IN_DOUBT).count
+    }
+
+    /// What waits here for locks, from `id` on.
+    pub fn waiting_for_locks(&self, id: TransactionId) -> impl Iterator<Item = (TransactionId, Participation)> {
+        self.participations(WAITING, id)
+    }
+
+    fn participations(&self, kind: u8, from: TransactionId) -> impl Iterator<Item = (TransactionId, Participation)> {
+        let entries = self.scan(Table::Prepared, &id_key(kind, from)).take_while(move |(key, _)| key[0] == kind);
+        entries.map(|(key, value)| (id_of(key), read(value, get_participation)))
+    }
+
+    /// What this cluster has noted as a participant. None: it is `ACTIVE`, or has forgotten.
+    pub fn participation(&self, id: TransactionId) -> Option<Participation> {
+        let get = |kind| self.get(Table::Prepared, &id_key(kind, id));
+        get(IN_DOUBT).or_else(|| get(TOMBSTONE)).or_else(|| get(WAITING)).map(|value| read(value, get_participation))
+    }
+
+    /// The transaction that has locked a key of the range.
+    pub(crate) fn locked_by(&self, range: &KeyRange) -> Option<TransactionId> {
+        let holder = |value: &Bytes| read(value, get_holder);
+        if self.is_empty() || range.is_empty() {
+            return None;
+        }
+        if range.is_one() {
+            return self.get(Table::TransactionLocks, &range.key).map(holder);
+        }
+        let (key, value) = self.scan(Table::TransactionLocks, &range.key).next()?;
+        (range.range_end == FROM_KEY || key < &range.range_end[..]).then(|| holder(value))
+    }
+
+    /// The share of a transaction that is in doubt here.
+    pub fn prepared(&self, id: TransactionId) -> Option<Participation> {
+        self.get(Table::Prepared, &id_key(IN_DOUBT, id)).map(|value| read(value, get_participation))
+    }
+
+    pub(super) fn tombstones(&self) -> impl Iterator<Item = (TransactionId, Participation)> {
+        self.participations(TOMBSTONE, TransactionId::default())
+    }
+
+    pub(super) fn coordinator_notes(&self) -> impl Iterator<Item = (ClusterHistory, CoordinatorNote)> {
+        let of_kind = |kind: u8| self.scan(Table::Prepared, &[kind]).take_while(move |(key, _)| key[0] == kind);
+        of_kind(COORDINATOR).chain(of_kind(SILENT)).map(|(key, value)| (coordinator_of(key), read(value, get_note).0))
+    }
+
+    pub(crate) fn coordinator_note(&self, coordinator: ClusterHistory) -> Option<CoordinatorNote> {
+        let get = |kind| self.get(Table::Prepared, &coordinator_key(kind, coordinator));
+        get(COORDINATOR).or_else(|| get(SILENT)).map(|value| read(value, get_note).0)
+    }
+
+    pub(crate) fn usage(&self, kind: u8) -> Usage {
+        let value = self.get(Table::Prepared, &table_key(USAGE, [u64::from(kind)]));
+        value.map_or(Usage::default(), |value| read(value, get_usage))
+    }
+}
+
+impl LockTables for Catalog {
+    fn participation(&self, id: TransactionId) -> Option<Participation> {
+        Catalog::participation(self, id)
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = (TransactionId, Participation)> {
+        self.waiting_for_locks(TransactionId::default())
+    }
+
+    fn lock_holder(&self, key: &[u8]) -> Option<TransactionId> {
+        self.get(Table::TransactionLocks, key).map(|value| read(value, get_holder))
+    }
+}

@@ -1,0 +1,86 @@
+//! The leases and the keys that are attached to each.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use imbl::ordmap::DiffItem;
+use imbl::{OrdMap, OrdSet};
+
+use crate::model::lease::Lease;
+
+/// All leases at one applied index. A clone is O(1).
+///
+/// # Invariants
+/// - The newest version of a key names a lease if and only if `keys` holds that pair, and the lease is in `by_id`.
+#[derive(Clone, Default, Debug)]
+pub struct Leases {
+    by_id: OrdMap<i64, Lease>,
+    keys: OrdSet<(i64, Bytes)>,
+}
+
+impl Leases {
+    pub fn get(&self, id: i64) -> Option<Lease> {
+        self.by_id.get(&id).copied()
+    }
+
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// Ascending by id.
+    pub fn iter(&self) -> impl Iterator<Item = (i64, Lease)> + '_ {
+        self.by_id.iter().map(|(id, lease)| (*id, *lease))
+    }
+
+    /// The keys that belong to a lease, ascending.
+    pub fn keys(&self, id: i64) -> impl Iterator<Item = &Bytes> {
+        self.keys_from(id, Bytes::new())
+    }
+
+    pub(crate) fn keys_from(&self, id: i64, first: Bytes) -> impl Iterator<Item = &Bytes> {
+        let from = Bound::Included((id, first));
+        self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
+    }
+
+    /// What became of each lease that differs between `before` and now: `None` is gone. Costs little when little differs.
+    pub fn changes_since<'a>(&'a self, before: &'a Leases) -> impl Iterator<Item = (i64, Option<Lease>)> + 'a {
+        before.by_id.diff(&self.by_id).map(|item| match item {
+            DiffItem::Add(id, lease) | DiffItem::Update { new: (id, lease), .. } => (*id, Some(*lease)),
+            DiffItem::Remove(id, _) => (*id, None),
+        })
+    }
+
+    /// The lease with the lowest id above `id`; the first one for `None`.
+    pub(crate) fn next_after(&self, id: Option<i64>) -> Option<(i64, Lease)> {
+        let from = id.map_or(Bound::Unbounded, Bound::Excluded);
+        self.by_id.range((from, Bound::Unbounded)).next().map(|(id, lease)| (*id, *lease))
+    }
+
+    /// Gives the lease that had this id before.
+    pub(crate) fn insert(&mut self, id: i64, lease: Lease) -> Option<Lease> {
+        self.by_id.insert(id, lease)
+    }
+
+    /// Its keys must have been deleted.
+    pub(crate) fn remove(&mut self, id: i64) -> Option<Lease> {
+        assert!(self.keys(id).next().is_none(), "a lease ends with its keys");
+        self.by_id.remove(&id)
+    }
+
+    /// A key whose newest version named the lease `before` names `after` from now on; 0 is no lease.
+    pub(crate) fn move_key(&mut self, key: &Bytes, before: i64, after: i64) {
+        if before == after {
+            return;
+        }
+        if before != 0 {
+            self.keys.remove(&(before, key.clone()));
+        }
+        if after != 0 {
+            self.keys.insert((after, key.clone()));
+        }
+    }
+}

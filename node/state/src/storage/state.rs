@@ -1,0 +1,131 @@
+//! The stores of a member as one value, with its running hash and size.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::catalog;
+use super::catalog::{Catalog, Table};
+use super::leases::Leases;
+use super::store::Store;
+use crate::model::cluster_version::{ClusterVersion, Feature};
+use crate::model::error::StateError;
+use crate::model::hash;
+use crate::model::version::KeyValue;
+
+/// The compact revision of a store that was never compacted. As in etcd, below every revision a client can name.
+pub const NEVER_COMPACTED: i64 = -1;
+
+/// Of a store that nobody wrote to.
+pub(crate) const FIRST_REVISION: i64 = 1;
+
+/// Leaves room for as many changes again.
+pub const BUMPED_REVISION_MAX: i64 = i64::MAX / 2;
+
+/// Most alarms raised at one time: more than a cluster has members. Bounds what a view copies.
+pub const ALARMS_MAX: usize = 64;
+
+/// Everything a member holds, at one applied index.
+///
+/// # Invariants
+/// - `hash` and `size_bytes` are the sums over every version in `store`, every lease and every entry of `catalog`.
+/// - Every version above `compact_revision`, and per key the newest at or below it, is in `store`.
+#[derive(Clone, Debug)]
+pub(crate) struct State<S> {
+    pub store: S,
+    pub applied_index: u64,
+    pub applied_term: u64,
+    pub revision: i64,
+    pub compact_revision: i64,
+    pub hash: u64,
+    pub size_bytes: u64,
+    /// What every member understands.
+    pub cluster_version: ClusterVersion,
+    /// Members that a person has declared to be out of space.
+    pub alarms: BTreeSet<u64>,
+    pub leases: Leases,
+    pub catalog: Catalog,
+}
+
+impl<S> State<S> {
+    /// Whether every member can do it, from this entry on.
+    pub fn require(&self, feature: Feature) -> Result<(), StateError> {
+        if self.cluster_version >= feature.since() { Ok(()) } else { Err(StateError::NotAllMembersCan) }
+    }
+}
+
+impl<S: Store> State<S> {
+    pub fn new() -> State<S> {
+        State {
+            store: S::default(),
+            applied_index: 0,
+            applied_term: 0,
+            revision: FIRST_REVISION,
+            compact_revision: NEVER_COMPACTED,
+            hash: 0,
+            size_bytes: 0,
+            cluster_version: ClusterVersion::default(),
+            alarms: BTreeSet::new(),
+            leases: Leases::default(),
+            catalog: Catalog::default(),
+        }
+    }
+
+    pub fn append(&mut self, version: Arc<KeyValue>) {
+        self.account(&version);
+        self.store.append(version);
+    }
+
+    pub fn account(&mut self, version: &KeyValue) {
+        self.hash = self.hash.wrapping_add(hash::of_version(version));
+        self.size_bytes += version.size_bytes();
+    }
+
+    /// The hash of everything replicated but the applied index, so that an entry without effect leaves it alone.
+    pub fn whole_hash(&self) -> u64 {
+        let first = self.store.first_change().unwrap_or_default();
+        let version = u64::from(self.cluster_version.major) << 16 | u64::from(self.cluster_version.minor);
+        let alarms: Vec<u64> = self.alarms.iter().copied().collect();
+        hash::of_numbers(&[
+            version,
+            hash::of_numbers(&alarms),
+            self.hash,
+            self.revision.cast_unsigned(),
+            self.compact_revision.cast_unsigned(),
+            first.0.cast_unsigned(),
+            u64::from(first.1),
+            self.store.pruned_changes() as u64,
+        ])
+    }
+
+    /// Whether a change is left to forget.
+    pub fn compaction_pending(&self) -> bool {
+        self.store.can_forget(self.compact_revision)
+    }
+
+    /// Writes an entry of the catalog; `None` takes it out.
+    pub fn set_entry(&mut self, table: Table, key: &[u8], value: Option<Bytes>) {
+        let added = value.clone();
+        let (key, removed) = self.catalog.set(table, key, value);
+        if let Some(value) = removed {
+            self.hash = self.hash.wrapping_sub(hash::of_entry(&key, &value));
+            self.size_bytes -= catalog::entry_bytes(&key, &value);
+        }
+        if let Some(value) = added {
+            self.hash = self.hash.wrapping_add(hash::of_entry(&key, &value));
+            self.size_bytes += catalog::entry_bytes(&key, &value);
+        }
+    }
+
+    pub(crate) fn remove_entries(&mut self, table: Table, matches: impl Fn(&[u8]) -> bool) {
+        let catalog = self.catalog.clone();
+        for (key, _) in catalog.scan(table, b"").filter(|(key, _)| matches(key)) {
+            self.set_entry(table, key, None);
+        }
+    }
+
+    pub(crate) fn living(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
+        self.store.latest(key).filter(|version| !version.is_tombstone())
+    }
+}

@@ -1,0 +1,38 @@
+//! Builds the contents of a backup from a view.
+
+use quorate_patterns::ClusterHistory;
+
+use super::View;
+use crate::model::kv::KeyRange;
+use crate::model::restore::{ImageSource, RestoreImage, is_portable_setting};
+use crate::storage::store::Store;
+
+impl View {
+    pub fn image_source(&self) -> ImageSource {
+        let catalog = self.catalog();
+        let dataset_id = catalog.dataset_id().unwrap_or_default();
+        ImageSource { revision: self.revision(), incarnation: catalog.incarnation(), dataset_id }
+    }
+
+    /// The settings, transactions, users and roles of the cluster with this ID.
+    pub fn catalog_image(&self, cluster: u64) -> RestoreImage {
+        let catalog = self.catalog();
+        let settings = catalog.settings("").filter(|(name, _)| is_portable_setting(name));
+        let own = ClusterHistory { cluster, incarnation: catalog.incarnation() };
+        RestoreImage {
+            settings: settings.map(|(name, value)| (name.to_owned().into(), value.to_owned().into())).collect(),
+            transactions: catalog.export_transactions(own).to_vec(),
+            auth: catalog.auth().image().encode(),
+            ..RestoreImage::default()
+        }
+    }
+
+    /// Everything that a restore carries over. Keys and values are shared with this view.
+    pub fn image(&self, cluster: u64) -> RestoreImage {
+        RestoreImage {
+            keys: self.state().store.scan(&KeyRange::all(), self.revision()).cloned().collect(),
+            leases: self.leases().iter().map(|(id, lease)| (id, lease.ttl)).collect(),
+            ..self.catalog_image(cluster)
+        }
+    }
+}

@@ -1,0 +1,295 @@
+//! Reads, on a picture that never moves.
+
+pub(crate) mod cost;
+mod image;
+
+use std::sync::Arc;
+
+use quorate_patterns::coordinator::fate_of;
+use quorate_patterns::{ClusterHistory, Fate, TransactionId};
+
+use crate::model::auth::Caller;
+use crate::model::cluster_version::{ClusterVersion, Feature};
+use crate::model::command::Command;
+use crate::model::error::{AuthError, StateError};
+use crate::model::hash;
+use crate::model::kv::{KeyRange, Range, Txn};
+use crate::model::response::{Event, RangeResult, TxnResult};
+use crate::model::version::KeyValue;
+use crate::rules::auth::rights::Rights;
+use crate::storage::catalog::Catalog;
+use crate::storage::leases::Leases;
+use crate::storage::state::State;
+use crate::storage::store::{Store, TreeStore};
+
+pub use cost::ReadCost;
+
+/// Most changes that one [`View::events`] looks at, matching or not. Bounds the time of a call to some milliseconds.
+pub const EVENTS_EXAMINED_MAX: usize = 20_000;
+/// After this many changes, [`View::events`] tries the key index if fewer than one in eight matched.
+const EVENTS_SAMPLED: usize = 256;
+
+/// Everything at one applied index, immutable. Clones are O(1); may be held for as long as memory allows.
+#[derive(Clone, Debug)]
+pub struct View<S = TreeStore> {
+    state: State<S>,
+}
+
+/// Everything but the keys.
+pub type Overview = View<()>;
+
+/// A stretch of history.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Events {
+    /// Whole revisions, in order.
+    pub events: Vec<Event>,
+    /// Where to go on. Every event of the range below it was given. Above [`View::revision`]: nothing is left.
+    pub next_revision: i64,
+}
+
+/// Hash of what clients can see, comparable between members at equal `hash_revision` and `compact_revision`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HashKv {
+    pub hash: u32,
+    /// -1 before the first compaction, as in etcd.
+    pub compact_revision: i64,
+    pub hash_revision: i64,
+}
+
+impl<S> View<S> {
+    pub(crate) fn of(state: State<S>) -> View<S> {
+        View { state }
+    }
+
+    pub(crate) fn state(&self) -> &State<S> {
+        &self.state
+    }
+
+    /// Index of the last log entry this view contains.
+    pub fn applied_index(&self) -> u64 {
+        self.state.applied_index
+    }
+
+    /// Term of the last log entry this view contains.
+    pub fn applied_term(&self) -> u64 {
+        self.state.applied_term
+    }
+
+    /// The newest main revision. 1 when nothing was ever written.
+    pub fn revision(&self) -> i64 {
+        self.state.revision
+    }
+
+    /// Reads below it are refused; it can be read itself. -1 before the first compaction.
+    pub fn compact_revision(&self) -> i64 {
+        self.state.compact_revision
+    }
+
+    /// Bytes that the versions kept occupy, an estimate that is equal on all members.
+    pub fn size_bytes(&self) -> u64 {
+        self.state.size_bytes
+    }
+
+    /// What the cluster has agreed that every member understands, up to the last entry this view contains.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.state.cluster_version
+    }
+
+    /// # Errors
+    /// [`StateError::NotAllMembersCan`]; the command must not be proposed.
+    pub fn require(&self, feature: Feature) -> Result<(), StateError> {
+        self.state.require(feature)
+    }
+
+    /// Members that a person has declared to be out of space, ascending. While there are any, nothing may grow.
+    pub fn alarms(&self) -> impl Iterator<Item = u64> + '_ {
+        self.state.alarms.iter().copied()
+    }
+
+    /// All leases and their keys.
+    pub fn leases(&self) -> &Leases {
+        &self.state.leases
+    }
+
+    /// What the cluster notes for itself.
+    pub fn catalog(&self) -> &Catalog {
+        &self.state.catalog
+    }
+}
+
+impl<S: Store> View<S> {
+    /// Whether memory of compacted revisions is still to be given back. It is, bit by bit, with further entries.
+    pub fn compaction_pending(&self) -> bool {
+        self.state.compaction_pending()
+    }
+
+    /// How many changes are kept for watches: all from the compact revision on, and those not forgotten yet.
+    pub fn change_count(&self) -> usize {
+        self.state.store.change_count()
+    }
+
+    /// Every version kept, tombstones included, in the order in which they were made.
+    pub fn versions(&self) -> Vec<Arc<KeyValue>> {
+        let mut versions: Vec<_> = self.state.store.versions(None).cloned().collect();
+        versions.sort_unstable_by_key(|version| version.at());
+        versions
+    }
+
+    /// # Errors
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`], and what [`Range::validate`] refuses.
+    pub fn range(&self, range: &Range) -> Result<RangeResult, StateError> {
+        self.range_counted(range, None)
+    }
+
+    /// [`View::range`] for a caller that may already know [`View::count`] of the range.
+    pub fn range_counted(&self, range: &Range, count: Option<usize>) -> Result<RangeResult, StateError> {
+        range.validate()?;
+        self.state.check_revision(range.revision)?;
+        Ok(self.state.read_counted(range, self.state.revision, count))
+    }
+
+    /// The number of keys in `range` at `revision` (0: now). Logarithmic for the current revision, linear for older ones.
+    ///
+    /// # Errors
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    pub fn count(&self, range: &KeyRange, revision: i64) -> Result<usize, StateError> {
+        self.state.check_revision(revision)?;
+        Ok(self.state.store.count(range, if revision > 0 { revision } else { self.state.revision }))
+    }
+
+    /// The living version of a key now.
+    pub fn get(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
+        self.state.store.latest(key).filter(|version| !version.is_tombstone()).cloned()
+    }
+
+    /// The living version of a key at a revision (0: now).
+    ///
+    /// # Errors
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    pub fn get_at(&self, key: &[u8], revision: i64) -> Result<Option<Arc<KeyValue>>, StateError> {
+        self.state.check_revision(revision)?;
+        let revision = if revision > 0 { revision } else { self.state.revision };
+        Ok(self.state.store.at(key, revision).filter(|version| !version.is_tombstone()).cloned())
+    }
+
+    /// What the event replaced or deleted. `None` on a create, and when that version has been compacted.
+    pub fn prev_kv(&self, event: &Event) -> Option<Arc<KeyValue>> {
+        if event.is_create() || event.kv.mod_revision <= 1 {
+            return None;
+        }
+        self.get_at(&event.kv.key, event.kv.mod_revision - 1).ok().flatten()
+    }
+
+    /// Evaluates a transaction of ranges only (see [`Txn::is_read_only`]). The caller has validated it.
+    ///
+    /// # Errors
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`]; [`StateError::NotReadOnly`] if it could write.
+    pub fn txn(&self, txn: &Txn) -> Result<TxnResult, StateError> {
+        self.state.read_txn(txn)
+    }
+
+    /// The events of `range` from `from_revision` on, in order, whole revisions only.
+    ///
+    /// Stops after the revision that brings the events to `limit` (0: no limit) or the changes examined to
+    /// [`EVENTS_EXAMINED_MAX`]; go on at [`Events::next_revision`]. A start above the current revision gives nothing.
+    ///
+    /// # Errors
+    /// [`StateError::Compacted`] if `from_revision` is below [`View::compact_revision`].
+    pub fn events(&self, range: &KeyRange, from_revision: i64, limit: usize) -> Result<Events, StateError> {
+        if from_revision < self.state.compact_revision {
+            return Err(StateError::Compacted);
+        }
+        let mut events = Vec::new();
+        let mut previous = from_revision;
+        for (examined, change) in self.state.store.changes(from_revision).enumerate() {
+            let full = (limit > 0 && events.len() >= limit) || examined >= EVENTS_EXAMINED_MAX;
+            if full && change.mod_revision != previous {
+                return Ok(Events { events, next_revision: change.mod_revision });
+            }
+            if examined == EVENTS_SAMPLED
+                && events.len() < EVENTS_SAMPLED / 8
+                && let Some(events) = self.events_by_key(range, from_revision, limit)
+            {
+                return Ok(events);
+            }
+            previous = change.mod_revision;
+            if range.contains(&change.key) {
+                events.push(Event::of(change));
+            }
+        }
+        Ok(Events { events, next_revision: from_revision.max(self.state.revision + 1) })
+    }
+
+    /// [`View::events`] from the key index. `None` if the range has so many versions that the log of changes is cheaper.
+    fn events_by_key(&self, range: &KeyRange, from_revision: i64, limit: usize) -> Option<Events> {
+        let revisions = usize::try_from(self.state.revision.saturating_sub(from_revision)).ok()?;
+        let first = self.state.store.first_change()?.max((from_revision, 0));
+        let versions = self.state.store.versions(Some((&range.key, i64::MIN)));
+        let mut versions = versions.take_while(|version| range.contains(&version.key));
+        let examined = versions.by_ref().take(revisions.clamp(EVENTS_SAMPLED, EVENTS_EXAMINED_MAX / 4));
+        let mut changes: Vec<_> = examined.collect();
+        if versions.next().is_some() {
+            return None;
+        }
+        changes.retain(|change| change.at() >= first);
+        changes.sort_unstable_by_key(|change| change.at());
+        let last =
+            limit.checked_sub(1).and_then(|at| changes.get(at)).map_or(self.state.revision, |kv| kv.mod_revision);
+        let events = changes.into_iter().take_while(|change| change.mod_revision <= last).map(Event::of).collect();
+        Some(Events { events, next_revision: last + 1 })
+    }
+
+    /// Hash of everything that is visible from the compact revision up to `revision` (0: now). O(versions kept).
+    ///
+    /// # Errors
+    /// [`StateError::Compacted`], [`StateError::FutureRevision`].
+    pub fn hash_kv(&self, revision: i64) -> Result<HashKv, StateError> {
+        self.state.check_revision(revision)?;
+        let hash_revision = if revision > 0 { revision } else { self.state.revision };
+        let compact_revision = self.state.compact_revision;
+        let mut hash = 0;
+        let mut versions = self.state.store.versions(None).filter(|v| v.mod_revision <= hash_revision).peekable();
+        while let Some(version) = versions.next() {
+            let replaced_early =
+                versions.peek().is_some_and(|next| next.key == version.key && next.mod_revision <= compact_revision);
+            let buried = version.is_tombstone() && version.mod_revision < compact_revision;
+            if !replaced_early && !buried {
+                hash = hash::crc_of_version(hash, version);
+            }
+        }
+        Ok(HashKv { hash, compact_revision, hash_revision })
+    }
+
+    /// Hash of the whole state, O(1). Equal at equal applied index on all members, or one of them is corrupt.
+    pub fn state_hash(&self) -> u64 {
+        self.state.whole_hash()
+    }
+}
+
+impl<S> View<S> {
+    /// # Errors
+    /// Authentication is enabled and the caller's credentials are missing or no longer valid.
+    pub fn rights<'a>(&'a self, caller: &'a Caller) -> Result<Rights<'a>, AuthError> {
+        self.state().rights(caller)
+    }
+
+    /// The check that applying the command would make now.
+    pub fn authorize(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
+        self.state().authorize(caller, command)
+    }
+
+    /// The coordinator's answer to a participant in doubt. The view must be linearizable.
+    pub fn fate(&self, cluster: u64, id: TransactionId, asker: ClusterHistory) -> Fate {
+        let catalog = self.catalog();
+        let record = catalog.transaction_by_id(cluster, id);
+        if record.is_none() && id.number <= catalog.highest_abandoned() {
+            return Fate::Unknowable;
+        }
+        // A cluster that was bootstrapped again with the same flags has its predecessor's history until it is restored. Only a
+        // later finished record shows that this cluster could have issued the number to another one and forgotten it.
+        let own = catalog.own_history(cluster);
+        let may_have_issued = asker == own || catalog.transactions(true, id.number).next().is_some();
+        let newest = if may_have_issued { catalog.transaction_number_at(self.applied_index()) } else { 0 };
+        fate_of(id, own, asker, newest, record.as_ref())
+    }
+}
