@@ -9,6 +9,22 @@
 //! now, seed ────────────┘
 //! ```
 //!
+//! # Layers
+//!
+//! Each module imports only those listed before it.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `model` | plain types: intent, observation, steps and reports |
+//! | [`certificates`] | which certificates to issue or exchange |
+//! | `parse` | parses a resource into an intent, and applies defaults |
+//! | [`view`], [`topology`], [`participants`] | facts that follow from an observation |
+//! | `pass` | the context that concerns share |
+//! | `concerns` | the rules that choose a step |
+//! | `planner` | runs the concerns in order; approval and preview |
+//! | `status` | the status of a cluster |
+//! | [`backup`], [`users`] | decisions about the other resources |
+//!
 //! # What it knows
 //!
 //! An [`Observation`] is one reading of everything: the members' records, pods and volumes, and a fresh [`MemberReport`] of each member that
@@ -52,57 +68,55 @@
 //! - Trust silence: a member that does not answer may still run. It is replaced only after a long time, and only by one that has caught up.
 //! - Ask for two things at once.
 
-mod approval;
-mod authentication;
 pub mod backup;
-mod bootstrap;
 pub mod certificates;
-mod defaults;
-mod delete;
-mod hashes;
-pub mod intent;
-mod manual_requests;
-mod membership;
-mod network;
-pub mod observation;
+mod concerns;
+mod model;
+mod parse;
 pub mod participants;
-mod placement;
+mod pass;
 mod planner;
-mod pods;
-mod preview;
-pub mod recovery;
-mod repair;
-pub mod report;
-mod rollout;
-mod scale_to_zero;
-mod settings;
 mod status;
-pub mod step;
 #[cfg(test)]
 mod testing;
-mod tls;
 pub mod topology;
 pub mod users;
 pub mod view;
-mod volumes;
 
-pub use authentication::{AuthenticationReport, supports_authentication};
-pub use defaults::Defaults;
-pub use delete::STOP_WAIT_MS;
-pub use intent::{ClusterIdentity, DeletionPolicy, Intent, RefusedSpec, StorageIntent, TimingIntent, ValidatedCluster};
-pub use membership::LEARNER_DEADLINE_MS;
-pub use network::NetworkIntent;
-pub use observation::{
-    ClusterId, ConfigId, ConfigMember, Deletion, MemberId, MemberProgress, MemberRecord, MemberReport, Observation,
-    Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason, Retirement, Role, Running,
-    SharedObjects, StartAs, Termination, TlsModes, TlsReport, TransactionsReport, VOLUME_ELSEWHERE, Volume,
+pub use concerns::authentication::supports_authentication;
+pub use concerns::delete::STOP_WAIT_MS;
+pub use concerns::health::LEARNER_DEADLINE_MS;
+pub use concerns::shared_objects::budget_floor;
+pub use model::defaults::Defaults;
+pub use model::intent::{
+    CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, Intent, ListenerIntent, NetworkIntent,
+    ParticipantSettings, RefusedSpec, StorageIntent, TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
 };
-pub use participants::{
-    ClusterAccess, ClusterKey, FoundParticipant, Neighbours, OtherCluster, ParticipantSettings, Standing,
-    TransactionsIntent, authorities_by_cluster,
+pub use model::member::{
+    ClusterId, ConfigId, Deletion, MemberId, MemberRecord, NOT_EXPANDABLE, Pod, PodPhase, PodReadiness, RecordRef,
+    RetireReason, Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
 };
-pub use planner::{budget_floor, plan};
-pub use report::{Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
+pub use model::member_report::{
+    AuthenticationReport, ConfigMember, MemberProgress, MemberReport, Probe, ReplicationHealth, Role,
+    TransactionsReport,
+};
+pub use model::observation::{
+    ClusterAccess, Neighbours, Observation, OtherCluster, Presence, PutOff, SharedObjects, TlsReport,
+};
+pub use model::report::{Blocked, Decision, Operation, Plan, PlannedStep, Report, Waiting};
+pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepName};
+pub use participants::{FoundParticipant, Standing, authorities_by_cluster};
+pub use planner::plan;
 pub use status::{StatusInput, shown, status};
-pub use step::{Eviction, MemberStep, ObjectStep, RecordFor, RecordRef, Step, StepName, VolumeRef};
-pub use tls::{CertificateSource, ListenerIntent, TlsIntent};
+
+pub use model::{intent, observation, report, step};
+
+/// Adoption and recovery: the objects that were found, and the steps that only these take.
+pub mod recovery {
+    pub use crate::concerns::recovery::adoption::is_identity_settled;
+    pub use crate::model::inventory::{
+        ClaimProvenance, CopyContents, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory,
+        ObjectGroup, ObjectOwner, VolumeTaskState,
+    };
+    pub use crate::model::step::recovery::{RecoveryStep, VolumeTask};
+}

@@ -4,15 +4,15 @@
 //! coordinator, so each must reach the other, or keys could stay locked for ever.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use quorate_api::transactions::PARTICIPANTS_MAX;
-use quorate_api::{ClusterTransactions, ConsistentCluster, ParticipantCertificates, ParticipantRef, TlsMode, names};
+use quorate_api::{ConsistentCluster, TlsMode, names};
 
-use crate::intent::{ClusterIdentity, ValidatedCluster};
-use crate::observation::{Observation, TlsModes};
-use crate::pods::is_name;
-use crate::tls::CertificateSource;
+use crate::model::intent::{
+    CertificateSource, ClusterIdentity, ClusterKey, ParticipantSettings, TransactionsIntent, ValidatedCluster,
+};
+use crate::model::member::TlsModes;
+use crate::model::observation::{ClusterAccess, Observation, OtherCluster};
 
 /// Followed by a name: settings of members, see docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
@@ -20,56 +20,6 @@ pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
 const CLIENT_PORT: u16 = 2379;
 /// Most that the status has room for.
 const FOUND_MAX: usize = 2 * PARTICIPANTS_MAX;
-/// What members take as a setting.
-const SETTING_BYTES_MAX: usize = 4_096;
-
-/// Names one ConsistentCluster.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClusterKey {
-    pub namespace: String,
-    pub name: String,
-}
-
-impl ClusterKey {
-    /// As transactions of a cluster in `namespace` call it.
-    fn seen_from(&self, namespace: &str) -> String {
-        if self.namespace == namespace { self.name.clone() } else { format!("{}.{}", self.name, self.namespace) }
-    }
-}
-
-impl fmt::Display for ClusterKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.namespace, self.name)
-    }
-}
-
-/// `spec.transactions`, as far as it makes sense.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct TransactionsIntent {
-    pub clusters: BTreeSet<ClusterKey>,
-    /// Outside Kubernetes, by name: the settings for each.
-    pub external: BTreeMap<String, ParticipantSettings>,
-    pub allowed_namespaces: BTreeSet<String>,
-}
-
-/// What members are told of a participant.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ParticipantSettings {
-    urls: String,
-    /// `CLUSTER PEM`; nothing where nobody speaks TLS.
-    certificates: Option<String>,
-}
-
-/// Another ConsistentCluster, as far as transactions with it need it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OtherCluster {
-    pub key: ClusterKey,
-    pub lineage: String,
-    pub is_leaving: bool,
-    pub transactions: TransactionsIntent,
-    /// None until the operator has looked after it.
-    pub access: Option<ClusterAccess>,
-}
 
 impl OtherCluster {
     /// As its object says it, whatever else is wrong with that.
@@ -83,22 +33,6 @@ impl OtherCluster {
             access,
         }
     }
-}
-
-/// What the operator knows of all clusters that it looks after.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Neighbours {
-    /// Of the cluster itself.
-    pub own: Option<ClusterAccess>,
-    pub others: Vec<OtherCluster>,
-}
-
-/// How members of a cluster are reached, and known.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClusterAccess {
-    pub modes: TlsModes,
-    /// Whose certificates they show, in PEM; none where somebody else than the operator issues them.
-    pub authorities: Option<String>,
 }
 
 impl ClusterAccess {
@@ -133,94 +67,12 @@ pub enum Standing {
 }
 
 impl TransactionsIntent {
-    pub fn is_empty(&self) -> bool {
-        *self == TransactionsIntent::default()
-    }
-
-    /// Whose pods connect to members: clusters, and namespaces in which any cluster may.
-    pub fn callers(&self) -> (impl Iterator<Item = &ClusterKey>, impl Iterator<Item = &String>) {
-        (self.clusters.iter(), self.allowed_namespaces.iter())
-    }
-
-    pub(crate) fn of(
-        identity: &ClusterIdentity,
-        transactions: &ClusterTransactions,
-        problems: &mut Vec<String>,
-    ) -> TransactionsIntent {
-        const FIELD: &str = "spec.transactions";
-        let ClusterTransactions { participants, allowed_namespaces } = transactions;
-        for (field, count) in [("participants", participants.len()), ("allowedNamespaces", allowed_namespaces.len())] {
-            if count > PARTICIPANTS_MAX {
-                problems.push(format!("{FIELD}.{field} has {count} entries; name at most {PARTICIPANTS_MAX}"));
-            }
-        }
-        for namespace in allowed_namespaces.iter().filter(|namespace| !is_name(namespace)) {
-            problems.push(format!("{FIELD}.allowedNamespaces has {namespace:?}; write the name of a namespace"));
-        }
-        let mut found = TransactionsIntent {
-            allowed_namespaces: allowed_namespaces.iter().cloned().collect(),
-            ..TransactionsIntent::default()
-        };
-        for participant in participants {
-            let ParticipantRef { name, namespace, endpoints, tls } = participant;
-            let key = ClusterKey {
-                namespace: namespace.clone().unwrap_or_else(|| identity.namespace.clone()),
-                name: name.clone(),
-            };
-            let mut refuse = |why: &str| problems.push(format!("{FIELD}.participants has {name:?}; {why}"));
-            if !is_name(name) || name.contains('.') || !is_name(&key.namespace) {
-                refuse("write the name of a cluster, with lower-case letters, digits and '-', and of its namespace");
-            } else if key.name == identity.name && key.namespace == identity.namespace {
-                refuse("that is this cluster itself, which always takes part; remove it");
-            } else if !endpoints.is_empty() && namespace.is_some() {
-                refuse("it has both a namespace and endpoints; remove the namespace if it is outside Kubernetes");
-            } else if endpoints.is_empty() && tls.is_some() {
-                refuse("tls is only for a cluster with endpoints; remove it");
-            } else if found.clusters.contains(&key) || (namespace.is_none() && found.external.contains_key(name)) {
-                refuse("it is there twice; keep one of them");
-            } else if endpoints.is_empty() {
-                found.clusters.insert(key);
-            } else {
-                match external(endpoints, tls.as_ref()) {
-                    Ok(settings) => drop(found.external.insert(name.clone(), settings)),
-                    Err(why) => refuse(&why),
-                }
-            }
-        }
-        found
-    }
-
     /// Whether a cluster that says this takes part in transactions of `other`.
     fn wants(&self, own: &ClusterKey, other: &ClusterKey, others: &TransactionsIntent) -> bool {
         self.clusters.contains(other)
             || (self.allowed_namespaces.contains(&other.namespace)
                 && other.namespace != own.namespace
                 && others.clusters.contains(own))
-    }
-}
-
-fn external(endpoints: &[String], tls: Option<&ParticipantCertificates>) -> Result<ParticipantSettings, String> {
-    let is_url = |url: &&String| {
-        let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
-        rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', ' ', ',', '?', '#', '@']))
-    };
-    if let Some(url) = endpoints.iter().find(|url| !is_url(url)) {
-        return Err(format!("its endpoint {url:?} is no client URL; write one such as https://10.0.0.1:2379"));
-    }
-    if tls.is_none() && endpoints.iter().any(|url| url.starts_with("https://")) {
-        return Err("its endpoints speak TLS; set tls, so that its members are known".to_owned());
-    }
-    let certificates = tls.map(|ParticipantCertificates { cluster, authorities }| format!("{cluster} {authorities}"));
-    let settings = ParticipantSettings { urls: endpoints.join(","), certificates };
-    let longest = settings.urls.len().max(settings.certificates.as_ref().map_or(0, String::len));
-    if longest > SETTING_BYTES_MAX {
-        return Err(format!("its description has {longest} bytes; use fewer endpoints, or fewer authorities"));
-    }
-    match tls {
-        Some(tls) if !is_name(&tls.cluster) || !tls.authorities.trim_start().starts_with("-----BEGIN CERTIFICATE") => {
-            Err("tls needs the members' --tls-cluster as cluster, and authorities in PEM".to_owned())
-        }
-        Some(_) | None => Ok(settings),
     }
 }
 
@@ -410,5 +262,12 @@ fn put(all: &mut BTreeMap<String, String>, name: &str, settings: ParticipantSett
     match certificates {
         Some(certificates) => drop(all.insert(setting, certificates)),
         None => drop(all.remove(&setting)),
+    }
+}
+
+impl ClusterKey {
+    /// As transactions of a cluster in `namespace` call it.
+    fn seen_from(&self, namespace: &str) -> String {
+        if self.namespace == namespace { self.name.clone() } else { format!("{}.{}", self.name, self.namespace) }
     }
 }

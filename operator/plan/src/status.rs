@@ -10,16 +10,15 @@ use quorate_api::{
     names, units,
 };
 
-use crate::intent::Intent;
-use crate::observation::{
-    ConfigMember, MemberRecord, MemberReport, Observation, Pod, ReplicationHealth, Role, TlsReport, TransactionsReport,
-};
+use crate::concerns::volumes::expanding_from;
+use crate::model::intent::Intent;
+use crate::model::member::{MemberRecord, Pod};
+use crate::model::member_report::{ConfigMember, MemberReport, ReplicationHealth, Role, TransactionsReport};
+use crate::model::observation::{Observation, TlsReport};
+use crate::model::report::{Blocked, Decision, Operation, Plan, Waiting};
 use crate::participants::{FoundParticipant, Standing, participants};
-use crate::placement::domain_of;
-use crate::report::{Blocked, Decision, Operation, Plan, Waiting};
-use crate::topology::{VoterPlace, majority_domain, survives};
+use crate::topology::{VoterPlace, domain_of, majority_domain, survives};
 use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};
-use crate::volumes::expanding_from;
 
 /// For so long a transaction is just on its way, in milliseconds.
 const DOUBT_MS_MIN: u64 = 10_000;
@@ -243,11 +242,11 @@ fn operation(facts: &StatusFacts<'_>) -> Option<OperationStatus> {
 }
 
 /// Steps as `status.plan` shows them.
-pub fn shown(steps: &[crate::report::PlannedStep]) -> Vec<PlannedStepStatus> {
+pub fn shown(steps: &[crate::model::report::PlannedStep]) -> Vec<PlannedStepStatus> {
     steps.iter().map(planned).collect()
 }
 
-fn planned(step: &crate::report::PlannedStep) -> PlannedStepStatus {
+fn planned(step: &crate::model::report::PlannedStep) -> PlannedStepStatus {
     let numbers = step.waits.as_ref().and_then(Waiting::have_need);
     PlannedStepStatus {
         step: step.step.to_string(),

@@ -2,7 +2,7 @@
 
 use quorate_api::TlsMode;
 
-use crate::observation::{Deletion, MemberRecord, Pod, PodPhase, PodReadiness, Running, Termination, TlsModes};
+use crate::model::member::{Deletion, MemberRecord, Pod, PodPhase, PodReadiness, Running, Termination, TlsModes};
 
 pub fn record(tls_modes: TlsModes) -> MemberRecord {
     MemberRecord {

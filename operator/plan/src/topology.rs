@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use quorate_api::FailureDomainKey;
+
+use crate::model::member::Pod;
 use crate::view::quorum;
 
 /// One voter: where it runs, as far as that is known, and whether it holds what is committed.
@@ -53,6 +56,13 @@ pub fn builds_majority<'a>(before: &[VoterPlace<'a>], after: &[VoterPlace<'a>]) 
     }
     let built = majorities(after).filter(|(domain, inside)| *inside > within(before, domain));
     built.max_by_key(|(_, inside)| *inside)
+}
+
+pub(crate) fn domain_of(pod: &Pod, key: FailureDomainKey) -> Option<&str> {
+    match key {
+        FailureDomainKey::Zone => pod.zone.as_deref(),
+        FailureDomainKey::Hostname => pod.node.as_deref(),
+    }
 }
 
 #[cfg(test)]

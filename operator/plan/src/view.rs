@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::observation::{
-    ClusterId, ConfigId, ConfigMember, Deletion, MemberId, MemberProgress, MemberRecord, MemberReport, Observation,
-    PodPhase, PodReadiness, Role, Termination, Volume,
+use crate::model::member::{
+    ClusterId, ConfigId, Deletion, MemberId, MemberRecord, PodPhase, PodReadiness, Termination, Volume,
 };
+use crate::model::member_report::{ConfigMember, MemberProgress, MemberReport, Role};
+use crate::model::observation::Observation;
 
 /// Older evidence authorises nothing, in milliseconds. Two missed confirmations of a WAN leader fit in.
 pub const EVIDENCE_AGE_MS_MAX: u64 = 3_000;

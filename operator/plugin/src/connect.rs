@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, Client};
 use quorate_api::{ConsistentCluster, names};
-use quorate_operator::kubernetes::account;
+use quorate_operator::kubernetes::client::config;
 
 use crate::args::ConnectArgs;
 
@@ -35,7 +35,7 @@ impl Connection {
     /// # Errors
     /// There is no kubeconfig, or no such context in it.
     pub async fn open(args: &ConnectArgs) -> Result<Connection> {
-        let config = account::config(args.kubeconfig.as_deref(), args.context.as_deref()).await?;
+        let config = config::load(args.kubeconfig.as_deref(), args.context.as_deref()).await?;
         let namespace = args.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
         Ok(Connection { client: Client::try_from(config)?, namespace })
     }

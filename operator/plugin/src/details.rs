@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Event, Pod};
 use kube::Api;
 use kube::api::ListParams;
 use quorate_api::{ConsistentCluster, names};
-use quorate_operator::kubernetes::objects::{CLIENT_PORT, METRICS_PORT};
+use quorate_operator::kubernetes::render::objects::{CLIENT_PORT, METRICS_PORT};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 

@@ -7,7 +7,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
 use quorate_api::{TlsMode, names};
-use quorate_operator::kubernetes::objects::{ADMIN_PORT, CLIENT_PORT, read_spoken};
+use quorate_operator::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, read_spoken};
 use quorate_plan::TlsModes;
 
 use crate::connect::{Connection, OwnedObjects, explain};

@@ -1,32 +1,25 @@
-//! The Kubernetes platform: objects of an API server, and the controller that calls the loop.
+//! The Kubernetes platform, and the startup and shutdown of its controllers.
 //!
-//! Watches say when to look, and how a cluster is that needs nothing. What a step rests on is read live in `observe`, and every
-//! write names what it expects.
+//! | Module | Job |
+//! |---|---|
+//! | [`client`] | the connection to the API server |
+//! | [`render`] | builds objects from an intent |
+//! | [`observe`] | reads objects, live or from watches |
+//! | `act` | executes one step, with its preconditions |
+//! | `status` | writes the status, Events and Service endpoints |
+//! | `controller` | schedules passes and elects the active operator |
+//! | [`certificates`], `users`, `backups` | the controllers of certificates, users and backups |
+//!
+//! Watches trigger passes and confirm that a cluster is steady. A step is always decided on a live read.
 
-pub mod account;
 mod act;
 mod backups;
-mod cache;
-pub mod cert_manager;
 pub mod certificates;
+pub mod client;
 mod controller;
-mod edited;
-mod inventory;
-mod keeper;
-mod lease;
-mod neighbours;
-pub mod network;
-pub mod objects;
 pub mod observe;
-mod orphans;
-mod placement;
-pub mod pod;
-mod publish;
-mod refused;
-mod request;
-mod task;
-mod throttle;
-mod trial;
+pub mod render;
+mod status;
 mod users;
 
 use std::collections::HashMap;
@@ -48,8 +41,11 @@ use crate::platform::{ActError, AdminTls, Executor, MemberUrls, ObservedCluster,
 use crate::serve;
 use crate::tries::Tries;
 use certificates::{CertificateController, Lifetimes};
-use lease::Lease;
-use neighbours::NeighbourDirectory;
+use client::{config, request, throttle};
+use controller::lease::Lease;
+use observe::cache;
+use observe::participants::NeighbourDirectory;
+use render::objects;
 
 /// Less than a pod gets to end.
 pub const SEE_OFF_MAX: Duration = Duration::from_secs(20);
@@ -166,7 +162,7 @@ impl Executor for KubernetesPlatform {
 pub async fn run(args: RunArgs) -> Result<()> {
     args.check()?;
     let mut config =
-        account::config(None, None).await.context("no Kubernetes API server: run in a pod, or set KUBECONFIG")?;
+        config::load(None, None).await.context("no Kubernetes API server: run in a pod, or set KUBECONFIG")?;
     // What was refused is decided anew on a new reading: a step that is asked for again and again, such as an eviction that a
     // budget forbids, would act on an old one.
     config.default_retry = false;

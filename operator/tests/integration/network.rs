@@ -11,8 +11,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use quorate_api::{
     ConsistentCluster, ConsistentClusterSpec, Labels, NetworkPeer, NetworkPolicyMode, ServiceType, TlsMode,
 };
-use quorate_operator::kubernetes::objects::{self, RecordFacts};
-use quorate_operator::kubernetes::{network, pod as member_pod};
+use quorate_operator::kubernetes::render::objects::{self, RecordFacts};
+use quorate_operator::kubernetes::render::{network, pod as member_pod};
 use quorate_plan::{Intent, Observation, ValidatedCluster};
 
 const HOME: &str = "quorate-system";

@@ -7,8 +7,10 @@ use quorate_api::{
     CertManager, ConsistentCluster, ConsistentClusterSpec, FailureDomainKey, IssuerRef, PodTemplate, TaintEffect,
     Toleration, TolerationOperator, names,
 };
-use quorate_operator::kubernetes::objects::{self, LeaderEndpoint, RecordFacts};
-use quorate_operator::kubernetes::{cert_manager, network, observe, pod};
+use quorate_operator::kubernetes::certificates::cert_manager;
+use quorate_operator::kubernetes::observe;
+use quorate_operator::kubernetes::render::objects::{self, LeaderEndpoint, RecordFacts};
+use quorate_operator::kubernetes::render::{network, pod};
 use quorate_plan::{Defaults, Deletion, Intent, Observation, RetireReason, Running, StartAs, ValidatedCluster, Volume};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -3,9 +3,9 @@
 use quorate_api::backup::{ARCHIVING, PointInTimeWindow, ScheduledBackupStatus};
 use serde::Deserialize;
 
-use super::BackupProblem;
-use super::outcome::ConditionWriter;
+use super::conditions::ConditionWriter;
 use super::schedule::ScheduleInput;
+use crate::model::backup::BackupProblem;
 
 /// Three times the archiver's own limit, so that one slow upload does not change the condition.
 const LAG_SECONDS_MAX: f64 = 30.0;

@@ -6,17 +6,17 @@
 //! ```
 
 pub mod archiver;
+mod conditions;
 mod cron;
-mod outcome;
-pub mod output;
 pub mod run;
 pub mod schedule;
 mod source;
-pub(crate) mod validate;
+mod validate;
 
-pub use outcome::BackupProblem;
 pub use source::BackupSource;
 pub use validate::deadline_ms;
+
+pub use crate::model::backup::{BackupOutput, BackupOutputEntry, BackupProblem};
 
 /// Leaves room for the suffix that Kubernetes adds to the name of a pod.
 const NAME_BYTES_MAX: usize = 56;

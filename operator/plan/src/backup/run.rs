@@ -5,10 +5,10 @@ use quorate_api::backup::{
 };
 use quorate_api::units;
 
-use super::outcome::ConditionWriter;
-use super::output::BackupOutput;
-use super::validate::check_settings;
-use super::{BackupProblem, deadline_ms, short_hash, suffixed};
+use super::conditions::ConditionWriter;
+use super::validate::{check_settings, deadline_ms};
+use super::{short_hash, suffixed};
+use crate::model::backup::{BackupOutput, BackupProblem};
 
 /// The state of a backup's Job.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,11 +10,13 @@ use quorate_api::backup::{
 };
 use quorate_api::units::{rfc3339, unix_ms};
 
+use super::conditions::ConditionWriter;
 use super::cron::CronSchedule;
-use super::outcome::ConditionWriter;
 use super::run::{backup_name, created_ms, reported_problem};
-use super::validate::{check_settings, invalid_spec};
-use super::{BackupProblem, BackupSource, deadline_ms, short_hash, suffixed};
+use super::source::BackupSource;
+use super::validate::{check_settings, deadline_ms, invalid_spec};
+use super::{short_hash, suffixed};
+use crate::model::backup::BackupProblem;
 
 /// Finished ConsistentBackups that remain. This also limits the delay of a retry, which doubles with each failed one.
 const HISTORY_MAX: usize = 7;
@@ -35,7 +37,7 @@ pub struct SchedulePlan {
     pub start: Option<ScheduledRun>,
     /// ConsistentBackups to delete first. Their stored data is not affected.
     pub delete: Vec<String>,
-    /// Its only condition is Ready; see [`super::archiver::report_archiver`].
+    /// Its only condition is Ready; see [`crate::backup::archiver::report_archiver`].
     pub status: ScheduledBackupStatus,
 }
 

@@ -2,8 +2,10 @@
 
 use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterStatus, TlsMode, names};
 
-use super::BackupProblem;
-use crate::{Defaults, Intent, Observation, RefusedSpec, SharedObjects, ValidatedCluster};
+use crate::model::backup::BackupProblem;
+use crate::model::defaults::Defaults;
+use crate::model::intent::{Intent, RefusedSpec, ValidatedCluster};
+use crate::model::observation::{Observation, SharedObjects};
 
 /// A cluster that serves requests.
 #[derive(Debug, Clone)]

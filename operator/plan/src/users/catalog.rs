@@ -4,17 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::user::{ClusterAuthentication, DeclaredAccess, DeclaredPermission};
 
-use super::rotation::CredentialRecord;
-use super::spec::ValidatedUser;
+use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
 /// Kubernetes names have no underscore, so derived names are unambiguous.
 const PREFIX: &str = "k8s_";
 /// With a namespace UID, an empty role that records which namespace declared a login.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
-
-/// Access by etcd's `key` and `range_end`.
-pub type RoleGrants = BTreeMap<(Vec<u8>, Vec<u8>), DeclaredAccess>;
 
 /// The operator's logins and roles in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -54,25 +50,6 @@ pub fn user_of(login: &str) -> Option<&str> {
 
 fn role_name(user: &str) -> String {
     format!("{PREFIX}{user}")
-}
-
-fn combined(access: DeclaredAccess, other: Option<&DeclaredAccess>) -> DeclaredAccess {
-    if other.is_none_or(|other| *other == access) { access } else { DeclaredAccess::ReadWrite }
-}
-
-pub(super) fn grants<'a>(permissions: impl IntoIterator<Item = &'a DeclaredPermission>) -> RoleGrants {
-    let mut grants = RoleGrants::new();
-    for DeclaredPermission { prefix, key, access } in permissions {
-        let range = match prefix.as_ref().map(String::as_bytes) {
-            None => (key.clone().unwrap_or_default().into_bytes(), Vec::new()),
-            Some([]) => (vec![0], vec![0]),
-            // UTF-8 has no byte 0xff.
-            Some(prefix @ [head @ .., last]) => (prefix.to_vec(), [head, &[last + 1]].concat()),
-        };
-        let access = combined(*access, grants.get(&range));
-        grants.insert(range, access);
-    }
-    grants
 }
 
 impl UserCatalog {
@@ -115,7 +92,7 @@ impl UserCatalog {
         [widen, narrow].concat()
     }
 
-    fn set_login_roles(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
+    pub(crate) fn set_login_roles(&self, user: &ValidatedUser, login: &str) -> Vec<CatalogChange> {
         // The marker is first, so that an interrupted creation does not look inherited.
         let mut wanted = vec![self.marker(), role_name(&user.name)];
         wanted.extend(user.superuser.then(|| "root".to_owned()));
@@ -140,16 +117,6 @@ impl UserCatalog {
             return Vec::new();
         }
         [vec![CatalogChange::AddLogin(login.to_owned())], self.set_login_roles(user, login)].concat()
-    }
-
-    /// Deletes the user's logins that the record does not list, and adopts the inherited ones that it lists. This follows the write of the Secret.
-    pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
-        let is_valid = |login: &str| record.login == login || record.retired.iter().any(|old| old.login == login);
-        let (valid, expired): (Vec<&String>, Vec<&String>) =
-            self.logins_of(&user.name).partition(|login| is_valid(login));
-        let inherited = valid.into_iter().filter(|login| self.is_inherited(login));
-        let deleted = expired.into_iter().cloned().map(CatalogChange::DeleteLogin);
-        deleted.chain(inherited.flat_map(|login| self.set_login_roles(user, login))).collect()
     }
 
     /// Revokes users whose resource was deleted. Also returns the inherited logins without a resource. Those stay, because their

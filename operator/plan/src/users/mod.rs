@@ -8,8 +8,7 @@ mod rotation;
 mod spec;
 mod status;
 
-pub use catalog::{CatalogChange, RoleGrants, UserCatalog, login_name, user_of};
+pub use catalog::{CatalogChange, UserCatalog, login_name, user_of};
 pub use rotation::{CredentialRecord, RetiredLogin, RotationCause};
-pub use spec::ValidatedUser;
-pub(crate) use spec::check_authentication;
-pub use status::{UserProblem, user_status};
+pub use spec::{RoleGrants, UserProblem, ValidatedUser};
+pub use status::user_status;

@@ -3,7 +3,7 @@
 use quorate_api::user::LoginMethod;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::{UserCatalog, user_of};
+use super::catalog::{CatalogChange, UserCatalog, user_of};
 use super::spec::ValidatedUser;
 
 /// The state of a user's credentials. It is an annotation of the Secret, so both change atomically and are backed up together.
@@ -82,5 +82,17 @@ impl CredentialRecord {
     /// Uses the current grace period, so that shortening it also affects a rotation in progress.
     pub fn expire(&mut self, user: &ValidatedUser, now_ms: u64) {
         self.retired.retain(|old| now_ms.saturating_sub(old.since_ms) < user.grace_ms);
+    }
+}
+
+impl UserCatalog {
+    /// Deletes the user's logins that the record does not list, and adopts the inherited ones that it lists. This follows the write of the Secret.
+    pub fn retire(&self, user: &ValidatedUser, record: &CredentialRecord) -> Vec<CatalogChange> {
+        let is_valid = |login: &str| record.login == login || record.retired.iter().any(|old| old.login == login);
+        let (valid, expired): (Vec<&String>, Vec<&String>) =
+            self.logins_of(&user.name).partition(|login| is_valid(login));
+        let inherited = valid.into_iter().filter(|login| self.is_inherited(login));
+        let deleted = expired.into_iter().cloned().map(CatalogChange::DeleteLogin);
+        deleted.chain(inherited.flat_map(|login| self.set_login_roles(user, login))).collect()
     }
 }

@@ -1,13 +1,14 @@
-//! Validates a ConsistentUser and `spec.authentication`.
+//! Validates a ConsistentUser.
+
+use std::collections::BTreeMap;
 
 use quorate_api::units;
 use quorate_api::user::{
-    ANNOTATION_ROTATE, ClusterAuthentication, ConsistentUser, ConsistentUserSpec, DeclaredPermission, LoginMethod,
+    ANNOTATION_ROTATE, ConsistentUser, ConsistentUserSpec, DeclaredAccess, DeclaredPermission, LoginMethod,
 };
 
-use super::catalog::{RoleGrants, grants};
-use super::status::UserProblem;
-use crate::pods::{check_annotations, check_labels, is_name};
+use crate::parse::authentication::check_permissions;
+use crate::parse::pods::{check_annotations, check_labels, is_name};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -82,23 +83,64 @@ impl ValidatedUser {
     }
 }
 
-pub(crate) fn check_authentication(authentication: Option<&ClusterAuthentication>, problems: &mut Vec<String>) {
-    for (index, grant) in authentication.iter().flat_map(|spec| &spec.participants).enumerate() {
-        let field = format!("spec.authentication.participants[{index}]");
-        if grant.name.contains(['@', '*', '/', ' ']) {
-            problems.push(format!("{field}.name is {:?}; use a name from status.participants", grant.name));
-        }
-        if let Some(user) = grant.user.as_ref().filter(|user| !is_name(user)) {
-            problems.push(format!("{field}.user is {user:?}; name a ConsistentUser, or remove it to allow all"));
-        }
-        check_permissions(&format!("{field}.permissions"), &grant.permissions, problems);
-    }
+/// Access by etcd's `key` and `range_end`.
+pub type RoleGrants = BTreeMap<(Vec<u8>, Vec<u8>), DeclaredAccess>;
+
+pub(crate) fn combined(access: DeclaredAccess, other: Option<&DeclaredAccess>) -> DeclaredAccess {
+    if other.is_none_or(|other| *other == access) { access } else { DeclaredAccess::ReadWrite }
 }
 
-fn check_permissions(field: &str, permissions: &[DeclaredPermission], problems: &mut Vec<String>) {
-    for (index, DeclaredPermission { prefix, key, .. }) in permissions.iter().enumerate() {
-        if prefix.is_some() == key.is_some() || key.as_deref() == Some("") {
-            problems.push(format!("{field}[{index}] must have exactly one of prefix and a non-empty key"));
+pub(super) fn grants<'a>(permissions: impl IntoIterator<Item = &'a DeclaredPermission>) -> RoleGrants {
+    let mut grants = RoleGrants::new();
+    for DeclaredPermission { prefix, key, access } in permissions {
+        let range = match prefix.as_ref().map(String::as_bytes) {
+            None => (key.clone().unwrap_or_default().into_bytes(), Vec::new()),
+            Some([]) => (vec![0], vec![0]),
+            // UTF-8 has no byte 0xff.
+            Some(prefix @ [head @ .., last]) => (prefix.to_vec(), [head, &[last + 1]].concat()),
+        };
+        let access = combined(*access, grants.get(&range));
+        grants.insert(range, access);
+    }
+    grants
+}
+
+/// Why a user is not ready. Messages contain no credentials.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UserProblem {
+    InvalidSpec(String),
+    ClusterNotFound,
+    ClusterTooOld,
+    ClusterUnavailable,
+    /// The name of a Secret that belongs to something else.
+    SecretConflict(String),
+    Failed(String),
+}
+
+impl UserProblem {
+    pub(crate) fn describe(&self, cluster: &str) -> (&'static str, String) {
+        match self {
+            UserProblem::InvalidSpec(message) => ("InvalidSpec", message.clone()),
+            UserProblem::ClusterNotFound => (
+                "ClusterNotFound",
+                format!("spec.clusterName is {cluster:?}; create that ConsistentCluster in this namespace"),
+            ),
+            UserProblem::ClusterTooOld => (
+                "ClusterTooOld",
+                format!(
+                    "users need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
+                ),
+            ),
+            UserProblem::ClusterUnavailable => {
+                ("ClusterUnavailable", format!("{cluster} is unavailable; changes are applied when it recovers"))
+            }
+            UserProblem::SecretConflict(secret) => (
+                "SecretConflict",
+                format!(
+                    "Secret {secret} does not belong to this user; delete it, or recreate the user with another spec.secretName"
+                ),
+            ),
+            UserProblem::Failed(message) => ("ReconcileFailed", message.clone()),
         }
     }
 }

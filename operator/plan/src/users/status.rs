@@ -3,47 +3,8 @@
 use quorate_api::user::{ConsistentUser, ConsistentUserStatus};
 use quorate_api::{Condition, ConditionStatus, units};
 
-use super::{CredentialRecord, ValidatedUser};
-
-/// Why a user is not ready. Messages contain no credentials.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum UserProblem {
-    InvalidSpec(String),
-    ClusterNotFound,
-    ClusterTooOld,
-    ClusterUnavailable,
-    /// The name of a Secret that belongs to something else.
-    SecretConflict(String),
-    Failed(String),
-}
-
-impl UserProblem {
-    fn describe(&self, cluster: &str) -> (&'static str, String) {
-        match self {
-            UserProblem::InvalidSpec(message) => ("InvalidSpec", message.clone()),
-            UserProblem::ClusterNotFound => (
-                "ClusterNotFound",
-                format!("spec.clusterName is {cluster:?}; create that ConsistentCluster in this namespace"),
-            ),
-            UserProblem::ClusterTooOld => (
-                "ClusterTooOld",
-                format!(
-                    "users need cluster version 0.3; upgrade spec.image of {cluster}, and raise or remove its spec.maxClusterVersion"
-                ),
-            ),
-            UserProblem::ClusterUnavailable => {
-                ("ClusterUnavailable", format!("{cluster} is unavailable; changes are applied when it recovers"))
-            }
-            UserProblem::SecretConflict(secret) => (
-                "SecretConflict",
-                format!(
-                    "Secret {secret} does not belong to this user; delete it, or recreate the user with another spec.secretName"
-                ),
-            ),
-            UserProblem::Failed(message) => ("ReconcileFailed", message.clone()),
-        }
-    }
-}
+use super::rotation::CredentialRecord;
+use super::spec::{UserProblem, ValidatedUser};
 
 /// `is_enforced` is whether the cluster has authentication enabled.
 pub fn user_status(

@@ -5,8 +5,8 @@ use quorate_api::backup::{
     PointInTimeWindow,
 };
 use quorate_api::units::{rfc3339, unix_ms};
+use quorate_plan::backup::BackupOutput;
 use quorate_plan::backup::archiver::{ArchiverPod, ArchiverReport, plan_archiver, report_archiver};
-use quorate_plan::backup::output::BackupOutput;
 use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, start_refusal};
 use quorate_plan::backup::schedule::{ScheduleInput, check_backup, check_schedule, plan_schedule};
 use quorate_plan::backup::{BackupProblem, BackupSource};

@@ -9,8 +9,8 @@ use quorate_plan::recovery::RecoveryStep;
 use serde_json::json;
 
 use super::{Act, ActResult, create, delete, patch, patch_params};
-use crate::kubernetes::request::{MANAGER, timed, verdict};
-use crate::kubernetes::{objects, task};
+use crate::kubernetes::client::request::{MANAGER, timed, verdict};
+use crate::kubernetes::render::{objects, volume_task};
 use crate::platform::ActError;
 
 impl Act<'_> {
@@ -30,7 +30,7 @@ impl Act<'_> {
                 self.edit_record(record, |set| set.finalizers_mut().retain(is_foreign)).await
             }
             RecoveryStep::StartTask(wanted) => {
-                let pod = task::render(self.cluster()?, wanted);
+                let pod = volume_task::render(self.cluster()?, wanted);
                 create(&self.api(), &pod).await.map_err(|error| verdict(&format!("pod {}", wanted.name), &error))
             }
             RecoveryStep::DeletePod { name, uid } => {

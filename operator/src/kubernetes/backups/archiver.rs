@@ -15,10 +15,10 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::command::{self, STATUS_PORT};
+use super::command::STATUS_PORT;
 use super::schedule::mark_owned;
 use super::sources::BackupInputs;
-use super::{BackupScope, diagnose, workload};
+use super::{BackupScope, command, diagnose, workload};
 
 const REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")];
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use quorate_api::{BackupLocation, names};
 use quorate_plan::ClusterIdentity;
 use quorate_plan::backup::BackupSource;
 
-use crate::kubernetes::objects::{ADMIN_PORT, CLIENT_PORT, host};
+use crate::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, host};
 
 pub(super) const STATUS_PORT: u16 = 2390;
 pub(super) const REPOSITORY: &str = "/repository";

@@ -3,13 +3,12 @@
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, Event, Pod};
 use kube::api::ListParams;
 use kube::{Resource, ResourceExt};
-use quorate_plan::backup::BackupProblem;
-use quorate_plan::backup::output::BackupOutput;
+use quorate_plan::backup::{BackupOutput, BackupProblem};
 
 use super::BackupScope;
 use super::workload::CONTAINER;
+use crate::kubernetes::client::request::timed;
 use crate::kubernetes::observe::unplaced;
-use crate::kubernetes::request::timed;
 
 fn container(pod: &Pod) -> Option<&ContainerStatus> {
     let status = pod.status.as_ref()?;

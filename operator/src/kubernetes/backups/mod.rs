@@ -27,8 +27,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::cache;
-use super::request::{MANAGER, timed};
+use super::client::request::{MANAGER, timed};
+use super::observe::cache;
 use crate::args::RunArgs;
 use crate::metrics::Metrics;
 

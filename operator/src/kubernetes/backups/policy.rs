@@ -13,10 +13,10 @@ use super::command::{STATUS_PORT, member_port};
 use super::sources::unreadable;
 use super::workload::access_label;
 use super::{BackupScope, refused};
-use crate::kubernetes::network::{operator_pods, pods, rule, selector};
-use crate::kubernetes::objects::pod_selector;
+use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::observe::is_controlled_by;
-use crate::kubernetes::request::{MANAGER, timed};
+use crate::kubernetes::render::network::{operator_pods, pods, rule, selector};
+use crate::kubernetes::render::objects::pod_selector;
 
 impl BackupScope<'_> {
     pub(super) async fn admit_backup_pods(&self, source: &BackupSource) -> Result<(), BackupProblem> {

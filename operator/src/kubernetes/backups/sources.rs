@@ -8,8 +8,8 @@ use quorate_plan::Defaults;
 use quorate_plan::backup::{BackupProblem, BackupSource};
 
 use super::BackupScope;
+use crate::kubernetes::client::request::timed;
 use crate::kubernetes::observe::annotation;
-use crate::kubernetes::request::timed;
 
 pub(super) struct BackupInputs {
     /// In the order of `BackupSettings::cluster_names`.

@@ -16,9 +16,9 @@ use quorate_plan::backup::{BackupSource, short_hash};
 
 use super::command::{REPOSITORY, SCRATCH, repository_flags, secret_directory};
 use super::sources::BackupInputs;
-use crate::kubernetes::network::selector;
-use crate::kubernetes::objects::{RecordFacts, as_written, beside};
-use crate::kubernetes::pod;
+use crate::kubernetes::render::network::selector;
+use crate::kubernetes::render::objects::{RecordFacts, as_written, beside};
+use crate::kubernetes::render::pod;
 
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";

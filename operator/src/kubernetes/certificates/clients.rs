@@ -10,8 +10,9 @@ use rcgen::{KeyPair, PublicKeyData};
 use super::contents::{CA, ISSUER, LEAF, SecretData, bundle, certificate, crt, ders, is_by, key};
 use super::issuer::CertificateIssuer;
 use super::{CertificateFault, Lifetimes, now_seconds};
-use crate::kubernetes::objects::{self, CLIENT_PORT};
-use crate::kubernetes::request::timed;
+use crate::kubernetes::client::request::timed;
+use crate::kubernetes::render::objects;
+use crate::kubernetes::render::objects::CLIENT_PORT;
 
 pub(super) const ENDPOINTS: &str = "endpoints";
 

@@ -13,7 +13,7 @@ use rcgen::{
 
 use super::contents::{CA, ISSUER, LEAF, PEER, SERVER, SecretData, bundle, canonical, certificate, crt, key, names_in};
 use super::{CertificateFault, Lifetimes, SKEW_SECONDS, now_seconds};
-use crate::kubernetes::objects;
+use crate::kubernetes::render::objects;
 
 /// Issues the certificates of one cluster.
 #[derive(Clone, Copy)]

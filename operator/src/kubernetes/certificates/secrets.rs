@@ -20,8 +20,10 @@ use super::contents::{
     goes_with, held_in, identifies_authority, key,
 };
 use super::issuer::CertificateIssuer;
-use crate::kubernetes::request::{MANAGER, timed};
-use crate::kubernetes::{inventory, objects, orphans};
+use crate::kubernetes::act::orphans;
+use crate::kubernetes::client::request::{MANAGER, timed};
+use crate::kubernetes::observe::inventory;
+use crate::kubernetes::render::objects;
 use crate::members::AdminCredentials;
 
 /// One cluster's Secrets.

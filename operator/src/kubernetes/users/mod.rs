@@ -17,8 +17,8 @@ use quorate_api::user::ConsistentUser;
 use quorate_plan::users::UserProblem;
 use quorate_plan::{AuthenticationReport, ClusterKey, Intent, RefusedSpec, ValidatedCluster, supports_authentication};
 
-use super::cache;
 use super::certificates::Lifetimes;
+use super::observe::cache;
 use crate::args::RunArgs;
 use crate::auth::AuthAdministrator;
 use crate::members::MemberClients;

@@ -11,8 +11,8 @@ use serde_json::json;
 
 use super::{UserController, locked};
 use crate::clock;
-use crate::kubernetes::objects;
-use crate::kubernetes::request::{MANAGER, timed};
+use crate::kubernetes::client::request::{MANAGER, timed};
+use crate::kubernetes::render::objects;
 
 pub(super) fn cluster_reference(identity: &ClusterIdentity) -> ObjectReference {
     let owner = objects::owner(identity);

@@ -20,7 +20,7 @@ use super::{UserController, UserTarget};
 use crate::auth::AuthAdministrator;
 use crate::clock;
 use crate::kubernetes::certificates::ConnectionEntries;
-use crate::kubernetes::request::timed;
+use crate::kubernetes::client::request::timed;
 
 /// A reachable cluster, and its catalog at the start of the pass.
 struct CatalogSession {

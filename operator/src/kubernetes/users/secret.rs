@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::reconcile::api_failure;
 use crate::kubernetes::certificates::ConnectionEntries;
-use crate::kubernetes::request::{MANAGER, timed};
+use crate::kubernetes::client::request::{MANAGER, timed};
 
 const USERNAME: &str = "username";
 const PASSWORD: &str = "password";

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use quorate_api::{BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, names};
-use quorate_plan::backup::output::BackupOutput;
+use quorate_plan::backup::BackupOutput;
 use quorate_plan::recovery::{
     ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory, ObjectGroup,
     ObjectOwner, RecoveryStep, VolumeTaskState,

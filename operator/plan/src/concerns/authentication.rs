@@ -1,0 +1,64 @@
+//! Applies `spec.authentication.enabled`. A new cluster serves no client before that.
+
+use super::rollout::fix_template;
+use crate::model::report::{Decision, Operation, Waiting};
+use crate::model::step::MemberStep;
+use crate::pass::{Next, Pass};
+use crate::view::ConfirmedLeader;
+
+/// Whether this cluster version has users and the setting `replication-overrides`.
+pub fn supports_authentication(cluster_version: &str) -> bool {
+    let parts = cluster_version.split_once('.').and_then(|(major, minor)| major.parse().ok().zip(minor.parse().ok()));
+    parts.is_some_and(|version: (u32, u32)| version >= (0, 3))
+}
+
+pub(crate) fn set_authentication(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let enabled = pass.cluster.authentication.as_ref()?.enabled;
+    let version = &leader.report.cluster_version;
+    let why = match pass.view.observed.authentication {
+        Some(report) if report.enabled == enabled => {
+            if enabled {
+                warn(pass);
+            }
+            return None;
+        }
+        Some(_) => {
+            let step = MemberStep::SetAuthentication { member_id: leader.id(), enabled }.into();
+            if !pass.is_put_off(&step) {
+                return Some(Decision::Act(step));
+            }
+            "the members refused the change".to_owned()
+        }
+        None if supports_authentication(version) => "the members did not report their authentication status".to_owned(),
+        None if !enabled => return None,
+        None => format!(
+            "it needs cluster version 0.3, and the cluster is at {version:?}; upgrade spec.image, and raise or remove spec.maxClusterVersion"
+        ),
+    };
+    let waiting = Waiting::AuthenticationPending { why };
+    if enabled && leader.voters().count() == 1 && !leader.report.activated {
+        pass.operate(Operation::Bootstrap, Some(&leader.report.record));
+        let corrected = pass.record_of(leader.id()).and_then(|seed| fix_template(pass, seed));
+        return corrected.or(Some(Decision::Wait(waiting)));
+    }
+    // The upgrade that resolves this must be able to proceed.
+    pass.aside.push(waiting);
+    None
+}
+
+fn warn(pass: &mut Pass<'_>) {
+    if pass.cluster.tls.peer.mode != quorate_api::TlsMode::Required {
+        let note =
+            "connections to the peer or admin port can bypass authentication until spec.tls.peer.mode is Required";
+        pass.report.notes.push(note.to_owned());
+    }
+    let grants = pass.cluster.authentication.iter().flat_map(|authentication| &authentication.participants);
+    for participant in crate::participants::participants(pass.cluster, pass.view.observed) {
+        if grants.clone().all(|grant| grant.name != participant.name) {
+            pass.report.notes.push(format!(
+                "spec.authentication.participants grants no keys to transactions that {} coordinates",
+                participant.name
+            ));
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! A cluster is made once: one seed, which serves nobody until it is durably on record that the cluster exists.
+//!
+//! Afterwards an empty disk is a loss, never a new cluster.
+
+use quorate_api::{DataOrigin, names};
+
+use super::authentication::set_authentication;
+use super::records::remember;
+use super::recovery::restore::{abort_restore, restore_seed};
+use super::removal::clean_up;
+use super::rollout::fix_template;
+use super::volumes::is_misprovisioned;
+use crate::model::member::{Deletion, MemberRecord, Running, StartAs, record_ref, volume_ref};
+use crate::model::report::{Blocked, Decision, Operation, Waiting};
+use crate::model::step::{MemberStep, ObjectStep, RecordFor};
+use crate::pass::{Next, Pass, act};
+use crate::view::{ClusterView, ConfirmedLeader};
+
+pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
+    if pass.view.observed.objects.bootstrapped.is_some() {
+        return None;
+    }
+    pass.operate(Operation::Bootstrap, None);
+    if let Some(leader) = pass.view.leader {
+        let is_seed = pass.records().iter().all(|record| record.start != Some(StartAs::Member));
+        if is_seed && pass.cluster.seed_source().is_some() && leader.report.incarnation == names::FIRST_INCARNATION {
+            let why = format!("{} started without the backup; delete its StatefulSet to retry", leader.report.record);
+            return Some(Decision::Blocked(Blocked::RestoreFailed { why }));
+        }
+        return act(ObjectStep::RecordBootstrap { cluster_id: leader.report.cluster_id });
+    }
+    if pass.cluster.identity.origin == DataOrigin::Volumes {
+        pass.operate(Operation::Recover, None);
+        // All records are created before any member starts, because a restarted member may report an outdated configuration.
+        return remember(pass);
+    }
+    // An id or a sealed start is written only after the marker: the marker was lost, the cluster was not.
+    if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
+        return None;
+    }
+    let mut records = pass.records();
+    records.sort_by_key(|r| (r.deletion == Deletion::Requested, r.created_ms, r.name.as_str()));
+    // Nothing was ever acknowledged by what is dropped here.
+    for extra in records.iter().filter(|r| r.deletion == Deletion::Requested).chain(records.iter().skip(1)) {
+        let done = abort_restore(pass).or_else(|| clean_up(pass, extra));
+        if done.is_some() {
+            return done;
+        }
+    }
+    match records.first() {
+        Some(seed) if seed.deletion == Deletion::No => start_seed(pass, seed),
+        Some(gone) => Some(Decision::Wait(Waiting::RecordDeleting { member: gone.name.clone() })),
+        None => create_seed(pass),
+    }
+}
+
+fn create_seed(pass: &mut Pass<'_>) -> Next {
+    let volumes = pass.view.observed.volumes.len();
+    if volumes > 0 {
+        return Some(Decision::Blocked(Blocked::BootstrapRefused { volumes }));
+    }
+    let (name, template_hash) = (pass.fresh_name(), pass.template_hash.clone());
+    act(ObjectStep::CreateMember { name, template_hash, purpose: RecordFor::Seed })
+}
+
+fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
+    pass.operate(Operation::Bootstrap, Some(&seed.name));
+    let volume = pass.view.volume(seed);
+    let is_usable = volume.is_some_and(|volume| volume.deletion == Deletion::No);
+    if !is_usable && seed.running == Running::Started && pass.cluster.seed_source().is_some() {
+        // It would start on the next volume before that is restored.
+        return act(ObjectStep::StopMember { record: record_ref(seed) });
+    }
+    let Some(volume) = volume else { return act(ObjectStep::CreateVolume { record: record_ref(seed) }) };
+    if !is_usable {
+        return abort_restore(pass).or(Some(Decision::Wait(Waiting::VolumeDeleting { member: seed.name.clone() })));
+    }
+    if is_misprovisioned(pass, seed) {
+        return act(ObjectStep::DeleteVolume { volume: volume_ref(volume) });
+    }
+    if seed.running == Running::Stopped
+        && let Some(decision) = restore_seed(pass, volume)
+    {
+        return Some(decision);
+    }
+    if seed.start.is_none() || seed.running == Running::Stopped {
+        return act(ObjectStep::StartMember {
+            record: record_ref(seed),
+            start: StartAs::Seed,
+            member_id: None,
+            template_hash: pass.template_hash.clone(),
+        });
+    }
+    // It serves nobody yet, so a spec that was corrected is taken at once.
+    fix_template(pass, seed).or_else(|| {
+        let reason = ClusterView::why_down(seed);
+        Some(Decision::Wait(Waiting::MemberStarting { member: seed.name.clone(), reason }))
+    })
+}
+
+/// Takes away the seed's right to make a cluster, then lets it serve.
+pub(crate) fn seal_and_activate(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for record in pass.records() {
+        if let (Some(StartAs::Seed), Some(member_id)) = (record.start, record.member_id) {
+            pass.operate(Operation::Bootstrap, Some(&record.name));
+            let template_hash = pass.template_hash.clone();
+            return act(ObjectStep::SealSeed { record: record_ref(record), member_id, template_hash });
+        }
+    }
+    if let Some(decision) = set_authentication(pass, leader) {
+        return Some(decision);
+    }
+    let alone = leader.voters().count() == 1;
+    let cluster_id = pass.view.observed.objects.bootstrapped?;
+    (alone && !leader.report.activated).then(|| {
+        pass.operate(Operation::Bootstrap, Some(&leader.report.record));
+        Decision::act(MemberStep::Activate { record: leader.report.record.clone(), member_id: leader.id(), cluster_id })
+    })
+}

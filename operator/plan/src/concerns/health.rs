@@ -1,0 +1,26 @@
+//! Whether a member runs, serves, or cannot be scheduled.
+
+use crate::model::member::{MemberRecord, Termination, UNSCHEDULABLE, VOLUME_ELSEWHERE};
+use crate::pass::Pass;
+use crate::view::ConfirmedLeader;
+
+/// A learner that runs and came no further for this long is dropped, in milliseconds.
+pub const LEARNER_DEADLINE_MS: u64 = 600_000;
+
+pub(crate) fn runs(record: &MemberRecord, template_hash: &str) -> bool {
+    record.pod.as_ref().is_some_and(|p| p.template_hash == template_hash && p.termination == Termination::No)
+}
+
+pub(crate) fn is_up(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
+    record.member_id.is_some_and(|id| leader.is_caught_up(id)) && pass.view.report(record).is_some()
+}
+
+pub(crate) fn is_unplaced(record: &MemberRecord) -> bool {
+    let reason = record.pod.as_ref().and_then(|pod| pod.waiting_reason.as_deref());
+    reason == Some(UNSCHEDULABLE) || is_tied(record)
+}
+
+/// Its volume keeps it from nodes that may have room. Another one may be made elsewhere.
+pub(crate) fn is_tied(record: &MemberRecord) -> bool {
+    record.pod.as_ref().is_some_and(|pod| pod.waiting_reason.as_deref() == Some(VOLUME_ELSEWHERE))
+}

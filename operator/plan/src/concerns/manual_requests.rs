@@ -1,0 +1,109 @@
+//! What a person asked for by hand: leadership elsewhere, a member stopped, a pod made anew.
+//!
+//! Nothing here is done that the planner would not do of its own accord: the same margin, one voter at a time, leadership moved
+//! first. What has to wait is set aside, so that it never stands in the way of what would heal.
+
+use super::health::{is_up, runs};
+use super::repair::doomed;
+use super::rollout::restart;
+use crate::model::member::{MemberRecord, Running, record_ref};
+use crate::model::report::{Blocked, Decision, Waiting};
+use crate::model::step::{MemberStep, ObjectStep};
+use crate::pass::{Next, Pass, act};
+use crate::view::{ConfirmedLeader, DiskState, quorum};
+
+/// Leadership goes to the member that was named, while the term is the one it was named in.
+pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let asked = pass.cluster.asked.transfer.as_ref()?;
+    if asked.term != leader.report.term {
+        return None;
+    }
+    let record = pass.keepers(leader).into_iter().find(|r| r.name == asked.to)?;
+    let to = record.member_id.filter(|id| *id != leader.id())?;
+    // Who is behind or silent is told by the last concern, and asked again when it is back.
+    let able = pass.view.report(record).is_some() && leader.is_caught_up(to) && !pass.is_fenced(record);
+    if !able {
+        return None;
+    }
+    act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
+}
+
+/// Stops a fenced voter, if the others do without it: unlike for an edit, no size is exempt, since this is no short pause.
+pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for record in pass.keepers(leader) {
+        // Stopped, one that cannot stay would be gone for good: it is replaced.
+        if !pass.is_fenced(record) || record.running == Running::Stopped || doomed(pass, leader, record).is_some() {
+            continue;
+        }
+        if let Some(waiting) = fence_must_wait(pass, leader, record) {
+            pass.aside.push(waiting);
+            continue;
+        }
+        if record.member_id == Some(leader.id()) {
+            return Some(pass.transfer_away(leader));
+        }
+        return act(ObjectStep::StopMember { record: record_ref(record) });
+    }
+    None
+}
+
+fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Waiting> {
+    let member = record.name.clone();
+    if let Some(other) = other_down(pass, leader, record) {
+        return Some(Waiting::OneAtATime { member, other: other.name.clone() });
+    }
+    let counted = record.member_id.is_some_and(|id| leader.is_caught_up(id));
+    let (caught_up, needed) = (leader.caught_up_count(), quorum(leader.voters().count()) + usize::from(counted));
+    (caught_up < needed).then_some(Waiting::NoMargin { member, caught_up, needed })
+}
+
+/// Makes pods anew that were asked for by UID: followers first, the leader last.
+pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
+    // Whoever cannot stay would be gone for good with its pod, before another has everything.
+    let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && doomed(pass, leader, r).is_none();
+    let record = pass.keepers(leader).into_iter().filter(may_restart).min_by_key(rank)?;
+    let decision = match other_down(pass, leader, record) {
+        Some(other) => Decision::Wait(Waiting::OneAtATime { member: record.name.clone(), other: other.name.clone() }),
+        None => restart(pass, leader, record),
+    };
+    match decision {
+        Decision::Wait(waiting) => {
+            pass.aside.push(waiting);
+            None
+        }
+        Decision::Steady | Decision::Act(_) | Decision::Blocked(_) => Some(decision),
+    }
+}
+
+/// The very pod that was named still runs, or its record's template asks for another one. A later pod has fulfilled the request.
+pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
+    let Some(pod) = &record.pod else { return false };
+    let is_named = pass.cluster.asked.restarts.get(&record.name) == Some(&pod.uid);
+    // Where the template changes as well, that restarts the member.
+    let is_current = record.template_hash == pass.template_hash && runs(record, &pass.template_hash);
+    // Whose volume goes with its pod is replaced, which fulfils the request as well.
+    let is_sound = pass.view.disk(record) != DiskState::Lost;
+    (is_named || (pod.is_restart_asked && is_current)) && !pass.is_fenced(record) && is_sound
+}
+
+/// Another of our voters that is not up, for whatever reason. One is enough.
+pub(crate) fn other_down<'a>(
+    pass: &Pass<'a>,
+    leader: ConfirmedLeader<'_>,
+    record: &MemberRecord,
+) -> Option<&'a MemberRecord> {
+    pass.keepers(leader).into_iter().find(|r| r.name != record.name && !is_up(pass, leader, r))
+}
+
+/// What is left when everything else is done: requests that nobody understands, and members that stay stopped.
+pub(crate) fn report_fenced(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next {
+    let requests = &pass.cluster.asked;
+    if !requests.problems.is_empty() {
+        return Some(Decision::Blocked(Blocked::RequestRefused { problems: requests.problems.clone() }));
+    }
+    let stays = |r: &&MemberRecord| pass.is_fenced(r) && r.running == Running::Stopped && r.retirement.is_none();
+    let stopped: Vec<_> = pass.view.records.values().copied().filter(stays).map(|r| r.name.clone()).collect();
+    (pass.aside.is_empty() && !stopped.is_empty())
+        .then_some(Decision::Blocked(Blocked::MemberFenced { members: stopped }))
+}

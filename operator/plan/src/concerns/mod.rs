@@ -1,0 +1,18 @@
+//! The rules that choose the next step. Each concern returns nothing, a step, or a reason to wait. `planner` sets their order.
+
+pub(crate) mod authentication;
+pub(crate) mod bootstrap;
+pub(crate) mod delete;
+pub(crate) mod growth;
+pub(crate) mod health;
+pub(crate) mod manual_requests;
+mod placement;
+pub(crate) mod records;
+pub(crate) mod recovery;
+pub(crate) mod removal;
+pub(crate) mod repair;
+pub(crate) mod rollout;
+pub(crate) mod scale_to_zero;
+pub(crate) mod settings;
+pub(crate) mod shared_objects;
+pub(crate) mod volumes;

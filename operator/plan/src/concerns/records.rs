@@ -1,0 +1,115 @@
+//! Starts stopped members, and keeps the members' records in step with the configuration.
+
+use quorate_api::{DataOrigin, names};
+
+use crate::model::member::{Deletion, MemberRecord, Running, StartAs, record_ref, volume_ref};
+use crate::model::member_report::MemberReport;
+use crate::model::report::{Blocked, Decision, Operation};
+use crate::model::step::{ObjectStep, RecordFor};
+use crate::pass::{Next, Pass, act};
+use crate::view::{ConfirmedLeader, DiskState};
+
+/// Members of ours that were stopped, by hand or all together, or whose record came back, run again. Their disk knows who they
+/// are.
+pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
+    for record in pass.view.records.values() {
+        let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
+        if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
+            // Not sealed, so never activated: it may found its cluster again, nobody was promised anything.
+            if pass.view.disk(record) == DiskState::Sound {
+                return act(start_as(record, pass, StartAs::Seed));
+            }
+        }
+        let (Some(StartAs::Member), Running::Stopped, true) = (record.start, record.running, stays) else { continue };
+        let stray = pass.view.observed.volumes.iter().find(|v| v.record == record.name && v.deletion == Deletion::No);
+        if let (None, Some(volume)) = (pass.view.volume(record), stray) {
+            return act(ObjectStep::AdoptVolume { record: record_ref(record), volume: volume_ref(volume) });
+        }
+        if pass.view.disk(record) == DiskState::Sound && !pass.is_fenced(record) {
+            return act(start(record, pass));
+        }
+    }
+    None
+}
+
+/// A member that leaves votes until its removal is committed: without a leader, it may be what the quorum lacks.
+pub(crate) fn is_needed_to_wake(pass: &Pass<'_>, record: &MemberRecord) -> bool {
+    let votes_still =
+        |report: &MemberReport| report.members.iter().any(|m| Some(m.id) == record.member_id && !m.is_learner);
+    let votes = match pass.view.configuration() {
+        Some(report) => votes_still(report),
+        None => true,
+    };
+    record.member_id.is_some() && votes && pass.view.leader.is_none()
+}
+
+pub(crate) fn start(record: &MemberRecord, pass: &Pass<'_>) -> ObjectStep {
+    start_as(record, pass, StartAs::Member)
+}
+
+fn start_as(record: &MemberRecord, pass: &Pass<'_>, start: StartAs) -> ObjectStep {
+    ObjectStep::StartMember {
+        record: record_ref(record),
+        start,
+        member_id: record.member_id,
+        template_hash: pass.template_hash.clone(),
+    }
+}
+
+/// Writes ids down as soon as the committed configuration gives them.
+pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for record in pass.records().into_iter().filter(|r| r.member_id.is_none()) {
+        let mut named = leader.report.members.iter().filter(|m| m.name == record.name && !m.is_outgoing);
+        match (named.next(), named.next()) {
+            (Some(_), Some(_)) => {
+                return Some(Decision::Blocked(Blocked::AmbiguousMember { name: record.name.clone() }));
+            }
+            (Some(member), None) => {
+                let seed = record.start == Some(StartAs::Seed);
+                pass.operate(if seed { Operation::Bootstrap } else { Operation::ScaleOut }, Some(&record.name));
+                return act(ObjectStep::RecordMemberId { record: record_ref(record), member_id: member.id });
+            }
+            (None, _) => {}
+        }
+    }
+    None
+}
+
+/// A member of ours without a record gets it back; a foreign one is reported and left alone.
+pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for member in leader.report.members.iter().filter(|m| !m.is_outgoing) {
+        if pass.record_of(member.id).is_some() {
+            continue;
+        }
+        let ours = names::is_member_of(&pass.cluster.identity.name, &member.name);
+        if ours && !pass.view.records.contains_key(member.name.as_str()) {
+            return act(ObjectStep::CreateMember {
+                name: member.name.clone(),
+                template_hash: pass.template_hash.clone(),
+                purpose: RecordFor::Returning(member.id),
+            });
+        }
+        pass.report.foreign.push(member.id);
+    }
+    None
+}
+
+/// Nobody leads, and of some members only their volumes are left, which know whose they are. They get their records back: without
+/// them there may never be a quorum. None of them can found a cluster, or vote with less than it once had.
+pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
+    if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
+        return None;
+    }
+    let told = pass.view.configuration();
+    let is_theirs =
+        |name: &str| names::is_member_of(&pass.cluster.identity.name, name) && !pass.view.records.contains_key(name);
+    let left = pass.view.observed.volumes.iter().filter(|v| v.deletion == Deletion::No && is_theirs(&v.record));
+    // Who is not of the newest configuration that anybody tells of has left.
+    let purpose = |name: &str| match told {
+        Some(report) => report.members.iter().find(|m| m.name == name).map(|m| RecordFor::Returning(m.id)),
+        None => Some(RecordFor::Remembered),
+    };
+    let (name, purpose) =
+        left.filter_map(|v| Some((v.record.clone(), purpose(&v.record)?))).min_by_key(|(name, _)| name.clone())?;
+    act(ObjectStep::CreateMember { name, template_hash: pass.template_hash.clone(), purpose })
+}

@@ -1,0 +1,40 @@
+//! Brings a cluster back from whatever copy of its data survives.
+//!
+//! ```text
+//! adoption   a new resource finds retained objects ─> SetIdentity ─> resume the members, or rebuild if the volumes are copies
+//! rebuild    stop members ─> inspect volumes ─> choice ─> approval ─> SetIdentity (next incarnation)
+//! restore    delete superseded members ─> restore the seed's volume ─> ordinary bootstrap ─> release old volumes
+//! ```
+//!
+//! `SetIdentity` is the only commit point. Before it, members are at most stopped, and deleting the request restarts them. After it,
+//! every step follows from the stored identity. No step writes to or deletes an old volume.
+
+pub(crate) mod adoption;
+mod choice;
+pub(crate) mod rebuild;
+pub(crate) mod restore;
+
+use quorate_api::{BackupLocation, names};
+
+use crate::model::inventory::{FoundTask, NamespaceInventory};
+use crate::model::member::Termination;
+use crate::model::step::recovery::{RecoveryStep, VolumeTask};
+use crate::pass::{Next, Pass, act};
+
+pub(super) fn delete_tasks(inventory: &NamespaceInventory, is_obsolete: impl Fn(&FoundTask) -> bool) -> Next {
+    let task = inventory.tasks.iter().find(|task| task.termination == Termination::No && is_obsolete(task))?;
+    act(RecoveryStep::DeletePod { name: task.name.clone(), uid: task.uid.clone() })
+}
+
+impl VolumeTask {
+    /// `key` holds the UIDs that the result depends on.
+    pub(crate) fn new(pass: &Pass<'_>, source: BackupLocation, restore_into: Option<String>, key: &str) -> VolumeTask {
+        let identity = &pass.cluster.identity;
+        let inputs = [&identity.uid, &pass.template_hash, &serde_json::json!(source).to_string(), key].join("\n");
+        let verb = if restore_into.is_some() { "restore" } else { "inspect" };
+        let name = format!("{}-{verb}-{:012x}", identity.name, names::seed(&inputs) & 0xffff_ffff_ffff);
+        let own = &pass.view.observed.objects.operator_image;
+        let fetch_image = if own.is_empty() { &pass.cluster.image } else { own }.clone();
+        VolumeTask { name, source: Box::new(source), fetch_image, restore_into }
+    }
+}

@@ -1,0 +1,109 @@
+//! Starts an incarnation from a copy of the data, and retires the incarnations before it.
+
+use quorate_api::recovery::NoBackupPolicy;
+use quorate_api::{BackupLocation, DataOrigin, StoredIdentity, names};
+
+use super::delete_tasks;
+use crate::model::intent::ValidatedCluster;
+use crate::model::inventory::{FoundRecord, ObjectOwner, VolumeTaskState};
+use crate::model::member::{Deletion, Termination, Volume, volume_ref};
+use crate::model::report::{Blocked, Decision, Waiting};
+use crate::model::step::ObjectStep;
+use crate::model::step::recovery::{RecoveryStep, VolumeTask};
+use crate::pass::{Next, Pass, act};
+
+impl ValidatedCluster {
+    /// What the seed must hold before it starts.
+    pub fn seed_source(&self) -> Option<&BackupLocation> {
+        match &self.identity.origin {
+            DataOrigin::Spec => self.restore.as_ref(),
+            DataOrigin::Restore(source) => Some(source),
+            DataOrigin::Empty | DataOrigin::Volumes | DataOrigin::Copies => None,
+        }
+    }
+}
+
+pub(super) fn version_problem(cluster: &ValidatedCluster) -> Option<String> {
+    (cluster.max_cluster_version.as_deref() == Some("0.1")).then(|| {
+        format!(
+            "restoring needs cluster version 0.2; remove spec.maxClusterVersion and the annotation {}",
+            names::ANNOTATION_MAX_CLUSTER_VERSION
+        )
+    })
+}
+
+/// Fills the volume of a seed that has not started. In local mode, the seed's process does this itself.
+pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
+    let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    let Some(source) = pass.cluster.seed_source() else { return delete_tasks(inventory, |_| true) };
+    if let Some(problem) = version_problem(pass.cluster) {
+        return failed(problem);
+    }
+    let task = VolumeTask::new(pass, source.clone(), Some(volume.record.clone()), &volume.uid);
+    let restoring = |state: &str| {
+        Some(Decision::Wait(Waiting::Recovering { what: format!("restoring from {} ({state})", source.name()) }))
+    };
+    let name = task.name.clone();
+    let retrying = |error| failed(format!("{error}. Pod {name} retries; repair the source or name another one"));
+    let start_empty = || {
+        act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Empty, ..pass.cluster.identity.stored() }))
+    };
+    // An approved recovery has seen data, so it never ends in an empty cluster.
+    let is_new = pass.cluster.identity.origin == DataOrigin::Spec;
+    let is_optional = is_new && source.if_no_backup == Some(NoBackupPolicy::StartEmpty);
+    delete_tasks(inventory, |found| found.name != task.name).or_else(|| match task.state(inventory) {
+        None if inventory.tasks.iter().any(|found| found.is_restore) => restoring("an earlier attempt is terminating"),
+        None => act(RecoveryStep::StartTask(task)),
+        Some(VolumeTaskState::Pending(state)) => restoring(&state),
+        Some(VolumeTaskState::Failed(error)) => retrying(error),
+        Some(VolumeTaskState::Fetched(Ok(_))) if is_new => start_empty(),
+        Some(VolumeTaskState::Fetched(Ok(_))) => retrying("the backup has no data".to_owned()),
+        Some(VolumeTaskState::Fetched(Err(problem))) if is_optional && problem.reason == "NoBackup" => start_empty(),
+        Some(VolumeTaskState::Fetched(Err(problem))) => retrying(problem.to_string()),
+        Some(VolumeTaskState::Succeeded(_)) => None,
+    })
+}
+
+/// Lets the seed's claim be deleted: a pod that mounted it holds it, even after it has finished.
+pub(crate) fn abort_restore(pass: &Pass<'_>) -> Next {
+    delete_tasks(pass.view.observed.inventory.as_ref()?, |_| true)
+}
+
+/// Deletes members of earlier incarnations whenever they appear.
+pub(crate) fn delete_superseded(pass: &mut Pass<'_>) -> Next {
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    let identity = &pass.cluster.identity;
+    let is_superseded = |found: &&FoundRecord| {
+        if found.group.lineage == identity.lineage {
+            found.group.incarnation < identity.incarnation
+        } else {
+            found.owner == ObjectOwner::Current
+        }
+    };
+    let mut records = inventory.records.iter().filter(is_superseded);
+    if let Some(found) = records.find(|found| found.has_finalizer || found.deletion == Deletion::No) {
+        return act(ObjectStep::DeleteRecord { record: found.record.clone() });
+    }
+    let mut pods =
+        inventory.pods.iter().filter(|pod| pod.lineage == identity.lineage && pod.termination == Termination::No);
+    let pod = pods.find(|pod| pod.incarnation.is_some_and(|incarnation| incarnation < identity.incarnation))?;
+    act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
+}
+
+/// Runs before the seed is activated, so that old data is never adopted or restored again after a client has written.
+pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
+    let inventory = pass.view.observed.inventory.as_ref()?;
+    pass.view.observed.objects.bootstrapped?;
+    let identity = &pass.cluster.identity;
+    // Only a rebuild has examined the older volumes. Otherwise they appeared late, and remain available for adoption.
+    let is_rebuilt = matches!(identity.origin, DataOrigin::Restore(_));
+    let mut claims = inventory.claims.iter().filter(|claim| is_rebuilt && claim.group.lineage == identity.lineage);
+    if let Some(claim) = claims.find(|claim| claim.group.incarnation < identity.incarnation) {
+        return act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) });
+    }
+    if pass.cluster.seed_source().is_some() || identity.origin == DataOrigin::Empty {
+        return act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Volumes, ..identity.stored() }));
+    }
+    delete_tasks(inventory, |task| task.is_restore)
+}

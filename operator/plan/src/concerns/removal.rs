@@ -1,0 +1,239 @@
+//! Removes members, one observation per arrow:
+//! mark -> transfer leadership -> remove from the configuration -> stop -> pod gone -> delete volume -> delete record.
+//!
+//! A count never removes a member. Only a durable mark on its record does, and the mark names the member ID.
+
+use quorate_api::{ChangePolicy, ReclaimPolicy};
+
+use super::repair::{doomed, is_coming_back};
+use super::volumes::cannot_expand;
+use crate::model::member::{
+    Deletion, MemberId, MemberRecord, RetireReason, Retirement, Running, Termination, Volume, record_ref, volume_ref,
+};
+use crate::model::report::{Decision, Operation, Waiting};
+use crate::model::step::{MemberStep, ObjectStep};
+use crate::pass::{Next, Pass, act};
+use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
+
+/// Marks who must go whatever the spec says: lost, deleted by hand, removed by hand. A mark takes a voter out of the disruption
+/// budget, so one that serves gets it only when another has what it has: see `repair`.
+pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
+        let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
+        if doomed(pass, leader, record).is_some() {
+            continue;
+        }
+        let reason = match in_configuration {
+            Some(false) => RetireReason::RemovedByHand,
+            _ if record.deletion == Deletion::Requested => RetireReason::RecordDeleted,
+            Some(true) if pass.view.disk(record) == DiskState::Lost => RetireReason::Lost,
+            Some(true) | None => continue,
+        };
+        let replaced = reason != RetireReason::RemovedByHand;
+        pass.operate(if replaced { Operation::ReplaceMember } else { Operation::ScaleIn }, Some(&record.name));
+        return act(mark(record, leader, reason));
+    }
+    replace_asked(pass, leader)
+}
+
+/// A member that is to be replaced at a person's wish; one at a time, for each may cost a transfer of leadership.
+fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    if is_anybody_leaving(pass, leader) {
+        return None;
+    }
+    let asked = |r: &&MemberRecord| {
+        let id = r.member_id.filter(|id| leader.member(*id).is_some()).map(|id| id.to_string());
+        id.is_some() && id.as_ref() == pass.cluster.asked.replaced.get(&r.name)
+    };
+    let record = pass.records().into_iter().find(asked)?;
+    pass.operate(Operation::ReplaceMember, Some(&record.name));
+    act(mark(record, leader, RetireReason::Requested))
+}
+
+/// Somebody is marked, and still inside or about to end. Who is out, and whose pod hangs on a node that does not answer or whose volume
+/// does not go, holds up nobody.
+fn is_anybody_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+    let is_inside = |r: &MemberRecord| r.member_id.is_some_and(|id| leader.report.members.iter().any(|m| m.id == id));
+    let ends = |r: &MemberRecord| r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms);
+    pass.view.records.values().any(|r| r.retirement.is_some() && (is_inside(r) || ends(r)))
+}
+
+/// Volumes that are larger than wanted, or of another class, are left by replacing their members: one at a time, leader last.
+pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let storage = &pass.cluster.storage;
+    if storage.change != ChangePolicy::Replace {
+        return None;
+    }
+    if is_anybody_leaving(pass, leader) {
+        return None;
+    }
+    // Who comes cannot start, and another who comes may fare no better.
+    if pass.replaced.is_some() || pass.keepers(leader).len() < pass.cluster.replicas {
+        return None;
+    }
+    // Whoever made a volume larger than the spec asked for wanted it so.
+    let asked_bytes = |v: &Volume| v.asked_bytes.unwrap_or(v.size_bytes);
+    let is_wrong = |r: &&MemberRecord| {
+        let volume = pass.view.volume(r);
+        volume.is_some_and(|v| {
+            asked_bytes(v) > storage.size_bytes
+                || cannot_expand(pass, v)
+                || (storage.class.is_some() && v.class != storage.class)
+        })
+    };
+    let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
+    let record = pass.keepers(leader).into_iter().filter(is_wrong).min_by_key(rank)?;
+    pass.operate(Operation::ReplaceMember, Some(&record.name));
+    act(mark(record, leader, RetireReason::VolumeChange))
+}
+
+pub(crate) fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: RetireReason) -> ObjectStep {
+    ObjectStep::MarkRetiring {
+        record: record_ref(record),
+        member_id: record.member_id,
+        config_at: leader.config_at(),
+        reason,
+    }
+}
+
+/// Takes down what belongs to members that are committed to be out.
+pub(crate) fn clean_up_removed(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
+        let inside = leader.report.members.iter().any(|m| record.member_id == Some(m.id) || record.name == m.name);
+        if inside {
+            continue;
+        }
+        match clean_up(pass, record) {
+            Some(Decision::Act(step)) if pass.is_put_off(&step) => {}
+            None => {}
+            decision => {
+                pass.operate(Operation::ScaleIn, Some(&record.name));
+                return decision;
+            }
+        }
+    }
+    None
+}
+
+/// Stop -> pod gone -> volume -> record. What takes long is set aside.
+pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
+    let member = || record.name.clone();
+    if record.running == Running::Started && record.deletion == Deletion::No {
+        return act(ObjectStep::StopMember { record: record_ref(record) });
+    }
+    if let Some(pod) = &record.pod {
+        // The controller of a record under deletion no longer heeds `replicas: 0`.
+        if record.deletion == Deletion::Requested && pod.termination == Termination::No {
+            return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
+        }
+        let waiting = Waiting::PodStopping { member: member() };
+        // The cluster lacks nothing while it hangs, and is not held to be busy for as long as a dead node is there.
+        if ClusterView::hangs(record, pass.now_ms) {
+            pass.report.notes.push(format!("{waiting}: its node does not answer"));
+        } else {
+            pass.aside.push(waiting);
+        }
+        return None;
+    }
+    match pass.view.volume(record) {
+        Some(volume) if volume.deletion == Deletion::Requested => {
+            pass.aside.push(Waiting::VolumeDeleting { member: member() });
+            None
+        }
+        // A volume that never had a process, or whose member never had everything, holds nothing worth keeping.
+        Some(volume) if is_worthless(record) || pass.cluster.storage.removed_member == ReclaimPolicy::Delete => {
+            act(ObjectStep::DeleteVolume { volume: volume_ref(volume) })
+        }
+        Some(volume) => act(ObjectStep::ReleaseVolume { volume: volume_ref(volume) }),
+        None => act(ObjectStep::DeleteRecord { record: record_ref(record) }),
+    }
+}
+
+fn is_worthless(record: &MemberRecord) -> bool {
+    let is_abandoned = |retirement: &Retirement| retirement.reason == RetireReason::Abandoned;
+    record.start.is_none() || record.retirement.as_ref().is_some_and(is_abandoned)
+}
+
+/// Takes marked members out of the configuration, unless a replacement is still to come for a voter.
+pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let enough = pass.keepers(leader).len() >= pass.cluster.replicas;
+    for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
+        let Some(member) = record.member_id.and_then(|id| leader.member(id)) else { continue };
+        if member.is_learner {
+            pass.operate(Operation::ScaleIn, Some(&record.name));
+            return act(removal(record, member.id, leader));
+        }
+        if enough {
+            pass.operate(Operation::ScaleIn, Some(&record.name));
+            return Some(remove_voter(pass, leader, record, member.id));
+        }
+    }
+    None
+}
+
+fn removal(record: &MemberRecord, member_id: MemberId, leader: ConfirmedLeader<'_>) -> MemberStep {
+    MemberStep::RemoveMember { name: record.name.clone(), member_id, leader: leader.id(), expect: leader.config_at() }
+}
+
+fn remove_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Decision {
+    if leader.id() == id {
+        return pass.transfer_away(leader);
+    }
+    let left: Vec<_> = leader.voters().filter(|v| v.id != id).map(|v| v.id).collect();
+    match at_risk(leader, &left, &record.name) {
+        Some(waiting) => Decision::Wait(waiting),
+        None => Decision::act(removal(record, id, leader)),
+    }
+}
+
+/// A membership change needs a live, caught-up majority of both configurations: the old one commits it, the new one goes on.
+pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &str) -> Option<Waiting> {
+    let caught_up_after = after.iter().filter(|id| leader.is_caught_up(**id)).count();
+    let now = leader.caught_up_count() >= quorum(leader.voters().count());
+    (!now || caught_up_after < quorum(after.len())).then(|| Waiting::QuorumAtRisk {
+        member: member.to_owned(),
+        caught_up_after,
+        quorum_after: quorum(after.len()),
+    })
+}
+
+/// A voter that is down already, or cannot stay, goes before anything else is rolled: it may be why nothing else can. One that the
+/// roll itself took down comes back, and is no reason to change the order.
+pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
+    let victim = victim(pass, leader, |r| is_lost(r) || doomed(pass, leader, r).is_some())?;
+    take_out(pass, leader, victim)
+}
+
+/// Marks one voter to leave when there are more than wanted.
+pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let victim = victim(pass, leader, |_| true)?;
+    take_out(pass, leader, victim)
+}
+
+fn take_out(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, victim: &MemberRecord) -> Next {
+    pass.operate(Operation::ScaleIn, Some(&victim.name));
+    act(mark(victim, leader, RetireReason::ScaleIn))
+}
+
+fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
+    record.member_id.is_some_and(|id| !leader.is_caught_up(id))
+}
+
+/// Down first, then who cannot stay, then from the most crowded zone, then the newest; the leader last.
+fn victim<'a>(
+    pass: &Pass<'a>,
+    leader: ConfirmedLeader<'_>,
+    may_go: impl Fn(&MemberRecord) -> bool,
+) -> Option<&'a MemberRecord> {
+    let keepers = pass.keepers(leader);
+    let zone = |r: &MemberRecord| r.pod.as_ref().and_then(|p| p.zone.clone());
+    let crowd =
+        |r: &MemberRecord| zone(r).map_or(0, |z| keepers.iter().filter(|k| zone(k).as_ref() == Some(&z)).count());
+    let rank = |r: &&MemberRecord| {
+        let is_doomed = doomed(pass, leader, r).is_some();
+        (r.member_id != Some(leader.id()), is_down(leader, r), is_doomed, crowd(r), r.created_ms, r.name.clone())
+    };
+    let too_many = keepers.len() > pass.cluster.replicas;
+    too_many.then(|| keepers.iter().copied().filter(|r| may_go(r)).max_by_key(rank))?
+}

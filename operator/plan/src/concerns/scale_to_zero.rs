@@ -1,0 +1,88 @@
+//! Scaled to zero: every member is stopped, the leader last. Volumes, ids and the configuration stay as they are.
+//!
+//! Nothing is removed and nobody is asked about membership; waking is `start_stopped`, which starts all that were stopped.
+
+use super::bootstrap::seal_and_activate;
+use super::delete::TRANSACTIONS_WAIT_MS;
+use super::records::record_ids;
+use super::settings::refuse_transactions;
+use crate::model::member::{Deletion, MemberRecord, Running, Termination, record_ref};
+use crate::model::member_report::{Role, TransactionsReport};
+use crate::model::report::{Decision, Operation, Waiting};
+use crate::model::step::ObjectStep;
+use crate::pass::{Next, Pass, act};
+use crate::view::ConfirmedLeader;
+
+pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
+    if pass.cluster.replicas > 0 {
+        return None;
+    }
+    pass.operate(Operation::ScaleToZero, None);
+    // A change that was begun ends first, and so does a bootstrap: both take moments, and what is half done is harder to wake.
+    if let Some(leader) = pass.view.leader {
+        let first = record_ids(pass, leader).or_else(|| finish_bootstrap(pass));
+        if first.is_some() {
+            return first;
+        }
+        if leader.is_changing() {
+            return Some(Decision::Wait(Waiting::ChangeInFlight));
+        }
+        if let Some(step) = refuse_transactions(leader).filter(|step| !pass.is_put_off(step)) {
+            return Some(Decision::Act(step));
+        }
+        if let Some(waiting) = open_transactions(leader, pass.now_ms) {
+            return Some(Decision::Wait(waiting));
+        }
+    }
+    let next = pass.records().into_iter().filter(|r| is_to_stop(r)).min_by_key(|r| stop_rank(pass, r));
+    if let Some(record) = next {
+        pass.operate(Operation::ScaleToZero, Some(&record.name));
+        return stop(record);
+    }
+    let ending = pass.view.records.values().find(|r| r.pod.is_some());
+    Some(ending.map_or(Decision::Steady, |r| Decision::Wait(Waiting::PodStopping { member: r.name.clone() })))
+}
+
+/// Asleep, it could not tell others how a transaction ended, nor hear it. What is old waits for a cluster that is gone, and goes on once
+/// both are back. So the newest counts: an old one must not hide it.
+fn open_transactions(leader: ConfirmedLeader<'_>, now_ms: u64) -> Option<Waiting> {
+    let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, newest_ms, .. } =
+        leader.report.transactions.as_ref()?;
+    let newest = in_doubt_since_ms.iter().chain(open_since_ms).chain(newest_ms).max()?;
+    let left_ms = (newest + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;
+    Some(Waiting::TransactionsOpen { in_doubt: *in_doubt, open: *open, left_ms })
+}
+
+fn finish_bootstrap(pass: &mut Pass<'_>) -> Next {
+    let leader = pass.view.leader?;
+    match pass.view.observed.objects.bootstrapped {
+        Some(_) => seal_and_activate(pass, leader),
+        None => act(ObjectStep::RecordBootstrap { cluster_id: leader.report.cluster_id }),
+    }
+}
+
+fn is_to_stop(record: &MemberRecord) -> bool {
+    let running = record.running == Running::Started && record.deletion == Deletion::No;
+    // The controller of a record under deletion no longer heeds `replicas: 0`.
+    let orphaned = record.deletion == Deletion::Requested
+        && record.pod.as_ref().is_some_and(|pod| pod.termination == Termination::No);
+    running || orphaned
+}
+
+fn stop(record: &MemberRecord) -> Next {
+    match &record.pod {
+        Some(pod) if record.deletion == Deletion::Requested => {
+            act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() })
+        }
+        _ => act(ObjectStep::StopMember { record: record_ref(record) }),
+    }
+}
+
+/// The leader last, or who led when the majority was stopped: clients are served as long as can be.
+fn stop_rank(pass: &Pass<'_>, record: &MemberRecord) -> (bool, bool, u64, u64, String) {
+    let leads = pass.view.leader.is_some_and(|leader| record.member_id == Some(leader.id()));
+    let report = pass.view.report(record);
+    let claims = report.is_some_and(|w| w.role == Role::Leader);
+    let (term, last) = report.map_or((0, 0), |w| (w.term, w.last_index));
+    (leads, claims, term, last, record.name.clone())
+}

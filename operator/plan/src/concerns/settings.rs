@@ -1,0 +1,83 @@
+//! Settings that members take without a restart: what the spec promises to clients, and where each member runs.
+//!
+//! They are replicated, so every member has them from the same log entry on. Any member may be asked to change them.
+
+use std::collections::BTreeMap;
+
+use crate::model::member_report::{ConfigMember, MemberReport};
+use crate::model::report::Decision;
+use crate::model::step::{MemberStep, Step};
+use crate::parse::settings::{OF_SPEC, OVERRIDES};
+use crate::participants;
+use crate::participants::participant_of;
+use crate::pass::{Next, Pass};
+use crate::topology::domain_of;
+use crate::view::ConfirmedLeader;
+
+/// Followed by a member's id: the zone or node by which replication policies name it.
+pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
+/// Whether members take new transactions with other clusters. They do unless told otherwise.
+const TRANSACTIONS: &str = "transactions";
+
+const REFUSED: &str = "refused";
+
+/// Tells members what has changed. This goes before every change of the membership: a policy that names a lost zone may be what holds up
+/// all writes. Each participant is told of by itself, so that one that members refuse holds up nothing else.
+pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let told = leader.report.settings.as_ref()?;
+    let of_spec = pass.cluster.settings.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
+    let awaited = leader.report.transactions.as_ref().map(|report| report.awaited.clone()).unwrap_or_default();
+    let participants = participants::settings(pass.cluster, pass.view.observed, told, &awaited);
+    let domains = failure_domains(pass, leader.report, told);
+    let wanted: BTreeMap<String, String> = of_spec.chain(domains).chain(participants).collect();
+    let keeps_participants = participants::are_kept(pass.cluster, told);
+    let is_ours = |name: &str| match participant_of(name) {
+        Some(_) => keeps_participants,
+        None => OF_SPEC.contains(&name) || name == TRANSACTIONS || name.starts_with(FAILURE_DOMAIN),
+    };
+    let outdated = told.keys().filter(|name| is_ours(name) && !wanted.contains_key(*name));
+    let to_default = outdated.map(|name| (name.clone(), String::new()));
+    let changed = wanted.iter().filter(|(name, value)| told.get(*name) != Some(value));
+    let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
+    let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();
+    for (name, value) in changed {
+        // Older members refuse this setting, which must not hold up the others.
+        let group = participant_of(&name).or((name == OVERRIDES).then_some(OVERRIDES));
+        steps.entry(group.map(str::to_owned)).or_default().insert(name, value);
+    }
+    let step = |settings| MemberStep::Configure { member_id: leader.id(), settings }.into();
+    let next = steps.into_values().map(step).find(|step| !pass.is_put_off(step));
+    next.map(Decision::Act)
+}
+
+/// Whether members take no new transactions with other clusters.
+pub(crate) fn refuses_transactions(leader: ConfirmedLeader<'_>) -> bool {
+    leader.report.settings.as_ref().and_then(|told| told.get(TRANSACTIONS)).is_some_and(|told| told == REFUSED)
+}
+
+/// A cluster that is about to stop begins no more transactions with others: they would wait for it, with their keys locked. None: it has
+/// none, or is told already.
+pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
+    let told = leader.report.settings.as_ref()?;
+    let has_participants = told.keys().any(|name| participant_of(name).is_some());
+    let settings = BTreeMap::from([(TRANSACTIONS.to_owned(), REFUSED.to_owned())]);
+    let step = || MemberStep::Configure { member_id: leader.id(), settings }.into();
+    (has_participants && !refuses_transactions(leader)).then(step)
+}
+
+/// Of a member whose pod is gone for a moment, what is known already stays.
+fn failure_domains(
+    pass: &Pass<'_>,
+    report: &MemberReport,
+    told: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let domain = |member: &ConfigMember| {
+        let name = format!("{FAILURE_DOMAIN}{}", member.id);
+        let pod = pass.record_of(member.id).and_then(|record| record.pod.as_ref());
+        let known = pod.and_then(|pod| pass.cluster.domains.iter().find_map(|key| domain_of(pod, *key)));
+        let kept = || told.get(&name).filter(|_| !pass.cluster.domains.is_empty()).cloned();
+        let domain = known.map(str::to_owned).or_else(kept)?;
+        Some((name, domain))
+    };
+    report.members.iter().filter_map(domain).collect()
+}

@@ -1,0 +1,124 @@
+//! Volumes that grow: none waits for a member that comes, or for a leader, since a full disk may be why neither is there.
+
+use quorate_api::{Approval, ChangePolicy};
+
+use super::manual_requests::other_down;
+use super::repair::doomed;
+use super::rollout::restart;
+use crate::model::intent::Intent;
+use crate::model::member::{MemberRecord, NOT_EXPANDABLE, Volume, volume_ref};
+use crate::model::observation::Observation;
+use crate::model::report::{Decision, Operation, Waiting};
+use crate::model::step::{ObjectStep, Step};
+use crate::pass::{Next, Pass};
+use crate::view::ConfirmedLeader;
+
+/// A file system that can grow while it is in use has done so by then, in milliseconds.
+const REMOUNT_AFTER_MS: u64 = 300_000;
+
+/// Where a person is asked first, what has begun goes on meanwhile: growth has its turn at the end.
+pub(crate) fn grow_volumes(pass: &mut Pass<'_>) -> Next {
+    if pass.cluster.approval == Approval::Manual { None } else { ask_for_more(pass) }
+}
+
+fn ask_for_more(pass: &mut Pass<'_>) -> Next {
+    let wanted = pass.cluster.storage.size_bytes;
+    for record in pass.records() {
+        // One that was made as large by hand only notes that the spec wants it so now.
+        let is_small = |v: &&Volume| v.size_bytes.min(v.asked_bytes.unwrap_or(v.size_bytes)) < wanted;
+        // Kubernetes grows nothing that no node has taken yet.
+        let is_bound = |v: &&Volume| v.capacity_bytes.is_some() || !pass.view.is_idle(record);
+        let volume = pass.view.volume(record).filter(|v| v.size_bytes <= wanted).filter(is_small).filter(is_bound);
+        let grown = volume.map(|volume| (volume, pass.cluster.storage.size.clone()));
+        let kept = pass.view.volume(record).filter(|_| pass.cluster.storage.change == ChangePolicy::Expand);
+        let lowered = || kept.and_then(|v| Some((v, quantity(lowered_request(v, wanted)?))));
+        let Some((volume, size)) = grown.or_else(lowered) else { continue };
+        let step = ObjectStep::GrowVolume { volume: volume_ref(volume), size }.into();
+        if !pass.is_put_off(&step) {
+            pass.leave_operation();
+            return Some(Decision::Act(step));
+        }
+    }
+    None
+}
+
+/// The request that withdraws an unfinished expansion beyond `wanted`. Kubernetes requires it to stay above the current capacity.
+fn lowered_request(volume: &Volume, wanted: u64) -> Option<u64> {
+    let capacity = volume.capacity_bytes.filter(|capacity| *capacity <= wanted)?;
+    let lowered = if wanted > capacity { wanted } else { capacity.saturating_add(1 << 20) };
+    let is_own_request = volume.asked_bytes == Some(volume.size_bytes);
+    (is_own_request && lowered < volume.size_bytes).then_some(lowered)
+}
+
+fn quantity(bytes: u64) -> String {
+    if bytes.is_multiple_of(1 << 20) { format!("{}Mi", bytes >> 20) } else { bytes.to_string() }
+}
+
+/// How far `spec.storage.size` can be lowered without shrinking a volume.
+pub(crate) fn expanding_from(intent: &Intent, observed: &Observation) -> Option<u64> {
+    let Intent::Run(cluster) = intent else { return None };
+    let largest = observed.volumes.iter().filter_map(|volume| volume.capacity_bytes).max().unwrap_or_default();
+    // Local mode has no inventory and no capacities.
+    (observed.inventory.is_some() && observed.unread.is_empty() && largest < cluster.storage.size_bytes)
+        .then_some(largest)
+}
+
+/// What is left to do for volumes: those that nobody grew before, and file systems that grow only when a pod mounts them anew.
+pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    if pass.cluster.approval == Approval::Manual
+        && let Some(decision) = ask_for_more(pass)
+    {
+        return Some(decision);
+    }
+    let waits = |r: &&MemberRecord| {
+        let since_ms = pass.view.volume(r).and_then(|v| v.remount_since_ms);
+        // A pod that came later has mounted it, and that did not help.
+        let is_older = |since_ms: &u64| r.pod.as_ref().is_some_and(|pod| pod.created_ms < *since_ms);
+        since_ms.filter(is_older).is_some_and(|ms| pass.now_ms.saturating_sub(ms) > REMOUNT_AFTER_MS)
+    };
+    let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
+    // Whoever cannot stay would be gone for good with its pod.
+    let stays = |r: &&MemberRecord| doomed(pass, leader, r).is_none();
+    let record = pass.keepers(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
+    if pass.cluster.approval != Approval::Automatic {
+        let note = format!(
+            "the volume of {0} has grown, and its file system only grows when it is mounted anew: kubectl quorate restart {0}",
+            record.name
+        );
+        pass.report.notes.push(note);
+        return None;
+    }
+    if other_down(pass, leader, record).is_some() {
+        return None;
+    }
+    pass.leave_operation();
+    Some(restart(pass, leader, record))
+}
+
+/// More was asked for than there is yet.
+pub(crate) fn await_growth(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next {
+    let (member, have, need) = pass.view.records.values().find_map(|record| {
+        let volume = pass.view.volume(record)?;
+        let (have, need) = (volume.capacity_bytes?, volume.size_bytes);
+        (have < need).then(|| (record.name.clone(), have, need))
+    })?;
+    pass.operate(Operation::ExpandVolume, Some(&member));
+    Some(Decision::Wait(Waiting::VolumeGrowing { member, have, need }))
+}
+
+/// The API server refused to expand the claim because of its storage class.
+pub(crate) fn cannot_expand(pass: &Pass<'_>, volume: &Volume) -> bool {
+    let mut refused = pass.view.observed.put_off.iter().filter(|tried| tried.why.contains(NOT_EXPANDABLE));
+    volume.size_bytes < pass.cluster.storage.size_bytes
+&& refused.any(|tried| matches!(&tried.step, Step::Object(ObjectStep::GrowVolume { volume: of, .. }) if of.uid == volume.uid))
+}
+
+/// The claim was never bound, and the spec has been corrected since. The class and size of an unbound claim are immutable.
+pub(crate) fn is_misprovisioned(pass: &Pass<'_>, record: &MemberRecord) -> bool {
+    let storage = &pass.cluster.storage;
+    let unbound = pass.view.volume(record).filter(|v| v.capacity_bytes.is_none() && pass.view.is_idle(record));
+    unbound.is_some_and(|v| {
+        let is_other_class = if storage.class.is_some() { v.class != storage.class } else { v.is_class_explicit };
+        is_other_class || v.asked_bytes.is_some_and(|bytes| bytes > storage.size_bytes)
+    })
+}

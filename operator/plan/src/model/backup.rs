@@ -1,0 +1,87 @@
+//! Failures of backups, and the JSON result that `quorate-backup` leaves in a container's termination message.
+
+use quorate_api::{Condition, ConditionStatus};
+use serde::Deserialize;
+
+/// The reason and message of a false condition.
+#[derive(Deserialize, Debug, Clone, PartialEq, Eq)]
+pub struct BackupProblem {
+    pub reason: String,
+    pub message: String,
+}
+
+impl BackupProblem {
+    /// The reason of work that has not finished and has met no obstacle.
+    pub const IN_PROGRESS: &str = "InProgress";
+
+    /// The reason while a cluster is scaled to zero.
+    pub const CLUSTER_STOPPED: &str = "ClusterStopped";
+
+    pub fn new(reason: &str, message: impl Into<String>) -> BackupProblem {
+        BackupProblem { reason: reason.to_owned(), message: message.into() }
+    }
+
+    pub(crate) fn in_progress(message: impl Into<String>) -> BackupProblem {
+        BackupProblem::new(Self::IN_PROGRESS, message)
+    }
+
+    /// The problem that a false condition reports, unless it only reports progress.
+    pub(crate) fn of(condition: &Condition) -> Option<BackupProblem> {
+        (condition.status == ConditionStatus::False && condition.reason != Self::IN_PROGRESS)
+            .then(|| BackupProblem::new(&condition.reason, &condition.message))
+    }
+}
+
+impl std::fmt::Display for BackupProblem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}: {}", self.reason, self.message)
+    }
+}
+
+/// The result of `create`, `cut` or `fetch`.
+#[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(default)]
+pub struct BackupOutput {
+    pub backup: Option<BackupOutputEntry>,
+    /// One for each cluster of a cut.
+    pub backups: Vec<BackupOutputEntry>,
+    pub warnings: Vec<String>,
+    /// This field and the following ones describe a fetched state.
+    pub history: Option<String>,
+    pub revision: i64,
+    pub keys: u64,
+    pub empty: bool,
+}
+
+#[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackupOutputEntry {
+    pub cluster: Option<String>,
+    pub name: Option<String>,
+    pub history: String,
+    pub revision: i64,
+    pub keys: i64,
+    pub size_bytes: i64,
+    pub verified_at: Option<String>,
+}
+
+impl BackupOutput {
+    /// Interprets a terminated container. `reason` is the kubelet's, such as `OOMKilled`.
+    ///
+    /// # Errors
+    /// The command failed, was killed, or left no result.
+    pub fn of_exit(code: i32, reason: &str, message: &str) -> Result<BackupOutput, BackupProblem> {
+        if let Ok(problem) = serde_json::from_str(message) {
+            return Err(problem);
+        }
+        let failed = |why: &str| BackupProblem::new("Failed", format!("exit code {code}: {why}"));
+        match code {
+            0 => serde_json::from_str(message).map_err(|error| failed(&format!("invalid result: {error}"))),
+            _ if reason == "OOMKilled" => {
+                Err(BackupProblem::new("OutOfMemory", "the pod ran out of memory; raise spec.resources.limits.memory"))
+            }
+            129.. => Err(BackupProblem::new("Interrupted", format!("the process was killed by signal {}", code - 128))),
+            _ => Err(failed(message.trim())),
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The inputs and outputs of the planner, as plain types.
+
+pub(crate) mod backup;
+pub(crate) mod defaults;
+pub mod intent;
+pub(crate) mod inventory;
+pub(crate) mod member;
+pub(crate) mod member_report;
+pub mod observation;
+pub mod report;
+pub mod step;

@@ -1,0 +1,381 @@
+//! What planning returns: at most one step, what follows it, and why nothing more is done now, with the numbers that decided.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use quorate_api::{RecoveryStatus, names};
+
+use super::member::MemberId;
+use super::step::{Step, StepName};
+
+/// The whole answer of one planning pass.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    pub next: Decision,
+    /// What is expected to follow, in order; shown, never executed. At most `UPCOMING_MAX`.
+    pub upcoming: Vec<PlannedStep>,
+    pub report: Report,
+}
+
+/// `status.plan` holds no more than this, so that a status stays small.
+pub const UPCOMING_MAX: usize = 16;
+
+/// Outcome of planning. `Wait` and `Blocked` are not errors: both are shown as conditions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Nothing to do: what was asked for is what is.
+    Steady,
+    Act(Step),
+    /// Resolves by itself.
+    Wait(Waiting),
+    /// Needs a person.
+    Blocked(Blocked),
+}
+
+impl Decision {
+    pub(crate) fn act(step: impl Into<Step>) -> Decision {
+        Decision::Act(step.into())
+    }
+}
+
+/// One line of the plan that is shown.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PlannedStep {
+    pub step: StepName,
+    pub member: Option<String>,
+    pub waits: Option<Waiting>,
+}
+
+/// The operation in progress, as people name it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Operation {
+    Bootstrap,
+    ScaleOut,
+    ScaleIn,
+    Upgrade,
+    ReplaceMember,
+    ScaleToZero,
+    ExpandVolume,
+    Recover,
+    Delete,
+}
+
+impl Operation {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Operation::Bootstrap => "Bootstrap",
+            Operation::ScaleOut => "ScaleOut",
+            Operation::ScaleIn => "ScaleIn",
+            Operation::Upgrade => "Upgrade",
+            Operation::ReplaceMember => "ReplaceMember",
+            Operation::ScaleToZero => "ScaleToZero",
+            Operation::ExpandVolume => "ExpandVolume",
+            Operation::Recover => "Recover",
+            Operation::Delete => "Delete",
+        }
+    }
+}
+
+/// What the pass found out besides its decision.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Report {
+    pub operation: Option<Operation>,
+    /// The member the operation is about.
+    pub member: Option<String>,
+    /// Members of the configuration that belong to no record and carry no name of ours.
+    pub foreign: Vec<MemberId>,
+    /// Names what waits for approval, or was approved.
+    pub plan_hash: Option<String>,
+    /// What would have been done now, had it not been refused a moment ago.
+    pub refused: Option<String>,
+    /// Everything else worth telling, one sentence each, in a stable order.
+    pub notes: Vec<String>,
+    /// The new status of each ConsistentRecovery whose status changes, by name.
+    pub recoveries: BTreeMap<String, RecoveryStatus>,
+}
+
+/// Why nothing may be done now. Each resolves without a person, and carries the numbers that decided.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Waiting {
+    /// A part of the world could not be read.
+    ObservationIncomplete { what: String },
+    /// Nobody leads, or the leader has not confirmed itself lately.
+    NoLeader { answering: usize, voters: usize },
+    /// A configuration change is not committed yet, or a joint one not left.
+    ChangeInFlight,
+    /// The member's pod does not answer yet.
+    MemberStarting { member: String, reason: String },
+    /// Nobody hears the member; it is replaced once that has lasted long enough, and the others are a quorum.
+    MemberSilent { member: String, silent_ms: u64, replaced_after_ms: u64, reason: String },
+    /// The learner is behind.
+    LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
+    /// Too few voters are caught up to take one down.
+    NoMargin { member: String, caught_up: usize, needed: usize },
+    /// A membership change would leave no live, caught-up majority.
+    QuorumAtRisk { member: String, caught_up_after: usize, quorum_after: usize },
+    /// The new member would give one failure domain a majority.
+    DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
+    /// A voter has no node, and may return to the failure domain of the new member.
+    PlacementUnknown { member: String, other: String },
+    /// Another voter is down already, and one at a time is.
+    OneAtATime { member: String, other: String },
+    /// Nobody can take over from the leader.
+    NoSuccessor { leader: MemberId },
+    /// `spec.authentication` is not known to be in effect.
+    AuthenticationPending { why: String },
+    /// The pod has not ended yet.
+    PodStopping { member: String },
+    /// The volume is not gone yet.
+    VolumeDeleting { member: String },
+    /// More was asked for the volume than it has got.
+    VolumeGrowing { member: String, have: u64, need: u64 },
+    /// The record is not gone yet.
+    RecordDeleting { member: String },
+    /// A step did not last when it was tried; it is tried again.
+    StepRefused { step: StepName, why: String },
+    /// Other clusters would wait for this one, with their keys locked.
+    TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
+    /// A recovery or restore waits for a pod.
+    Recovering { what: String },
+}
+
+impl Waiting {
+    /// A stable word for conditions, metrics and scripts.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Waiting::ObservationIncomplete { .. } => "ObservationIncomplete",
+            Waiting::NoLeader { .. } => "NoLeader",
+            Waiting::ChangeInFlight => "ChangeInFlight",
+            Waiting::MemberStarting { .. } => "MemberStarting",
+            Waiting::MemberSilent { .. } => "MemberSilent",
+            Waiting::LearnerBehind { .. } => "LearnerBehind",
+            Waiting::NoMargin { .. } => "NoMargin",
+            Waiting::QuorumAtRisk { .. } => "QuorumAtRisk",
+            Waiting::DomainMajority { .. } => "DomainMajority",
+            Waiting::OneAtATime { .. } => "OneAtATime",
+            Waiting::PlacementUnknown { .. } => "PlacementUnknown",
+            Waiting::NoSuccessor { .. } => "NoSuccessor",
+            Waiting::AuthenticationPending { .. } => "AuthenticationPending",
+            Waiting::PodStopping { .. } => "PodStopping",
+            Waiting::VolumeDeleting { .. } => "VolumeDeleting",
+            Waiting::VolumeGrowing { .. } => "VolumeGrowing",
+            Waiting::RecordDeleting { .. } => "RecordDeleting",
+            Waiting::StepRefused { .. } => "StepRefused",
+            Waiting::TransactionsOpen { .. } => "TransactionsOpen",
+            Waiting::Recovering { .. } => "Recovering",
+        }
+    }
+
+    /// The two numbers of `status.plan`: what there is and what it takes.
+    pub fn have_need(&self) -> Option<(u64, u64)> {
+        match self {
+            Waiting::LearnerBehind { entries_behind, entries_max, .. } => Some((*entries_behind, *entries_max)),
+            Waiting::MemberSilent { silent_ms, replaced_after_ms, .. } => {
+                Some((silent_ms / 1_000, replaced_after_ms / 1_000))
+            }
+            Waiting::DomainMajority { inside, inside_max, .. } => Some((*inside as u64, *inside_max as u64)),
+            Waiting::NoMargin { caught_up, needed, .. } => Some((*caught_up as u64, *needed as u64)),
+            Waiting::QuorumAtRisk { caught_up_after, quorum_after, .. } => {
+                Some((*caught_up_after as u64, *quorum_after as u64))
+            }
+            Waiting::NoLeader { answering, voters } => Some((*answering as u64, *voters as u64)),
+            Waiting::VolumeGrowing { have, need, .. } => Some((*have, *need)),
+            Waiting::ObservationIncomplete { .. }
+            | Waiting::ChangeInFlight
+            | Waiting::MemberStarting { .. }
+            | Waiting::PlacementUnknown { .. }
+            | Waiting::OneAtATime { .. }
+            | Waiting::NoSuccessor { .. }
+            | Waiting::AuthenticationPending { .. }
+            | Waiting::PodStopping { .. }
+            | Waiting::VolumeDeleting { .. }
+            | Waiting::RecordDeleting { .. }
+            | Waiting::Recovering { .. }
+            | Waiting::StepRefused { .. }
+            | Waiting::TransactionsOpen { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Waiting::ObservationIncomplete { what } => write!(f, "cannot read {what}"),
+            Waiting::NoLeader { answering, voters } => {
+                write!(f, "the cluster has no leader with a majority; {answering} of {voters} voters answer")
+            }
+            Waiting::ChangeInFlight => write!(f, "a membership change is not committed yet"),
+            Waiting::MemberStarting { member, reason } => write!(f, "{member} does not answer yet: {reason}"),
+            Waiting::MemberSilent { member, silent_ms, replaced_after_ms, reason } => write!(
+                f,
+                "{member} has been unreachable for {} s ({reason}); it is replaced after {} s",
+                silent_ms / 1_000,
+                replaced_after_ms / 1_000
+            ),
+            Waiting::LearnerBehind { member, entries_behind, entries_max } => {
+                write!(
+                    f,
+                    "learner {member} lacks {entries_behind} log entries; it becomes a voter at {entries_max} or fewer"
+                )
+            }
+            Waiting::NoMargin { member, caught_up, needed } => {
+                write!(
+                    f,
+                    "{member} cannot be taken down yet: {caught_up} voters are caught up, and {needed} are needed"
+                )
+            }
+            Waiting::QuorumAtRisk { member, caught_up_after, quorum_after } => write!(
+                f,
+                "the membership of {member} cannot change yet: {caught_up_after} caught-up voters would remain, and a quorum needs {quorum_after}"
+            ),
+            Waiting::DomainMajority { member, domain, inside, inside_max } => write!(
+                f,
+                "{domain} would hold a majority of the voters with {member}: {inside}, and at most {inside_max} are allowed. Make room \
+                 for members in other zones or on other nodes"
+            ),
+            Waiting::PlacementUnknown { member, other } => {
+                write!(f, "{member} does not vote until {other} is scheduled, because they may share a node")
+            }
+            Waiting::OneAtATime { member, other } => {
+                write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
+            }
+            Waiting::NoSuccessor { leader } => write!(f, "no caught-up follower can take over from leader {leader}"),
+            Waiting::AuthenticationPending { why } => write!(f, "spec.authentication is pending: {why}"),
+            Waiting::PodStopping { member } => write!(f, "the pod of {member} is still terminating"),
+            Waiting::VolumeDeleting { member } => write!(f, "the volume of {member} is still being deleted"),
+            Waiting::VolumeGrowing { member, have, need } => write!(
+                f,
+                "the volume of {member} has grown to {} Mi of {} Mi; if it does not grow further, kubectl describe pvc {} shows why",
+                have >> 20,
+                need >> 20,
+                names::volume(member)
+            ),
+            Waiting::RecordDeleting { member } => write!(f, "the StatefulSet of {member} is still being deleted"),
+            Waiting::Recovering { what } => f.write_str(what),
+            Waiting::StepRefused { step, why } => write!(f, "{step}: {why}"),
+            Waiting::TransactionsOpen { in_doubt, open, left_ms } => {
+                write!(
+                    f,
+                    "{} transactions with other clusters are not over ({in_doubt} in doubt here, {open} coordinated here). They end by \
+                     themselves while all participants answer; `kubectl quorate tx list` shows them, and `kubectl quorate tx resolve` ends one. \
+                     After {} s more, the members are stopped all the same",
+                    in_doubt + open,
+                    left_ms / 1_000
+                )
+            }
+        }
+    }
+}
+
+/// Why nothing may be done until a person acts; the text names the remedy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Blocked {
+    /// The spec is refused as a whole, without effect.
+    InvalidSpec { problems: Vec<String> },
+    /// `spec.paused` is set, and there would be something to do.
+    Paused { step: StepName },
+    /// Volumes of this incarnation exist, so a new cluster would hide what they hold.
+    BootstrapRefused { volumes: usize },
+    /// Too few voters have a disk left to ever elect a leader.
+    QuorumLost { with_disk: usize, quorum: usize },
+    /// Two members of the configuration carry one record's name.
+    AmbiguousMember { name: String },
+    /// Somebody else's learner holds the one place for learners.
+    ForeignLearner { id: MemberId },
+    /// A new template did not come up; the roll stopped after this member.
+    CanaryFailed { member: String, reason: String },
+    /// `spec.approval` asks a person first.
+    ApprovalNeeded { step: StepName, hash: String },
+    /// Stopped by a person, and nothing else is to be done.
+    MemberFenced { members: Vec<String> },
+    /// A request in an annotation cannot be read.
+    RequestRefused { problems: Vec<String> },
+    /// Several clusters left volumes under this name, or the selected one left none.
+    AdoptionAmbiguous { choices: Vec<String> },
+    /// A recovery cannot reach a plan.
+    RecoveryBlocked { why: String },
+    /// A recovery has a plan that may lose writes.
+    RecoveryUnapproved { claim: String, loss: String },
+    /// The seed does not hold the data that it must start with.
+    RestoreFailed { why: String },
+}
+
+impl Blocked {
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Blocked::InvalidSpec { .. } => "InvalidSpec",
+            Blocked::Paused { .. } => "Paused",
+            Blocked::BootstrapRefused { .. } => "BootstrapRefused",
+            Blocked::QuorumLost { .. } => "QuorumLost",
+            Blocked::AmbiguousMember { .. } => "AmbiguousMember",
+            Blocked::ForeignLearner { .. } => "ForeignLearner",
+            Blocked::CanaryFailed { .. } => "CanaryFailed",
+            Blocked::ApprovalNeeded { .. } => "WaitingForApproval",
+            Blocked::MemberFenced { .. } => "MemberFenced",
+            Blocked::RequestRefused { .. } => "RequestRefused",
+            Blocked::AdoptionAmbiguous { .. } => "AdoptionAmbiguous",
+            Blocked::RecoveryBlocked { .. } => "RecoveryBlocked",
+            Blocked::RecoveryUnapproved { .. } => "RecoveryUnapproved",
+            Blocked::RestoreFailed { .. } => "RestoreFailed",
+        }
+    }
+}
+
+impl fmt::Display for Blocked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Blocked::InvalidSpec { problems } => write!(f, "{}", problems.join("; ")),
+            Blocked::Paused { step } => {
+                write!(f, "spec.paused is true, so the next step {step} is not taken. Set it to false to continue")
+            }
+            Blocked::BootstrapRefused { volumes } => write!(
+                f,
+                "{volumes} volume(s) of this cluster exist, but no member does, and creating a new cluster would hide their data. \
+                 To bring the members back, set the annotation {} of the peer Service to status.clusterID. Alternatively, \
+                 run `kubectl quorate recover`. To start empty, delete the volumes",
+                names::ANNOTATION_BOOTSTRAPPED
+            ),
+            Blocked::QuorumLost { with_disk, quorum } => write!(
+                f,
+                "the quorum is lost for good: {with_disk} voters still have their volume, and {quorum} are needed. Bring a lost volume \
+                 back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup"
+            ),
+            Blocked::AmbiguousMember { name } => {
+                write!(f, "two members are named {name}. Remove the one that was added by hand")
+            }
+            Blocked::ForeignLearner { id } => write!(
+                f,
+                "learner {id} was not added by the operator, and a cluster can have only one learner at a time. Promote or remove it"
+            ),
+            Blocked::CanaryFailed { member, reason } => write!(
+                f,
+                "{member} did not start with the changed spec ({reason}), so no other member is changed. \
+                 Correct or revert the spec"
+            ),
+            Blocked::ApprovalNeeded { step, hash } => write!(
+                f,
+                "the next step {step} needs approval: set the annotation {}={hash}, or set spec.approval to Automatic",
+                names::ANNOTATION_APPROVE
+            ),
+            Blocked::MemberFenced { members } => {
+                write!(
+                    f,
+                    "fenced and stopped by request: {}. `kubectl quorate unfence` starts them again",
+                    members.join(", ")
+                )
+            }
+            Blocked::AdoptionAmbiguous { choices } => write!(
+                f,
+                "cannot decide which retained volumes to adopt. Set the annotation {} to one of: {}",
+                names::ANNOTATION_ADOPT,
+                choices.join("; ")
+            ),
+            Blocked::RecoveryBlocked { why } => write!(f, "cannot recover: {why}"),
+            Blocked::RecoveryUnapproved { claim, loss } => {
+                write!(f, "recovery from {claim} needs approval: {loss}. Approve it with `kubectl quorate recover`")
+            }
+            Blocked::RestoreFailed { why } => write!(f, "cannot restore: {why}"),
+            Blocked::RequestRefused { problems } => write!(f, "{}", problems.join("; ")),
+        }
+    }
+}

@@ -1,0 +1,345 @@
+//! The steps a shell can take. A step names everything it was decided on; a shell has nothing left to choose.
+//!
+//! Each step is one mutating call. Its preconditions travel with it: a record's UID and resource version, a pod's or volume's
+//! UID, a member's id, the committed configuration. A precondition that fails is no error: the shell observes again.
+
+pub(crate) mod recovery;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use quorate_api::names;
+
+use super::member::{ClusterId, ConfigId, MemberId, RecordRef, RetireReason, StartAs, VolumeRef};
+use recovery::RecoveryStep;
+
+/// Why a record is made.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordFor {
+    /// The first member of a new cluster.
+    Seed,
+    /// A member to be added.
+    Joiner,
+    /// A member to be added in the place of this one, which stays until then.
+    Successor(MemberId),
+    /// A member of the committed configuration whose record vanished: same name, same id, its own volume.
+    Returning(MemberId),
+    /// A member of which only the volume is left. No other member can say its id, but its disk has it.
+    Remembered,
+}
+
+/// One change, by who carries it out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    Member(MemberStep),
+    Object(ObjectStep),
+}
+
+/// A member of the cluster carries it out when it is asked: these steps change Raft's configuration, or who leads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MemberStep {
+    /// Adds the record's member as a learner. The record's UID is the idempotency key. Sent to `leader`.
+    AddLearner { record: RecordRef, leader: MemberId, expect: ConfigId },
+    /// Makes a learner a voter. The leader refuses a lag above `lag_max`.
+    Promote { record: String, member_id: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
+    /// One joint change: the learner in, the old voter out.
+    SwapVoter { record: String, new: MemberId, old: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
+    /// Takes a member out of the configuration.
+    RemoveMember { name: String, member_id: MemberId, leader: MemberId, expect: ConfigId },
+    /// Asks the leader to hand over. Refused by a leader of another term.
+    TransferLeader { leader: MemberId, to: MemberId, expect_term: u64 },
+    /// Changes settings of the cluster; an empty value is the default. Any member takes it.
+    Configure { member_id: MemberId, settings: BTreeMap<String, String> },
+    /// Enables or disables client authentication.
+    SetAuthentication { member_id: MemberId, enabled: bool },
+    /// Tells the seed that *bootstrapped* is durable.
+    Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
+}
+
+/// The platform carries it out: Kubernetes' API server, or directories and processes in local mode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObjectStep {
+    /// Puts the finalizer on the cluster, so that deletion can clean up.
+    AddFinalizer,
+    /// Creates or repairs services and other shared objects, and stamps them with `hash`.
+    ApplyObjects { hash: String, policy: Option<String>, unserved: Vec<String> },
+    /// Creates or changes the PodDisruptionBudget; `None` deletes it.
+    SetBudget { min_available: Option<u32> },
+    /// Makes *bootstrapped* durable on an owned object.
+    RecordBootstrap { cluster_id: ClusterId },
+    /// Creates a record with `replicas: 0`, with `create`, so that a clash is a conflict. `start` and the retirement mark
+    /// stay empty, except that a returning member is marked `StartAs::Member`.
+    CreateMember { name: String, template_hash: String, purpose: RecordFor },
+    /// Writes the id which the committed configuration gives to this record's member.
+    RecordMemberId { record: RecordRef, member_id: MemberId },
+    /// Renders the template with `start` and sets `replicas: 1`. For `Member` the id is known.
+    StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
+    /// Renders the seed's template as an ordinary member's, so that an empty disk is never a new cluster again. Restarts nothing.
+    SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
+    /// Renders the record's template anew. Restarts nothing: pods change on delete only.
+    ApplyTemplate { record: RecordRef, template_hash: String },
+    /// Lets the pod be made again from the record's template: an eviction with UID while the member is up (a refusal for
+    /// readiness is overruled, `plan` has proven the margin), a plain delete by UID while it is down.
+    RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
+    /// Writes the durable retirement mark, and takes the voter label away.
+    MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
+    /// Sets `replicas: 0`.
+    StopMember { record: RecordRef },
+    /// Deletes a pod by UID whose controller no longer stops it.
+    DeletePod { record: RecordRef, pod_uid: String },
+    /// Takes the finalizer off the record and deletes it.
+    DeleteRecord { record: RecordRef },
+    /// Creates the record's volume, stamped with cluster UID, incarnation and the record's UID.
+    CreateVolume { record: RecordRef },
+    /// Stamps an existing volume with the UID of a record that came back. The volume carries the record's name, this cluster's
+    /// UID and incarnation; the node checks the identity on it before it starts.
+    AdoptVolume { record: RecordRef, volume: VolumeRef },
+    /// Raises the size a volume claim asks for.
+    GrowVolume { volume: VolumeRef, size: String },
+    /// Deletes a volume by UID and resource version.
+    DeleteVolume { volume: VolumeRef },
+    /// Keeps a volume but takes it out of the cluster's care: labels and owner go, the data stays.
+    ReleaseVolume { volume: VolumeRef },
+    /// Takes the finalizer off the cluster, which ends its deletion.
+    RemoveFinalizer,
+    /// A step of adoption or recovery.
+    Recovery(RecoveryStep),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Eviction {
+    /// The member is up: the restart shares the budget with every drain.
+    Evict,
+    /// The member is down already, or the size has no margin and the change was asked for.
+    Delete,
+}
+
+/// What a step is called in `status.plan`, in messages and in metrics: by the variant's own name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StepName {
+    AddLearner,
+    Promote,
+    SwapVoter,
+    RemoveMember,
+    TransferLeader,
+    Configure,
+    SetAuthentication,
+    Activate,
+    AddFinalizer,
+    ApplyObjects,
+    SetBudget,
+    RecordBootstrap,
+    CreateMember,
+    RecordMemberId,
+    StartMember,
+    SealSeed,
+    ApplyTemplate,
+    RestartMember,
+    MarkRetiring,
+    StopMember,
+    DeletePod,
+    DeleteRecord,
+    CreateVolume,
+    AdoptVolume,
+    GrowVolume,
+    DeleteVolume,
+    ReleaseVolume,
+    RemoveFinalizer,
+    SetIdentity,
+    AdoptRecord,
+    ReleaseRecord,
+    InspectVolume,
+    RestoreVolume,
+    /// Not a step: nothing is planned but to observe again.
+    Observe,
+}
+
+impl fmt::Display for StepName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}
+
+impl From<MemberStep> for Step {
+    fn from(step: MemberStep) -> Step {
+        Step::Member(step)
+    }
+}
+
+impl From<ObjectStep> for Step {
+    fn from(step: ObjectStep) -> Step {
+        Step::Object(step)
+    }
+}
+
+impl Step {
+    /// The record the step is about, as shown in `status.plan`.
+    pub fn member(&self) -> Option<&str> {
+        match self {
+            Step::Member(step) => step.member(),
+            Step::Object(step) => step.member(),
+        }
+    }
+
+    pub fn name(&self) -> StepName {
+        match self {
+            Step::Member(step) => step.name(),
+            Step::Object(step) => step.name(),
+        }
+    }
+
+    /// The step without the resource versions it was decided on, so that a repeated step equals the first one.
+    #[must_use]
+    pub fn without_versions(&self) -> Step {
+        match self {
+            Step::Member(step) => Step::Member(step.clone()),
+            Step::Object(step) => Step::Object(step.without_versions()),
+        }
+    }
+
+    /// Other steps may be taken while this one is refused: no other step relies on it.
+    pub fn may_be_put_off(&self) -> bool {
+        match self {
+            Step::Member(step) => matches!(step, MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. }),
+            Step::Object(step) => step.may_be_put_off(),
+        }
+    }
+}
+
+impl MemberStep {
+    fn member(&self) -> Option<&str> {
+        match self {
+            MemberStep::AddLearner { record, .. } => Some(&record.name),
+            MemberStep::Activate { record: name, .. }
+            | MemberStep::Promote { record: name, .. }
+            | MemberStep::SwapVoter { record: name, .. }
+            | MemberStep::RemoveMember { name, .. } => Some(name),
+            MemberStep::TransferLeader { .. } | MemberStep::Configure { .. } | MemberStep::SetAuthentication { .. } => {
+                None
+            }
+        }
+    }
+
+    fn name(&self) -> StepName {
+        match self {
+            MemberStep::AddLearner { .. } => StepName::AddLearner,
+            MemberStep::Promote { .. } => StepName::Promote,
+            MemberStep::SwapVoter { .. } => StepName::SwapVoter,
+            MemberStep::RemoveMember { .. } => StepName::RemoveMember,
+            MemberStep::TransferLeader { .. } => StepName::TransferLeader,
+            MemberStep::Configure { .. } => StepName::Configure,
+            MemberStep::SetAuthentication { .. } => StepName::SetAuthentication,
+            MemberStep::Activate { .. } => StepName::Activate,
+        }
+    }
+}
+
+impl ObjectStep {
+    fn without_versions(&self) -> ObjectStep {
+        let mut step = self.clone();
+        match &mut step {
+            ObjectStep::RecordMemberId { record, .. }
+            | ObjectStep::StartMember { record, .. }
+            | ObjectStep::SealSeed { record, .. }
+            | ObjectStep::ApplyTemplate { record, .. }
+            | ObjectStep::RestartMember { record, .. }
+            | ObjectStep::MarkRetiring { record, .. }
+            | ObjectStep::StopMember { record }
+            | ObjectStep::DeletePod { record, .. }
+            | ObjectStep::DeleteRecord { record }
+            | ObjectStep::CreateVolume { record }
+            | ObjectStep::AdoptVolume { record, .. } => record.resource_version.clear(),
+            ObjectStep::GrowVolume { volume, .. }
+            | ObjectStep::DeleteVolume { volume }
+            | ObjectStep::ReleaseVolume { volume } => volume.resource_version.clear(),
+            ObjectStep::AddFinalizer
+            | ObjectStep::ApplyObjects { .. }
+            | ObjectStep::SetBudget { .. }
+            | ObjectStep::RecordBootstrap { .. }
+            | ObjectStep::CreateMember { .. }
+            | ObjectStep::Recovery(_)
+            | ObjectStep::RemoveFinalizer => {}
+        }
+        step
+    }
+
+    /// It adds, mends or clears away an object.
+    fn may_be_put_off(&self) -> bool {
+        match self {
+            ObjectStep::ApplyObjects { .. }
+            | ObjectStep::SetBudget { .. }
+            | ObjectStep::CreateMember { .. }
+            | ObjectStep::ApplyTemplate { .. }
+            | ObjectStep::DeleteRecord { .. }
+            | ObjectStep::CreateVolume { .. }
+            | ObjectStep::GrowVolume { .. }
+            | ObjectStep::DeleteVolume { .. }
+            | ObjectStep::Recovery(RecoveryStep::StartTask(_))
+            | ObjectStep::ReleaseVolume { .. } => true,
+            ObjectStep::AddFinalizer
+            | ObjectStep::RecordBootstrap { .. }
+            | ObjectStep::RecordMemberId { .. }
+            | ObjectStep::StartMember { .. }
+            | ObjectStep::SealSeed { .. }
+            | ObjectStep::RestartMember { .. }
+            | ObjectStep::MarkRetiring { .. }
+            | ObjectStep::StopMember { .. }
+            | ObjectStep::DeletePod { .. }
+            | ObjectStep::AdoptVolume { .. }
+            | ObjectStep::Recovery(_)
+            | ObjectStep::RemoveFinalizer => false,
+        }
+    }
+
+    fn member(&self) -> Option<&str> {
+        match self {
+            ObjectStep::CreateMember { name, .. } => Some(name),
+            ObjectStep::RecordMemberId { record, .. }
+            | ObjectStep::StartMember { record, .. }
+            | ObjectStep::SealSeed { record, .. }
+            | ObjectStep::ApplyTemplate { record, .. }
+            | ObjectStep::RestartMember { record, .. }
+            | ObjectStep::MarkRetiring { record, .. }
+            | ObjectStep::StopMember { record }
+            | ObjectStep::DeletePod { record, .. }
+            | ObjectStep::DeleteRecord { record }
+            | ObjectStep::CreateVolume { record }
+            | ObjectStep::AdoptVolume { record, .. } => Some(&record.name),
+            ObjectStep::GrowVolume { volume, .. }
+            | ObjectStep::DeleteVolume { volume }
+            | ObjectStep::ReleaseVolume { volume } => Some(names::record_of_volume(&volume.name)),
+            ObjectStep::AddFinalizer
+            | ObjectStep::ApplyObjects { .. }
+            | ObjectStep::SetBudget { .. }
+            | ObjectStep::RecordBootstrap { .. }
+            | ObjectStep::Recovery(_)
+            | ObjectStep::RemoveFinalizer => None,
+        }
+    }
+
+    pub fn name(&self) -> StepName {
+        match self {
+            ObjectStep::AddFinalizer => StepName::AddFinalizer,
+            ObjectStep::ApplyObjects { .. } => StepName::ApplyObjects,
+            ObjectStep::SetBudget { .. } => StepName::SetBudget,
+            ObjectStep::RecordBootstrap { .. } => StepName::RecordBootstrap,
+            ObjectStep::CreateMember { .. } => StepName::CreateMember,
+            ObjectStep::RecordMemberId { .. } => StepName::RecordMemberId,
+            ObjectStep::StartMember { .. } => StepName::StartMember,
+            ObjectStep::SealSeed { .. } => StepName::SealSeed,
+            ObjectStep::ApplyTemplate { .. } => StepName::ApplyTemplate,
+            ObjectStep::RestartMember { .. } => StepName::RestartMember,
+            ObjectStep::MarkRetiring { .. } => StepName::MarkRetiring,
+            ObjectStep::StopMember { .. } => StepName::StopMember,
+            ObjectStep::DeletePod { .. } => StepName::DeletePod,
+            ObjectStep::DeleteRecord { .. } => StepName::DeleteRecord,
+            ObjectStep::CreateVolume { .. } => StepName::CreateVolume,
+            ObjectStep::AdoptVolume { .. } => StepName::AdoptVolume,
+            ObjectStep::GrowVolume { .. } => StepName::GrowVolume,
+            ObjectStep::DeleteVolume { .. } => StepName::DeleteVolume,
+            ObjectStep::ReleaseVolume { .. } => StepName::ReleaseVolume,
+            ObjectStep::RemoveFinalizer => StepName::RemoveFinalizer,
+            ObjectStep::Recovery(step) => step.name(),
+        }
+    }
+}

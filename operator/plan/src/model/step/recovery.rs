@@ -1,0 +1,68 @@
+//! The steps that only adoption and recovery take.
+
+use quorate_api::{BackupLocation, StoredIdentity};
+
+use super::{ObjectStep, Step, StepName};
+use crate::model::inventory::{NamespaceInventory, VolumeTaskState};
+use crate::model::member::{RecordRef, Termination};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RecoveryStep {
+    /// Replaces the stored identity, unless it or the spec has changed since it was read.
+    SetIdentity(StoredIdentity),
+    /// Gives a record its owner reference and finalizer.
+    AdoptRecord(RecordRef),
+    /// Removes the finalizer of a record and leaves it running.
+    ReleaseRecord(RecordRef),
+    StartTask(VolumeTask),
+    /// Deletes the pod of a task, or a member's pod that no StatefulSet will stop.
+    DeletePod {
+        name: String,
+        uid: String,
+    },
+}
+
+/// A pod that reads one copy of the data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VolumeTask {
+    /// Derived from all inputs, so that a result is never attributed to other inputs.
+    pub name: String,
+    pub source: Box<BackupLocation>,
+    /// The image that reads a repository: the operator's, if it is known.
+    pub fetch_image: String,
+    /// The seed whose volume receives the data. Without one, the source is only inspected.
+    pub restore_into: Option<String>,
+}
+
+impl RecoveryStep {
+    pub(crate) fn name(&self) -> StepName {
+        match self {
+            RecoveryStep::SetIdentity(_) => StepName::SetIdentity,
+            RecoveryStep::AdoptRecord(_) => StepName::AdoptRecord,
+            RecoveryStep::ReleaseRecord(_) => StepName::ReleaseRecord,
+            RecoveryStep::StartTask(VolumeTask { restore_into: None, .. }) => StepName::InspectVolume,
+            RecoveryStep::StartTask(_) => StepName::RestoreVolume,
+            RecoveryStep::DeletePod { .. } => StepName::DeletePod,
+        }
+    }
+}
+
+impl From<RecoveryStep> for Step {
+    fn from(step: RecoveryStep) -> Step {
+        Step::Object(ObjectStep::Recovery(step))
+    }
+}
+
+impl VolumeTask {
+    /// Where the task's pod mounts the source.
+    pub const MOUNT: &str = "/source";
+
+    /// None if the task has to be started. The result of a pod that is being deleted is void.
+    pub(crate) fn state(&self, inventory: &NamespaceInventory) -> Option<VolumeTaskState> {
+        let found = inventory.tasks.iter().find(|task| task.name == self.name)?;
+        Some(match found.termination {
+            Termination::No => found.state.clone(),
+            Termination::Terminating => VolumeTaskState::Pending("terminating".to_owned()),
+        })
+    }
+}

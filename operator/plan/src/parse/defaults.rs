@@ -1,0 +1,186 @@
+//! Completes an intent with the values that depend on the observed cluster.
+
+use quorate_api::ChangePolicy;
+use quorate_api::spec::DEFAULT_IMAGE;
+
+use crate::model::defaults::Defaults;
+use crate::model::intent::{Intent, StorageIntent, ValidatedCluster};
+use crate::model::member::TlsModes;
+use crate::model::observation::Observation;
+
+impl Intent {
+    /// Fills in what the spec leaves open, and chooses TLS modes that all running members understand. Doing so twice changes nothing more.
+    #[must_use]
+    pub fn with_defaults(&self, observed: &Observation) -> Intent {
+        match self {
+            Intent::Run(cluster) => Intent::Run(cluster.clone().with_defaults(observed)),
+            other @ (Intent::Delete(_) | Intent::Refused(_)) => other.clone(),
+        }
+    }
+}
+
+impl StorageIntent {
+    /// Volumes that were grown by hand, or by a tool that watches how full they are, get successors that hold what they hold.
+    fn fit_new_volumes(&mut self, observed: &Observation, lineage: &str) {
+        let claims = observed.inventory.iter().flat_map(|inventory| &inventory.claims);
+        let superseded = claims.filter(|claim| claim.group.lineage == lineage).map(|claim| &claim.volume);
+        let largest_bytes =
+            observed.volumes.iter().chain(superseded).map(|volume| volume.size_bytes).max().unwrap_or_default();
+        if self.change == ChangePolicy::Expand && largest_bytes > self.size_bytes {
+            self.new_size = largest_bytes.to_string();
+        }
+    }
+}
+
+impl ValidatedCluster {
+    #[must_use]
+    pub fn with_defaults(mut self, observed: &Observation) -> ValidatedCluster {
+        self.defaults = Defaults::of(observed);
+        self.fill_image(observed);
+        self.storage.fit_new_volumes(observed, &self.identity.lineage);
+        self.tls.apply_defaults(self.defaults, observed);
+        self.network.apply_defaults(self.defaults);
+        self.defaults.reserve(&mut self.requests, &self.limits);
+        self.defaults.keep_history(&mut self.options);
+        self
+    }
+
+    /// No operator that comes later changes anybody's image: what was written down at the founding goes first, then what runs.
+    fn fill_image(&mut self, observed: &Observation) {
+        let objects = &observed.objects;
+        let own = Some(&objects.operator_image).filter(|image| !image.is_empty());
+        let oldest = observed.records.iter().filter_map(|record| record.pod.as_ref()).min_by_key(|pod| pod.created_ms);
+        let runs = oldest.map(|pod| &pod.image).filter(|image| !image.is_empty());
+        let is_new = observed.records.is_empty() && objects.applied_hash.is_none();
+        let founding = objects.founding_image.as_ref().or_else(|| own.filter(|_| is_new));
+        if self.is_image_open {
+            let image = founding.or(runs).or(own).cloned();
+            self.image = image.unwrap_or_else(|| DEFAULT_IMAGE.to_owned());
+            // Written down from now on.
+            self.founding_image = Some(self.image.clone());
+        } else {
+            self.founding_image = founding.cloned();
+        }
+    }
+}
+
+impl Defaults {
+    /// What a cluster was founded under. When the Service that says it is gone, members tell how they were started.
+    pub(crate) fn of(observed: &Observation) -> Defaults {
+        if let Some(defaults) = observed.objects.defaults {
+            return defaults;
+        }
+        let plain = observed.records.iter().all(|record| record.tls_modes == TlsModes::default());
+        if plain && !observed.records.is_empty() { Defaults::V1 } else { Defaults::NEWEST }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::{ConsistentCluster, ConsistentClusterSpec};
+
+    use super::*;
+    use crate::model::defaults::CPU_REQUEST;
+    use crate::model::intent::Intent;
+    use crate::model::intent::ValidatedCluster;
+    use crate::model::observation::SharedObjects;
+    use crate::testing::record;
+    use quorate_api::ResourceAmounts;
+    use quorate_api::TlsMode;
+
+    const PLAIN: TlsModes = TlsModes { client: TlsMode::Disabled, peer: TlsMode::Disabled };
+    const BOTH: TlsModes = TlsModes { client: TlsMode::Preferred, peer: TlsMode::Preferred };
+    const TLS: TlsModes = TlsModes { client: TlsMode::Required, peer: TlsMode::Required };
+
+    fn with_defaults(asked: Option<TlsMode>, defaults: Option<Defaults>, spoken: &[TlsModes]) -> ValidatedCluster {
+        let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
+        cluster.metadata.uid = Some("2f1c".to_owned());
+        (cluster.spec.tls.client.mode, cluster.spec.tls.peer.mode) = (asked, asked);
+        let observed = Observation {
+            objects: SharedObjects { defaults, ..SharedObjects::default() },
+            records: spoken.iter().map(|speaks| record(*speaks)).collect(),
+            ..Observation::default()
+        };
+        match Intent::of(&cluster).with_defaults(&observed) {
+            Intent::Run(cluster) => cluster,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn an_open_spec_means_what_it_meant_when_the_cluster_was_founded() {
+        for (defaults, spoken, mode, has_policy) in [
+            // A new cluster, before anything of it is there, and after.
+            (None, &[][..], TlsMode::Required, true),
+            (Some(Defaults::V3), &[TLS], TlsMode::Required, true),
+            (Some(Defaults::V2), &[TLS], TlsMode::Required, true),
+            // One of an operator that knew nothing of this, before and after this one came.
+            (Some(Defaults::V1), &[PLAIN], TlsMode::Disabled, false),
+            (Some(Defaults::V1), &[], TlsMode::Disabled, false),
+            // Somebody deleted the Service that says it: nobody is changed.
+            (None, &[PLAIN], TlsMode::Disabled, false),
+            (None, &[TLS], TlsMode::Required, true),
+        ] {
+            let cluster = with_defaults(None, defaults, spoken);
+            let found = (cluster.tls.client.mode, cluster.tls.peer.mode, cluster.network.has_policy);
+            assert_eq!(found, (mode, mode, has_policy), "{defaults:?} {spoken:?}");
+            let again = cluster.clone().with_defaults(&Observation {
+                objects: SharedObjects { defaults: Some(cluster.defaults), ..SharedObjects::default() },
+                records: spoken.iter().map(|speaks| record(*speaks)).collect(),
+                ..Observation::default()
+            });
+            assert_eq!(again, cluster, "recording it changes nothing");
+        }
+    }
+
+    #[test]
+    fn what_the_spec_says_goes_before_any_default() {
+        let cluster = with_defaults(Some(TlsMode::Disabled), None, &[]);
+        assert_eq!((cluster.tls.admin(), cluster.defaults), (TlsMode::Disabled, Defaults::NEWEST));
+        assert_eq!(with_defaults(Some(TlsMode::Required), Some(Defaults::V1), &[]).tls.admin(), TlsMode::Required);
+    }
+
+    #[test]
+    fn new_clusters_ask_for_a_part_of_a_processor_and_older_ones_are_not_restarted_for_it() {
+        let asked =
+            |defaults: Option<Defaults>, spoken: &[TlsModes]| with_defaults(None, defaults, spoken).requests.cpu;
+        assert_eq!(asked(None, &[]).as_deref(), Some(CPU_REQUEST));
+        assert_eq!(asked(Some(Defaults::V3), &[TLS]).as_deref(), Some(CPU_REQUEST));
+        assert_eq!(asked(Some(Defaults::V2), &[TLS]), None);
+        assert_eq!(asked(Some(Defaults::V1), &[PLAIN]), None);
+        let with = |requests: Option<&str>, limits: Option<&str>| {
+            let amounts =
+                |cpu: Option<&str>| ResourceAmounts { cpu: cpu.map(str::to_owned), ..ResourceAmounts::default() };
+            let mut requests = amounts(requests);
+            Defaults::V3.reserve(&mut requests, &amounts(limits));
+            requests.cpu
+        };
+        assert_eq!(with(Some("1m"), None).as_deref(), Some("1m"), "what the spec says goes before");
+        assert_eq!(with(None, Some("50m")), None, "Kubernetes makes a limit the request");
+    }
+
+    #[test]
+    fn a_mode_moves_over_preferred_and_says_that_it_moves() {
+        let now = |spoken: &[TlsModes]| {
+            let tls = with_defaults(Some(TlsMode::Required), Some(Defaults::V1), spoken).tls;
+            (tls.client.mode, tls.is_moving())
+        };
+        assert_eq!(now(&[PLAIN, PLAIN]), (TlsMode::Preferred, true));
+        assert_eq!(now(&[BOTH, PLAIN]), (TlsMode::Preferred, true));
+        assert_eq!(now(&[BOTH, BOTH]), (TlsMode::Required, false));
+        assert_eq!(now(&[TLS, BOTH]), (TlsMode::Required, false));
+    }
+
+    #[test]
+    fn the_hashes_of_clusters_that_were_there_before_stay() {
+        let old = with_defaults(None, Some(Defaults::V1), &[PLAIN]);
+        let old = ValidatedCluster { image: "registry.example/node:1".to_owned(), is_image_open: false, ..old };
+        // As the operator of that time computed them: another value restarts members, or writes objects anew.
+        assert_eq!(old.template_hash(), "c3fb928ec21eb37a");
+        assert_eq!(old.objects_hash(), "79b0edd67d2d4e4a");
+        assert_eq!(old.policy_hash("quorate-system"), None);
+        let new = with_defaults(None, None, &[]);
+        assert_ne!(new.objects_hash(), old.objects_hash(), "the mark of the defaults is part of what is applied");
+        assert_ne!(new.policy_hash("quorate-system"), new.policy_hash("elsewhere"));
+    }
+}

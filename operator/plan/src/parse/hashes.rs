@@ -1,0 +1,355 @@
+//! Hashes of what objects are rendered from. They stand on the objects of running clusters, and another hash restarts members:
+//! so none depends on what this program calls its types, or on how many fields they have.
+//!
+//! What was hashed first keeps the text that it had then, spelt out in `first`. A field that came later is hashed by its name in
+//! the spec, and only where it is set: see `Text::field`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use quorate_api::{FailureDomainKey, PodAntiAffinity, PodTemplate, TlsMode, names};
+use serde_json::{Value, json};
+
+use crate::model::intent::ValidatedCluster;
+
+impl ValidatedCluster {
+    /// Hash of everything that changes a member's pod: image, timing, resources. Labels, budgets and sizes restart nothing.
+    pub fn template_hash(&self) -> String {
+        let apart = match self.apart {
+            // Spelt as before there was a choice: nobody is restarted for the sake of a default.
+            PodAntiAffinity::Preferred => "template/1",
+            PodAntiAffinity::Required => "template/1/apart",
+        };
+        let mut text = Text::default();
+        text.part(apart).part(&self.image);
+        text.part(&self.timing.heartbeat_ms.to_string()).part(&self.timing.election_ms.to_string());
+        text.part(&first::amounts(&self.requests)).part(&first::amounts(&self.limits));
+        // Members that never heard of TLS are not restarted for it.
+        if self.tls.admin() != TlsMode::Disabled {
+            text.part(&first::tls(&self.tls));
+        }
+        if let Some(bytes) = self.quota_bytes {
+            text.part(&format!("quota/{bytes}"));
+        }
+        let PodTemplate { node_selector, tolerations, priority_class_name, .. } = &self.pods;
+        if !node_selector.is_empty() || !tolerations.is_empty() || priority_class_name.is_some() {
+            text.part(&first::placement(node_selector, tolerations, priority_class_name.as_deref()));
+        }
+        if self.domains != FailureDomainKey::all() {
+            text.part(&first::domains(&self.domains));
+        }
+        text.field("imagePullPolicy", &json!(self.image_pull_policy))
+            .field("imagePullSecrets", &json!(self.image_pull_secrets));
+        text.field("maxClusterVersion", &json!(self.max_cluster_version));
+        text.field("resources.requests.ephemeral-storage", &json!(self.requests.ephemeral_storage));
+        text.field("resources.limits.ephemeral-storage", &json!(self.limits.ephemeral_storage));
+        text.fields("options", json!(self.options), &["quotaBackendBytes"]);
+        text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
+        // Empty is not absent here: it leaves users to the platform.
+        if self.pods.security_context.as_ref().is_some_and(|context| json!(context) == json!({})) {
+            text.part("podTemplate.securityContext={}");
+        }
+        text.hash()
+    }
+
+    /// Hash of what the shared objects (Services) are rendered from. The budget is not among them: see `SetBudget`.
+    pub fn objects_hash(&self) -> String {
+        let mut text = Text::default();
+        text.part("objects/2").part(&self.identity.name).part(&self.identity.lineage);
+        text.part(&self.identity.incarnation.to_string());
+        if let Some(number) = self.defaults.number() {
+            text.part(number);
+        }
+        text.field("network.clientService", &json!(self.network.client_service));
+        // It is written down as soon as it decides about anybody.
+        if self.is_image_open {
+            text.field("foundingImage", &json!(self.founding_image));
+        }
+        text.hash()
+    }
+
+    /// Hash of what the NetworkPolicy is rendered from, where there is to be one. `home` is the operator's namespace.
+    pub fn policy_hash(&self, home: &str) -> Option<String> {
+        let mut text = Text::default();
+        text.part("policy/1").part(&self.identity.name).part(&self.identity.lineage).part(home);
+        text.part(&first::network(&self.network)).part(&first::tls(&self.tls));
+        for (name, peers) in
+            [("network.allowFrom", &self.network.allow_from), ("network.monitoringFrom", &self.network.monitoring_from)]
+        {
+            let mut selectors = peers.iter().flat_map(|peer| peer.namespace_selector.iter().chain(&peer.pod_selector));
+            if selectors.any(|selector| !selector.match_expressions.is_empty()) {
+                text.field(name, &json!(peers));
+            }
+        }
+        text.field("network.isOpen", &json!(self.network.is_open()));
+        let (clusters, namespaces) = self.transactions.callers();
+        text.field("transactions.clusters", &json!(clusters.map(ToString::to_string).collect::<Vec<_>>()));
+        text.field("transactions.allowedNamespaces", &json!(namespaces.collect::<Vec<_>>()));
+        self.network.has_policy.then(|| text.hash())
+    }
+
+    /// Names one intended change, so that a person can allow it: the edit, what is done about it, and to whom if it is a
+    /// replacement, which comes without an edit.
+    pub fn plan_hash(&self, operation: &str, member: &str) -> String {
+        let mut text = Text::default();
+        text.part("plan/1").part(&self.identity.uid).part(&self.identity.generation.to_string());
+        text.part(operation).part(member).hash()
+    }
+}
+
+/// What a hash is made of.
+#[derive(Debug, Default)]
+struct Text(String);
+
+impl Text {
+    /// Lengths keep ("ab", "c") apart from ("a", "bc").
+    fn part(&mut self, part: &str) -> &mut Text {
+        write!(self.0, "{}:{part}", part.len()).expect("a String takes everything");
+        self
+    }
+
+    /// A field by its name in the spec. What is not set is not hashed, so that clusters which are older than the field keep their
+    /// hash; the fields of a nested type must therefore be left out of its JSON where they are not set.
+    fn field(&mut self, name: &str, value: &Value) -> &mut Text {
+        let is_set = match value {
+            Value::Null | Value::Bool(false) => false,
+            Value::String(text) => !text.is_empty(),
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(fields) => !fields.is_empty(),
+            Value::Bool(true) | Value::Number(_) => true,
+        };
+        if is_set { self.part(&format!("{name}={}", canonical(value))) } else { self }
+    }
+
+    /// Every field of a part of the spec but those that are hashed as before.
+    fn fields(&mut self, name: &str, value: Value, before: &[&str]) {
+        let Value::Object(fields) = value else { return };
+        // In the order of their names, however the type has them.
+        let fields: BTreeMap<String, Value> = fields.into_iter().collect();
+        for (field, value) in fields.iter().filter(|(field, _)| !before.contains(&field.as_str())) {
+            self.field(&format!("{name}.{field}"), value);
+        }
+    }
+
+    fn hash(&self) -> String {
+        format!("{:016x}", names::seed(&self.0))
+    }
+}
+
+/// JSON with its fields in the order of their names, however the type has them.
+fn canonical(value: &Value) -> String {
+    match value {
+        Value::Object(fields) => {
+            let mut fields: Vec<_> = fields.iter().filter(|(_, value)| !value.is_null()).collect();
+            fields.sort_unstable_by_key(|(name, _)| *name);
+            let fields =
+                fields.into_iter().map(|(name, value)| format!("{}:{}", Value::from(name.as_str()), canonical(value)));
+            format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+        }
+        Value::Array(items) => format!("[{}]", items.iter().map(canonical).collect::<Vec<_>>().join(",")),
+        scalar => scalar.to_string(),
+    }
+}
+
+/// The text of the fields that were there first. It must never change: running members carry its hash.
+mod first {
+    use std::collections::BTreeMap;
+
+    use quorate_api::{FailureDomainKey, IssuerRef, Labels, NetworkPeer, ResourceAmounts, Toleration};
+
+    use crate::model::intent::CertificateSource;
+    use crate::model::intent::ListenerIntent;
+    use crate::model::intent::NetworkIntent;
+    use crate::model::intent::TlsIntent;
+
+    pub fn amounts(amounts: &ResourceAmounts) -> String {
+        format!("{}/{}", option(amounts.cpu.as_deref().map(quoted)), option(amounts.memory.as_deref().map(quoted)))
+    }
+
+    pub fn tls(tls: &TlsIntent) -> String {
+        let listener = |listener: &ListenerIntent| format!("{}/{}", listener.mode.as_str(), source(&listener.source));
+        format!("{} {}", listener(&tls.client), listener(&tls.peer))
+    }
+
+    fn source(source: &CertificateSource) -> String {
+        match source {
+            CertificateSource::Operator => "Operator".to_owned(),
+            CertificateSource::Secret(name) => format!("Secret({})", quoted(name)),
+            CertificateSource::CertManager(IssuerRef { name, kind, group }) => {
+                let fields = [("name", quoted(name)), ("kind", quoted(kind)), ("group", quoted(group))];
+                format!("CertManager({})", record("IssuerRef", fields))
+            }
+        }
+    }
+
+    pub fn placement(
+        selector: &BTreeMap<String, String>,
+        tolerations: &[Toleration],
+        priority: Option<&str>,
+    ) -> String {
+        let fields = [
+            ("node_selector", map(selector)),
+            ("tolerations", list(tolerations.iter().map(toleration))),
+            ("priority_class_name", option(priority.map(quoted))),
+        ];
+        record("PodTemplate", fields)
+    }
+
+    fn toleration(toleration: &Toleration) -> String {
+        let Toleration { key, operator, value, effect, toleration_seconds } = toleration;
+        let fields = [
+            ("key", option(key.as_deref().map(quoted))),
+            ("operator", operator.as_str().to_owned()),
+            ("value", option(value.as_deref().map(quoted))),
+            ("effect", option(effect.map(|effect| effect.as_str().to_owned()))),
+            ("toleration_seconds", option(toleration_seconds.map(|seconds| seconds.to_string()))),
+        ];
+        record("Toleration", fields)
+    }
+
+    pub fn domains(domains: &[FailureDomainKey]) -> String {
+        list(domains.iter().map(|domain| match domain {
+            FailureDomainKey::Zone => "Zone".to_owned(),
+            FailureDomainKey::Hostname => "Hostname".to_owned(),
+        }))
+    }
+
+    pub fn network(network: &NetworkIntent) -> String {
+        let peers = |peers: &[NetworkPeer]| list(peers.iter().map(peer));
+        format!("{} {}", peers(&network.allow_from), peers(&network.monitoring_from))
+    }
+
+    fn peer(peer: &NetworkPeer) -> String {
+        let NetworkPeer { namespace_selector, pod_selector, cidr } = peer;
+        let labels = |labels: &Labels| record("Labels", [("match_labels", map(&labels.match_labels))]);
+        let fields = [
+            ("namespace_selector", option(namespace_selector.as_ref().map(labels))),
+            ("pod_selector", option(pod_selector.as_ref().map(labels))),
+            ("cidr", option(cidr.as_deref().map(quoted))),
+        ];
+        record("NetworkPeer", fields)
+    }
+
+    fn quoted(text: &str) -> String {
+        format!("{text:?}")
+    }
+
+    fn option(text: Option<String>) -> String {
+        text.map_or_else(|| "None".to_owned(), |text| format!("Some({text})"))
+    }
+
+    fn list(items: impl Iterator<Item = String>) -> String {
+        format!("[{}]", items.collect::<Vec<_>>().join(", "))
+    }
+
+    fn map(entries: &BTreeMap<String, String>) -> String {
+        let entries = entries.iter().map(|(key, value)| format!("{}: {}", quoted(key), quoted(value)));
+        format!("{{{}}}", entries.collect::<Vec<_>>().join(", "))
+    }
+
+    fn record<const N: usize>(name: &str, fields: [(&str, String); N]) -> String {
+        let fields = fields.map(|(name, text)| format!("{name}: {text}"));
+        format!("{name} {{ {} }}", fields.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::ConsistentCluster;
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::defaults::Defaults;
+    use crate::model::intent::Intent;
+    use crate::model::observation::Observation;
+    use crate::model::observation::SharedObjects;
+
+    const HOME: &str = "quorate-system";
+
+    fn hashes(spec: &Value, defaults: Option<Defaults>) -> [String; 3] {
+        let object = json!({"apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster",
+            "metadata": {"name": "orders", "uid": "2f1c"}, "spec": spec});
+        let cluster: ConsistentCluster = serde_json::from_value(object).expect("a resource");
+        let objects = SharedObjects { defaults, ..SharedObjects::default() };
+        match Intent::of(&cluster).with_defaults(&Observation { objects, ..Observation::default() }) {
+            Intent::Run(run) => [run.template_hash(), run.objects_hash(), run.policy_hash(HOME).unwrap_or_default()],
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Every field that there was when hashes were first written down, with every kind of value.
+    fn everything() -> Value {
+        json!({
+            "image": "registry.example/node:1",
+            "timing": {"profile": "Custom", "heartbeat": "60ms", "election": "300ms"},
+            "resources": {"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "4Gi"}},
+            "topology": {"failureDomainKeys": ["kubernetes.io/hostname"], "podAntiAffinity": "Required"},
+            "options": {"quotaBackendBytes": "1Gi"},
+            "podTemplate": {
+                "nodeSelector": {"disk": "fast", "arch": "arm64"},
+                "tolerations": [
+                    {"key": "stateful", "operator": "Equal", "value": "yes", "effect": "NoExecute", "tolerationSeconds": 30},
+                    {"operator": "Exists", "effect": "NoSchedule"}, {"key": "spot", "operator": "Exists"},
+                ],
+                "priorityClassName": "data",
+            },
+            "tls": {
+                "client": {"mode": "Preferred", "secretRef": {"name": "clients"}},
+                "peer": {"mode": "Required", "certManager": {"issuerRef": {"name": "house", "kind": "ClusterIssuer"}}},
+            },
+            "network": {
+                "policy": "Enabled",
+                "allowFrom": [{"cidr": "192.0.2.0/24"}, {"podSelector": {"matchLabels": {"app": "shop", "tier": "web"}}}],
+                "monitoringFrom": [{"namespaceSelector": {"matchLabels": {}}, "podSelector": {"matchLabels": {"app": "vm"}}}],
+            },
+        })
+    }
+
+    /// As they stand on objects of clusters that run. A value that differs restarts all their members with the next operator: put the
+    /// text that is hashed back, never the value here.
+    #[test]
+    fn the_hashes_of_running_clusters_never_change() {
+        let plain = json!({"image": "registry.example/node:1"});
+        for (spec, defaults, known) in [
+            (&plain, Some(Defaults::V1), ["c3fb928ec21eb37a", "79b0edd67d2d4e4a", ""]),
+            (&plain, Some(Defaults::V2), ["e4bdddae2a509390", "3856be944ec64269", "6bc63a5a20194da5"]),
+            (&plain, Some(Defaults::V3), ["b00cc154cd9543d6", "3856bd944ec640b6", "6bc63a5a20194da5"]),
+            (&everything(), Some(Defaults::V3), ["99b2c47d74778eeb", "3856bd944ec640b6", "6fba3797bdbc849b"]),
+        ] {
+            assert_eq!(hashes(spec, defaults), known, "{defaults:?} {spec}");
+        }
+    }
+
+    #[test]
+    fn what_members_forget_is_theirs_from_the_beginning_or_by_an_edit() {
+        let of = |spec: Value, defaults| hashes(&spec, Some(defaults))[0].clone();
+        let (plain, edited) = (json!({}), json!({"options": {"autoCompactionRetention": "1h"}}));
+        for defaults in [Defaults::V1, Defaults::V3, Defaults::V4] {
+            assert_ne!(of(plain.clone(), defaults), of(edited.clone(), defaults), "{defaults:?}");
+        }
+        let never = json!({"options": {"autoCompactionRetention": "0"}});
+        assert_ne!(of(never, Defaults::V4), of(plain, Defaults::V4), "a new cluster keeps 30m");
+    }
+
+    #[test]
+    fn leaving_users_to_the_platform_changes_pods() {
+        let of = |pods: Value| hashes(&json!({"podTemplate": pods}), None)[0].clone();
+        assert_ne!(of(json!({"securityContext": {}})), of(json!({})));
+    }
+
+    #[test]
+    fn a_later_field_is_hashed_where_it_is_set_by_its_value_and_nothing_else() {
+        let hash = |value: &Value| Text::default().part("template/1").field("podTemplate.metadata", value).hash();
+        let without = Text::default().part("template/1").hash();
+        for unset in [json!(null), json!({}), json!([]), json!(""), json!(false)] {
+            assert_eq!(hash(&unset), without, "{unset}");
+        }
+        let (one, other) = (r#"{"b": {"x": 1, "y": null}, "a": [true]}"#, r#"{"a": [true], "b": {"x": 1}}"#);
+        let read = |text: &str| serde_json::from_str::<Value>(text).expect("JSON");
+        assert_eq!(hash(&read(one)), hash(&read(other)), "the order of fields and absent ones say nothing");
+        assert_ne!(hash(&read(one)), without);
+        assert_ne!(hash(&json!({"a": "b"})), hash(&json!({"a": "c"})));
+        assert_ne!(hash(&json!(["a", "b"])), hash(&json!(["b", "a"])), "the order of a list counts");
+        assert_ne!(hash(&json!({"a": {}})), hash(&json!({"a": null})), "an empty selector is everybody");
+    }
+}

@@ -1,0 +1,71 @@
+//! Validates backup repositories and the locations to restore from.
+
+use quorate_api::recovery::NoBackupPolicy;
+use quorate_api::repository::BackupRepository;
+use quorate_api::{BackupLocation, units};
+
+use super::pods::is_name;
+
+pub(crate) fn check_location(field: &str, location: &BackupLocation, problems: &mut Vec<String>) {
+    let BackupLocation { claim_name, path, repository, .. } = location;
+    check_target(field, location, problems);
+    if let Some(repository) = repository {
+        check_repository(&format!("{field}.repository"), repository, problems);
+    } else if claim_name.is_empty() {
+        // Local mode has no claims; the CRD requires one.
+        return;
+    } else if !is_name(claim_name) {
+        problems.push(format!("{field}.claimName is {claim_name:?}; name a PersistentVolumeClaim in this namespace"));
+    }
+    if path.split('/').any(|part| part == "..") {
+        problems.push(format!("{field}.path is {path:?}; write a path within the volume, without \"..\""));
+    }
+}
+
+fn check_target(field: &str, location: &BackupLocation, problems: &mut Vec<String>) {
+    let starts_empty = location.if_no_backup == Some(NoBackupPolicy::StartEmpty);
+    let exclusive = [
+        ("backupName", location.backup_name.is_some()),
+        ("toRevision", location.to_revision.is_some()),
+        ("toTime", location.to_time.is_some()),
+        ("history", location.history.is_some() && (starts_empty || location.repository.is_none())),
+        ("ifNoBackup: StartEmpty", starts_empty),
+    ];
+    let set: Vec<_> = exclusive.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect();
+    if location.repository.is_none() && !set.is_empty() {
+        problems.push(format!("{field} has {}, which needs {field}.repository", set.join(" and ")));
+    } else if set.len() > 1 {
+        problems.push(format!("{field} has {}; keep one of them", set.join(" and ")));
+    }
+    if let Some(time) = location.to_time.as_ref().filter(|time| units::unix_ms(time).is_none()) {
+        problems
+            .push(format!("{field}.toTime is {time:?}; write a time with its offset, such as 2026-03-01T14:05:00Z"));
+    }
+}
+
+pub(crate) fn check_repository(field: &str, repository: &BackupRepository, problems: &mut Vec<String>) {
+    let claim = repository.claim_name.as_deref().map(|name| ("claimName", name));
+    let account =
+        repository.workload_identity.as_ref().map(|identity| ("workloadIdentity", &*identity.service_account_name));
+    for (key, name) in repository.secrets().chain(claim).chain(account).filter(|(_, name)| !is_name(name)) {
+        problems.push(format!("{field}.{key} names {name:?}; name an object in this namespace"));
+    }
+    let remote = [
+        ("endpoint", repository.endpoint.is_some()),
+        ("region", repository.region.is_some()),
+        ("pathStyle", repository.path_style.is_some()),
+        ("caSecretRef", repository.ca_secret_ref.is_some()),
+        ("credentialsSecretRef", repository.credentials_secret_ref.is_some()),
+        ("workloadIdentity", account.is_some()),
+    ];
+    for (key, _) in remote.into_iter().filter(|(_, is_set)| *is_set && claim.is_some()) {
+        problems.push(format!("{field}.{key} has no effect on a volume; remove it, or replace claimName with url"));
+    }
+    check_duration(&format!("{field}.timeout"), repository.timeout.as_deref(), problems);
+}
+
+pub(crate) fn check_duration(field: &str, text: Option<&str>, problems: &mut Vec<String>) {
+    if let Some(text) = text.filter(|text| units::duration_ms(text).is_none_or(|ms| ms < 1_000)) {
+        problems.push(format!("{field} is {text:?}; write a duration of at least one second, such as 10m"));
+    }
+}

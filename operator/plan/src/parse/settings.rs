@@ -1,0 +1,84 @@
+//! Converts `spec.replication` and `spec.consistency` to cluster settings.
+
+use std::collections::BTreeMap;
+
+use quorate_api::{ClientOverrides, OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit, units};
+use quorate_member::ReplicationPolicy;
+
+pub(crate) const OVERRIDES: &str = "replication-overrides";
+
+/// Members take no longer time, and refuse every setting that comes with one.
+const TIMEOUT_MS_MAX: u64 = 600_000;
+
+/// What the spec decides. Other settings are none of the operator's business.
+pub(crate) const OF_SPEC: [&str; 8] = [
+    "synchronous",
+    "synchronous-commit",
+    "synchronous-timeout",
+    "on-timeout",
+    "on-unavailable",
+    "follower-reads",
+    "consistency",
+    OVERRIDES,
+];
+
+/// By name, without those that the spec leaves at their default.
+pub(crate) fn of_spec(
+    replication: &Replication,
+    consistency: &ReadGuarantees,
+    problems: &mut Vec<String>,
+) -> BTreeMap<&'static str, String> {
+    let Replication { synchronous, synchronous_commit, timeout, on_timeout, on_unavailable, client_overrides } =
+        replication;
+    let ReadGuarantees { follower_reads, serializable_reads } = consistency;
+    if let Some(policy) = synchronous
+        && let Err(error) = policy.parse::<ReplicationPolicy>()
+    {
+        problems.push(format!("spec.replication.synchronous is {policy:?}; {error}"));
+    }
+    if let Some(level) = serializable_reads.as_ref().filter(|level| !is_level(level)) {
+        problems.push(format!(
+            "spec.consistency.serializableReads is {level:?}; write eventual, bounded=5s, lease or linearizable"
+        ));
+    }
+    let timeout_ms = timeout.as_ref().map(|text| units::duration_ms(text).unwrap_or_default());
+    if timeout_ms == Some(0) {
+        let given = timeout.as_deref().unwrap_or_default();
+        problems.push(format!("spec.replication.timeout is {given:?}; use from 1ms to 600s, such as 5s"));
+    }
+    let texts = [
+        synchronous.clone(),
+        synchronous_commit.map(|commit| match commit {
+            SynchronousCommit::RemoteFlush => "on".to_owned(),
+            SynchronousCommit::RemoteApply => "remote_apply".to_owned(),
+        }),
+        timeout
+            .as_deref()
+            .map(units::portable_duration)
+            .filter(|_| timeout_ms <= Some(TIMEOUT_MS_MAX))
+            .or(timeout_ms.map(|_| "600s".to_owned())),
+        on_timeout.map(|then| match then {
+            OnTimeout::Report => "report".to_owned(),
+            OnTimeout::Rollback => "rollback".to_owned(),
+        }),
+        on_unavailable.map(|then| match then {
+            OnUnavailable::Block => "block".to_owned(),
+            OnUnavailable::Degrade => "degrade".to_owned(),
+        }),
+        follower_reads.map(|may| may.to_string()),
+        serializable_reads.as_ref().map(|level| match level.strip_prefix("bounded=") {
+            Some(age) => format!("bounded={}", units::portable_duration(age)),
+            None => level.clone(),
+        }),
+        (*client_overrides == Some(ClientOverrides::Stricter)).then(|| "stricter".to_owned()),
+    ];
+    OF_SPEC.into_iter().zip(texts).filter_map(|(name, text)| Some((name, text?))).collect()
+}
+
+/// As members read it. What needs a token of its client is no default for all.
+fn is_level(text: &str) -> bool {
+    match text.strip_prefix("bounded=") {
+        Some(age) => units::duration_ms(age).is_some_and(|ms| ms > 0),
+        None => ["eventual", "lease", "linearizable"].contains(&text),
+    }
+}

@@ -1,0 +1,80 @@
+//! Validates `spec.tls`, and changes TLS modes in steps that all running members support.
+
+use quorate_api::{IssuerRef, TlsListener, TlsMode};
+
+use super::pods::is_name;
+use crate::certificates::mode_now;
+use crate::model::defaults::Defaults;
+use crate::model::intent::{CertificateSource, ListenerIntent, TlsIntent};
+use crate::model::member::{Running, TlsModes};
+use crate::model::observation::Observation;
+
+impl TlsIntent {
+    pub(crate) fn apply_defaults(&mut self, defaults: Defaults, observed: &Observation) {
+        let records = observed.records.iter();
+        // What never ran speaks nothing.
+        let started = records.clone().filter(|r| r.running == Running::Started).map(|r| r.tls_modes);
+        let spoken: Vec<TlsModes> = started.chain(records.filter_map(|r| Some(r.pod.as_ref()?.tls_modes))).collect();
+        self.client.apply_defaults(defaults, spoken.iter().map(|s| s.client));
+        self.peer.apply_defaults(defaults, spoken.iter().map(|s| s.peer));
+    }
+}
+
+impl ListenerIntent {
+    fn apply_defaults(&mut self, defaults: Defaults, spoken: impl Iterator<Item = TlsMode>) {
+        self.goal = self.asked.unwrap_or(defaults.mode());
+        self.mode = mode_now(self.goal, spoken);
+    }
+
+    pub(crate) fn of(which: &str, listener: &TlsListener, problems: &mut Vec<String>) -> ListenerIntent {
+        let TlsListener { mode, operator_issued, cert_manager, secret_ref, extra_names } = listener;
+        let given = [operator_issued.is_some(), cert_manager.is_some(), secret_ref.is_some()];
+        if given.into_iter().filter(|given| *given).count() > 1 {
+            problems.push(format!(
+                "spec.tls.{which} has more than one of operatorIssued, certManager and secretRef; keep only one"
+            ));
+        }
+        let name_is_off = |name: &str| name.is_empty() || name.len() > 253;
+        let source = match (cert_manager, secret_ref) {
+            (Some(cert_manager), _) => {
+                let IssuerRef { name, kind, group } = &cert_manager.issuer_ref;
+                if let Some(off) = [name, kind, group].into_iter().find(|text| name_is_off(text)) {
+                    problems.push(format!(
+                        "spec.tls.{which}.certManager.issuerRef has {off:?}; name an issuer, its kind and its group"
+                    ));
+                }
+                CertificateSource::CertManager(cert_manager.issuer_ref.clone())
+            }
+            (None, Some(secret)) => {
+                let name = &secret.name;
+                if name_is_off(name) {
+                    problems
+                        .push(format!("spec.tls.{which}.secretRef.name is {name:?}; name a Secret of this namespace"));
+                }
+                CertificateSource::Secret(name.clone())
+            }
+            (None, None) => CertificateSource::Operator,
+        };
+        for name in extra_names.iter().filter(|name| !is_host(name)) {
+            problems.push(format!(
+                "spec.tls.{which}.extraNames has {name:?}; write a name such as db.example.com or *.example.com, or an address"
+            ));
+        }
+        if let (CertificateSource::Secret(secret), false) = (&source, extra_names.is_empty()) {
+            problems.push(format!(
+                "spec.tls.{which}.extraNames has no effect together with secretRef; remove it, and put the names into the certificate \
+                 in the Secret {secret}"
+            ));
+        }
+        let asked = *mode;
+        // Until the defaults are known, only what the spec says is.
+        let known = asked.unwrap_or_default();
+        let key_algorithm = cert_manager.as_ref().and_then(|source| source.private_key_algorithm).unwrap_or_default();
+        ListenerIntent { asked, key_algorithm, goal: known, mode: known, source, extra_names: extra_names.clone() }
+    }
+}
+
+/// What a certificate can be good for: a name, perhaps with a wildcard in front, or an address.
+fn is_host(text: &str) -> bool {
+    text.parse::<core::net::IpAddr>().is_ok() || is_name(text.strip_prefix("*.").unwrap_or(text))
+}

@@ -1,0 +1,136 @@
+//! The context that all concerns share during one planning pass.
+
+use std::cmp::Reverse;
+
+use quorate_api::names;
+
+use crate::model::intent::ValidatedCluster;
+use crate::model::member::{MemberId, MemberRecord, RetireReason};
+use crate::model::report::{Decision, Operation, Report, Waiting};
+use crate::model::step::{MemberStep, Step};
+use crate::view::{ClusterView, ConfirmedLeader};
+
+/// A pod that is younger is a newcomer, to whom leadership goes only for want of another.
+const NEWCOMER_MS: u64 = 10_000;
+
+/// What a concern has to say; nothing when it has nothing to do.
+pub(crate) type Next = Option<Decision>;
+
+/// A voter that is to be replaced, and stays unmarked until another has everything.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Replaced<'a> {
+    pub record: &'a MemberRecord,
+    pub reason: RetireReason,
+}
+
+/// One pass over one observation.
+pub(crate) struct Pass<'a> {
+    pub cluster: &'a ValidatedCluster,
+    pub view: ClusterView<'a>,
+    pub now_ms: u64,
+    pub seed: u64,
+    pub template_hash: String,
+    /// The voter that is being replaced while it stays.
+    pub replaced: Option<Replaced<'a>>,
+    /// Waits that stop nothing else.
+    pub aside: Vec<Waiting>,
+    pub report: Report,
+}
+
+impl<'a> Pass<'a> {
+    /// By name.
+    pub fn records(&self) -> Vec<&'a MemberRecord> {
+        self.view.records.values().copied().collect()
+    }
+
+    /// Our records that are voters of the committed configuration and stay.
+    pub fn keepers(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
+        self.voter_records(leader).into_iter().filter(|r| r.retirement.is_none()).collect()
+    }
+
+    /// Our records that are voters of the committed configuration, leaving or not.
+    pub fn voter_records(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
+        let is_voter = |r: &&&MemberRecord| r.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
+        self.view.records.values().filter(is_voter).copied().collect()
+    }
+
+    pub fn record_of(&self, id: MemberId) -> Option<&'a MemberRecord> {
+        self.view.records.values().find(|r| r.member_id == Some(id)).copied()
+    }
+
+    /// A name nobody has or had: it follows from the configuration's index, which only grows.
+    pub fn fresh_name(&self) -> String {
+        let index = self.view.leader.map_or(0, |leader| leader.config_at().index);
+        let taken = |name: &str| {
+            let observed = self.view.observed;
+            self.view.records.contains_key(name)
+                || observed.volumes.iter().any(|v| v.record == name)
+                || observed.reports.iter().any(|w| w.members.iter().any(|m| m.name == name))
+        };
+        // Released volumes of earlier incarnations still hold their names.
+        let seed = self.seed.wrapping_add(self.cluster.identity.incarnation).wrapping_sub(names::FIRST_INCARNATION);
+        (0..)
+            .map(|attempt| names::member(&self.cluster.identity.name, seed, index, attempt))
+            .find(|name| !taken(name))
+            .expect("eleven million names are more than one cluster can take")
+    }
+
+    /// What did not last a moment ago is told, and keeps nobody else from going on.
+    pub fn is_put_off(&mut self, step: &Step) -> bool {
+        let tried =
+            self.view.observed.put_off.iter().find(|tried| tried.step.without_versions() == step.without_versions());
+        let Some(tried) = tried.filter(|_| step.may_be_put_off()) else { return false };
+        let waiting = Waiting::StepRefused { step: step.name(), why: tried.why.clone() };
+        self.report.refused.get_or_insert(waiting.to_string());
+        self.aside.push(waiting);
+        // What this was part of does not go on now.
+        self.leave_operation();
+        true
+    }
+
+    /// What comes next is no part of the operation that was begun.
+    pub fn leave_operation(&mut self) {
+        (self.replaced, self.report.operation, self.report.member) = (None, None, None);
+    }
+
+    pub fn operate(&mut self, operation: Operation, member: Option<&str>) {
+        self.report.operation = Some(operation);
+        self.report.member = member.map(str::to_owned);
+    }
+
+    /// Moves leadership away from a member that is about to leave or restart.
+    pub fn transfer_away(&self, leader: ConfirmedLeader<'_>) -> Decision {
+        match successor(self, leader) {
+            Some(to) => {
+                Decision::act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
+            }
+            None => Decision::Wait(Waiting::NoSuccessor { leader: leader.id() }),
+        }
+    }
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "every concern answers with an Option, and this is its short form")]
+pub(crate) fn act(step: impl Into<Step>) -> Next {
+    Some(Decision::act(step))
+}
+
+impl Pass<'_> {
+    pub fn is_fenced(&self, record: &MemberRecord) -> bool {
+        self.cluster.asked.fenced.contains(&record.name)
+    }
+}
+
+/// Who leads next: caught up, staying; if there is a choice on the newest template, then no newcomer, then furthest.
+pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
+    let staying = |r: &&MemberRecord| {
+        let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));
+        able && pass.view.report(r).is_some() && !pass.is_fenced(r)
+    };
+    let rank = |r: &&MemberRecord| {
+        let newest = r.pod.as_ref().is_some_and(|p| p.template_hash == pass.template_hash);
+        // One that came a moment ago has cold caches and connections that are still being made.
+        let is_experienced = r.pod.as_ref().is_some_and(|p| pass.now_ms.saturating_sub(p.created_ms) >= NEWCOMER_MS);
+        (newest, is_experienced, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
+    };
+    pass.keepers(leader).into_iter().filter(staying).max_by_key(rank)?.member_id
+}

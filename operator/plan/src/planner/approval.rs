@@ -1,0 +1,124 @@
+//! Which steps wait for a person, and what a person allows.
+//!
+//! What begins something waits; what was begun goes on, or a change would be left half done by an approval that is missing.
+//! An approval names one change of one generation, so that it is moot once the spec is edited again.
+
+use quorate_api::Approval;
+
+use crate::concerns::health::runs;
+use crate::model::member::{MemberRecord, RetireReason};
+use crate::model::report::{Blocked, Decision, Operation};
+use crate::model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step};
+use crate::pass::Pass;
+
+pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decision {
+    let waits = match (&decided, pass.cluster.approval) {
+        (_, Approval::Automatic) | (Decision::Steady | Decision::Wait(_) | Decision::Blocked(_), _) => return decided,
+        (Decision::Act(step), Approval::Disruptive) => disrupts(pass, step),
+        (Decision::Act(step), Approval::Manual) => disrupts(pass, step) || begins(pass, step),
+    };
+    let operation = pass.report.operation.map_or("", Operation::as_str);
+    let one = pass.report.operation == Some(Operation::ReplaceMember);
+    let member = pass.report.member.as_deref().filter(|_| one).unwrap_or_default();
+    let hash = pass.cluster.plan_hash(operation, member);
+    pass.report.plan_hash = Some(hash.clone());
+    let Decision::Act(step) = &decided else { return decided };
+    if !waits || pass.cluster.approved.as_ref() == Some(&hash) {
+        return decided;
+    }
+    Decision::Blocked(Blocked::ApprovalNeeded { step: step.name(), hash })
+}
+
+/// Stops a voter that is well, moves leadership, or decides that a voter leaves.
+fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
+    match step {
+        // A person's request for just this is the approval.
+        Step::Member(MemberStep::TransferLeader { .. }) => pass.report.operation.is_some(),
+        Step::Member(
+            MemberStep::AddLearner { .. }
+            | MemberStep::Promote { .. }
+            | MemberStep::SwapVoter { .. }
+            | MemberStep::RemoveMember { .. }
+            | MemberStep::Configure { .. }
+            | MemberStep::SetAuthentication { .. }
+            | MemberStep::Activate { .. },
+        ) => false,
+        Step::Object(step) => object_disrupts(pass, step),
+    }
+}
+
+fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
+    match step {
+        ObjectStep::RestartMember { evict, .. } => *evict == Eviction::Evict,
+        ObjectStep::ApplyTemplate { record, .. } => {
+            // Where nothing runs, or the pod is of this template already, nobody notices.
+            let is_felt = |r: &MemberRecord| !pass.view.is_idle(r) && !runs(r, &pass.template_hash);
+            pass.view.leader.is_some_and(|l| pass.keepers(l).iter().any(|r| r.uid == record.uid && is_felt(r)))
+        }
+        ObjectStep::MarkRetiring { reason, .. } => matches!(reason, RetireReason::ScaleIn | RetireReason::VolumeChange),
+        ObjectStep::StopMember { .. } => pass.report.operation == Some(Operation::ScaleToZero),
+        ObjectStep::AddFinalizer
+        | ObjectStep::ApplyObjects { .. }
+        | ObjectStep::SetBudget { .. }
+        | ObjectStep::RecordBootstrap { .. }
+        | ObjectStep::CreateMember { .. }
+        | ObjectStep::RecordMemberId { .. }
+        | ObjectStep::StartMember { .. }
+        | ObjectStep::SealSeed { .. }
+        | ObjectStep::DeletePod { .. }
+        | ObjectStep::DeleteRecord { .. }
+        | ObjectStep::CreateVolume { .. }
+        | ObjectStep::AdoptVolume { .. }
+        | ObjectStep::GrowVolume { .. }
+        | ObjectStep::DeleteVolume { .. }
+        | ObjectStep::ReleaseVolume { .. }
+        | ObjectStep::Recovery(_)
+        | ObjectStep::RemoveFinalizer => false,
+    }
+}
+
+/// Is the first step of a change. The steps that follow need no approval of their own, or a change would stay half done.
+fn begins(pass: &Pass<'_>, step: &Step) -> bool {
+    match step {
+        // A learner is added, promoted or removed in the course of what a record or a mark began.
+        Step::Member(
+            MemberStep::AddLearner { .. }
+            | MemberStep::Promote { .. }
+            | MemberStep::SwapVoter { .. }
+            | MemberStep::RemoveMember { .. }
+            | MemberStep::TransferLeader { .. }
+            | MemberStep::Configure { .. }
+            | MemberStep::SetAuthentication { .. }
+            | MemberStep::Activate { .. },
+        ) => false,
+        Step::Object(step) => object_begins(pass, step),
+    }
+}
+
+fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
+    match step {
+        // A record that comes back is no beginning: its member is in the configuration.
+        ObjectStep::CreateMember { purpose, .. } => !matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered),
+        // For one that stays meanwhile, the new member was the beginning.
+        ObjectStep::MarkRetiring { reason, .. } => *reason != RetireReason::Abandoned && pass.replaced.is_none(),
+        ObjectStep::GrowVolume { .. } => true,
+        ObjectStep::AddFinalizer
+        | ObjectStep::ApplyObjects { .. }
+        | ObjectStep::SetBudget { .. }
+        | ObjectStep::RecordBootstrap { .. }
+        | ObjectStep::RecordMemberId { .. }
+        | ObjectStep::StartMember { .. }
+        | ObjectStep::SealSeed { .. }
+        | ObjectStep::ApplyTemplate { .. }
+        | ObjectStep::RestartMember { .. }
+        | ObjectStep::StopMember { .. }
+        | ObjectStep::DeletePod { .. }
+        | ObjectStep::DeleteRecord { .. }
+        | ObjectStep::CreateVolume { .. }
+        | ObjectStep::AdoptVolume { .. }
+        | ObjectStep::DeleteVolume { .. }
+        | ObjectStep::ReleaseVolume { .. }
+        | ObjectStep::Recovery(_)
+        | ObjectStep::RemoveFinalizer => false,
+    }
+}

@@ -1,0 +1,193 @@
+//! One planning pass: concerns in order of precedence, the first that has something to do decides.
+//!
+//! A concern returns nothing when it has nothing to do, a step, or why it must wait. A wait that need not stop the rest (a pod
+//! that takes long to end) is kept aside and becomes the answer only when nobody else has one.
+
+mod approval;
+mod preview;
+
+use quorate_api::names;
+
+use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
+use crate::concerns::delete::{let_go, plan_deletion};
+use crate::concerns::growth::grow;
+use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
+use crate::concerns::records::{record_ids, remember, restore_records, start_stopped};
+use crate::concerns::recovery::adoption::adopt;
+use crate::concerns::recovery::rebuild::{rebuild, report_committed};
+use crate::concerns::recovery::restore::{delete_superseded, finish_restore};
+use crate::concerns::removal::{clean_up_removed, mark_leavers, move_volumes, remove_retiring, shrink, shrink_down};
+use crate::concerns::repair::awaited;
+use crate::concerns::rollout::{heal_without_leader, roll};
+use crate::concerns::scale_to_zero::scale_to_zero;
+use crate::concerns::settings::configure;
+use crate::concerns::shared_objects::{budget, shared_objects};
+use crate::concerns::volumes::{await_growth, finish_volumes, grow_volumes};
+use crate::model::intent::{Intent, ValidatedCluster};
+use crate::model::member::{MemberRecord, Running};
+use crate::model::observation::Observation;
+use crate::model::report::{Blocked, Decision, Operation, Plan, Report, Waiting};
+use crate::pass::{Next, Pass};
+use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
+use approval::hold_for_approval;
+use preview::preview;
+
+/// Chooses at most one step that moves the cluster toward the intent.
+///
+/// Pure: equal arguments give equal plans. `now_ms` counts milliseconds since the Unix epoch; `seed` is
+/// `quorate_api::names::seed(uid)`, from which new members' names follow, so that two planners with one observation ask for the
+/// same name and the second gets a conflict.
+pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
+    match intent {
+        _ if observed.objects.namespace_ends => let_go(observed),
+        Intent::Delete(policy) => plan_deletion(policy, observed, now_ms),
+        Intent::Refused(refused) => {
+            let next = Decision::Blocked(Blocked::InvalidSpec { problems: refused.problems.clone() });
+            Plan { next, upcoming: Vec::new(), report: Report::default() }
+        }
+        Intent::Run(cluster) => plan_run(cluster, observed, now_ms, seed),
+    }
+}
+
+fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
+    // A caller may have filled them in already, which changes nothing.
+    let cluster = &cluster.clone().with_defaults(observed);
+    let mut pass = Pass {
+        cluster,
+        view: ClusterView::new(observed),
+        now_ms,
+        seed,
+        template_hash: cluster.template_hash(),
+        replaced: None,
+        aside: Vec::new(),
+        report: Report::default(),
+    };
+    let decided = decide(&mut pass);
+    note_transactions(&mut pass);
+    let held = hold_if_paused(cluster, decided);
+    let next = hold_for_approval(&mut pass, held);
+    report_committed(&mut pass, &next);
+    let upcoming = preview(&pass, &next);
+    Plan { next, upcoming, report: pass.report }
+}
+
+/// Fewer members hold what other clusters wait for. It is safe as long as a majority of them stays, and worth a word before.
+fn note_transactions(pass: &mut Pass<'_>) {
+    let report = pass.view.leader.and_then(|leader| leader.report.transactions.as_ref());
+    let count = report.map_or(0, |report| report.in_doubt + report.open);
+    if count > 0 && pass.report.operation == Some(Operation::ScaleIn) {
+        pass.report.notes.push(format!(
+            "{count} transactions with other clusters are not over, and fewer members will hold them; `kubectl quorate tx list` shows them"
+        ));
+    }
+}
+
+fn hold_if_paused(cluster: &ValidatedCluster, decided: Decision) -> Decision {
+    match decided {
+        Decision::Act(step) if cluster.paused => Decision::Blocked(Blocked::Paused { step: step.name() }),
+        other => other,
+    }
+}
+
+fn decide(pass: &mut Pass<'_>) -> Decision {
+    if let Some(what) = pass.view.observed.unread.first() {
+        return Decision::Wait(Waiting::ObservationIncomplete { what: what.clone() });
+    }
+    let first: [fn(&mut Pass<'_>) -> Next; 10] = [
+        adopt,
+        shared_objects,
+        delete_superseded,
+        rebuild,
+        finish_restore,
+        budget,
+        scale_to_zero,
+        bootstrap,
+        start_stopped,
+        grow_volumes,
+    ];
+    if let Some(decision) = first.iter().find_map(|concern| concern(pass)) {
+        return decision;
+    }
+    let Some(leader) = pass.view.leader else { return without_leader(pass) };
+    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 20] = [
+        record_ids,
+        seal_and_activate,
+        restore_records,
+        mark_leavers,
+        clean_up_removed,
+        configure,
+        change_in_flight,
+        transfer_asked,
+        fence_asked,
+        restart_asked,
+        remove_retiring,
+        grow,
+        shrink_down,
+        roll,
+        shrink,
+        move_volumes,
+        finish_volumes,
+        await_members,
+        await_growth,
+        report_fenced,
+    ];
+    let decided = then.iter().find_map(|concern| {
+        let decision = concern(pass, leader)?;
+        let is_put_off = matches!(&decision, Decision::Act(step) if pass.is_put_off(step));
+        (!is_put_off).then_some(decision)
+    });
+    decided.unwrap_or_else(|| pass.aside.first().cloned().map_or(Decision::Steady, Decision::Wait))
+}
+
+/// Nobody may be asked about membership: only what cannot hurt is done.
+fn without_leader(pass: &mut Pass<'_>) -> Decision {
+    if let Some(decision) = heal_without_leader(pass).or_else(|| remember(pass)) {
+        return decision;
+    }
+    let lost = |r: &&MemberRecord| pass.view.disk(r) == DiskState::Lost;
+    let records = pass.records();
+    let answering = records.iter().filter(|r| pass.view.report(r).is_some()).count();
+    let Some(report) = pass.view.configuration() else {
+        // The voters are not known. At most one member is a learner, and it may be among the lost ones.
+        let may_vote = |r: &&MemberRecord| r.start.is_some() && !(r.retirement.is_some() && lost(r));
+        let started: Vec<_> = records.iter().copied().filter(may_vote).collect();
+        let with_disk = started.iter().filter(|r| !lost(r)).count();
+        let fewest_voters = started.len().saturating_sub(usize::from(started.len() != pass.cluster.replicas));
+        if with_disk < quorum(fewest_voters) {
+            let voters = if started.is_empty() { pass.cluster.replicas } else { started.len() };
+            return Decision::Blocked(Blocked::QuorumLost { with_disk, quorum: quorum(voters) });
+        }
+        return Decision::Wait(Waiting::NoLeader { answering, voters: started.len() });
+    };
+    let voters: Vec<_> = report.members.iter().filter(|m| !m.is_learner && !m.is_outgoing).collect();
+
+    let has_vanished = |name: &str| {
+        names::is_member_of(&pass.cluster.identity.name, name)
+            && !pass.view.records.contains_key(name)
+            && pass.view.observed.volumes.iter().all(|volume| volume.record != name)
+    };
+    let gone =
+        voters.iter().filter(|m| pass.record_of(m.id).map_or_else(|| has_vanished(&m.name), |r| lost(&r))).count();
+    let (with_disk, quorum) = (voters.len() - gone, quorum(voters.len()));
+    if with_disk < quorum {
+        return Decision::Blocked(Blocked::QuorumLost { with_disk, quorum });
+    }
+    Decision::Wait(Waiting::NoLeader { answering, voters: voters.len() })
+}
+
+fn change_in_flight(_: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    leader.is_changing().then_some(Decision::Wait(Waiting::ChangeInFlight))
+}
+
+/// Members that are not back yet.
+fn await_members(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    for record in pass.view.records.values() {
+        let serves = pass.view.report(record).is_some_and(|w| w.ready);
+        let back = serves && record.member_id.is_some_and(|id| leader.is_caught_up(id));
+        let stays = pass.is_fenced(record) && record.running == Running::Stopped;
+        if !back && !stays && record.retirement.is_none() {
+            return Some(Decision::Wait(awaited(pass, leader, record)));
+        }
+    }
+    None
+}

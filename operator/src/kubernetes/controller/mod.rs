@@ -1,0 +1,347 @@
+//! Calls the loop for each cluster: when something of it changed, and in any case every few seconds, so that the status is true.
+//!
+//! A hundred clusters that need nothing cost the API server next to nothing: they are looked at through what watches have told.
+
+pub(super) mod lease;
+mod ownership;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use kube::runtime::controller::{Action, Config, Controller};
+use kube::runtime::reflector::ObjectRef;
+use kube::{Api, ResourceExt};
+use quorate_api::{ConsistentCluster, names};
+use quorate_plan::{Decision, Intent, ObjectStep, Step};
+
+use super::KubernetesPlatform;
+use super::act::orphans;
+use super::client::request::timed;
+use super::observe::cache::Watches;
+use super::status::{Publisher, is_told};
+use crate::args::RunArgs;
+use crate::members::MemberClients;
+use crate::metrics::Metrics;
+use crate::reconcile::{Acted, PassResult};
+use lease::Lease;
+
+/// Something moves: look again soon, whether or not an event comes.
+const MOVING: Duration = Duration::from_secs(1);
+/// Nothing moves: often enough that a status is never wrong for ten seconds.
+const STEADY: Duration = Duration::from_secs(4);
+/// A cluster that is only glanced at is read live this often all the same: watches may lag.
+const LIVE_EVERY: Duration = Duration::from_secs(25);
+/// After a step, a moment for what it set in motion.
+const AFTER_STEP: Duration = Duration::from_millis(50);
+const BACKOFF_FIRST: Duration = Duration::from_millis(500);
+/// Spread by a quarter, it is still less than the ten seconds in which a status is to be true again.
+const BACKOFF_MAX: Duration = Duration::from_secs(6);
+/// Whether another operator still keeps a cluster is looked at this often.
+const STEPPED_BACK: Duration = Duration::from_secs(15);
+/// What is gone is looked for this often.
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+
+struct Context {
+    platform: KubernetesPlatform,
+    members: MemberClients,
+    publisher: Publisher,
+    metrics: Arc<Metrics>,
+    /// By cluster UID.
+    known: Mutex<HashMap<String, ClusterMemory>>,
+    /// When clusters that are gone were last looked for.
+    swept: Mutex<Instant>,
+}
+
+/// What is remembered of a cluster from one pass to the next.
+#[derive(Debug, Default)]
+struct ClusterMemory {
+    /// Refusals in a row.
+    refusals: u32,
+    /// The last live reading, if nothing was to be done then and everything could be read.
+    steady: Option<LastSteady>,
+    /// Another operator that says it keeps this cluster.
+    other: Option<ownership::Other>,
+}
+
+#[derive(Debug)]
+struct LastSteady {
+    at: Instant,
+    requested: RequestedState,
+}
+
+/// What a person asks of a cluster.
+#[derive(Debug, PartialEq, Eq)]
+struct RequestedState {
+    generation: Option<i64>,
+    annotations: BTreeMap<String, String>,
+}
+
+impl RequestedState {
+    fn of(cluster: &ConsistentCluster) -> RequestedState {
+        let annotations = cluster.annotations().clone();
+        RequestedState { generation: cluster.metadata.generation, annotations }
+    }
+}
+
+impl ClusterMemory {
+    /// Whether what watches have told may be enough: not when somebody wants something new.
+    fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
+        let is_steady = |steady: &LastSteady| {
+            now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
+        };
+        !matches!(intent, Intent::Delete(_)) && self.steady.as_ref().is_some_and(is_steady)
+    }
+}
+
+pub(super) async fn run(
+    args: &RunArgs,
+    platform: KubernetesPlatform,
+    watches: Watches,
+    metrics: Arc<Metrics>,
+    lease: &Lease,
+) {
+    let client = platform.client.clone();
+    let publisher = Publisher::new(client.clone(), &lease.identity, &platform.home);
+    let swept = Mutex::new(Instant::now());
+    let known = Mutex::default();
+    let context = Arc::new(Context { platform, members: MemberClients::default(), publisher, metrics, known, swept });
+    let looked_after = context.clone();
+    let sweeps = async {
+        loop {
+            tokio::time::sleep(SWEEP_EVERY).await;
+            orphans::sweep(&looked_after.platform.client, &looked_after.platform.cache).await;
+        }
+    };
+    let Watches { clusters: (known, clusters), sets, pods, services, claims, budgets, policies, slices, recoveries } =
+        watches;
+    let reconciles = Controller::for_stream(clusters, known)
+        .with_config(Config::default().concurrency(args.concurrency))
+        .owns_stream(sets)
+        .owns_stream(services)
+        .owns_stream(budgets)
+        .owns_stream(policies)
+        .owns_stream(slices)
+        .watches_stream(pods, |pod| cluster_of(&pod))
+        .watches_stream(claims, |claim| cluster_of(&claim))
+        .watches_stream(recoveries, |request| {
+            Some(ObjectRef::new(&request.spec.cluster_name).within(&request.namespace()?))
+        })
+        .run(reconcile, error_policy, context)
+        .for_each(|outcome| async move {
+            if let Err(error) = outcome {
+                tracing::debug!("{error}");
+            }
+        });
+    // Where no cluster is left, nothing else would ask for a sweep.
+    tokio::select! { () = reconciles => {}, _ = sweeps => {} }
+}
+
+fn cluster_of(object: &impl ResourceExt) -> Option<ObjectRef<ConsistentCluster>> {
+    let name = object.labels().get(names::LABEL_CLUSTER)?;
+    Some(ObjectRef::new(name).within(object.namespace().as_deref()?))
+}
+
+async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Result<Action, kube::Error> {
+    let check_cache = context.check_cache(&cached).await;
+    if let CacheCheck::Current(action) = check_cache {
+        return Ok(action);
+    }
+    let started = Instant::now();
+    let namespace = cached.namespace().unwrap_or_default();
+    let name = cached.name_any();
+    // What is wanted is read live too: an old requested must not be carried out.
+    let api = Api::<ConsistentCluster>::namespaced(context.platform.client.clone(), &namespace);
+    let Some(cluster) = timed(api.get_opt(&name)).await? else {
+        context.forget(&namespace, &name, cached.metadata.uid.as_deref().unwrap_or_default());
+        return Ok(Action::await_change());
+    };
+    let intent = Intent::of(&cluster);
+    // What is deleted goes, whoever sees to it.
+    if !matches!(intent, Intent::Delete(_))
+        && let Some(other) = context.kept_by_another(&cluster)
+    {
+        context.step_back(&cluster, &other).await;
+        return Ok(Action::requeue(STEPPED_BACK));
+    }
+    let pass = reconcile::pass(&context.platform, &context.members, &intent, cluster.status.as_ref()).await;
+    let uid = &intent.identity().uid;
+    context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
+    context.platform.users.note(&intent, &pass.seen);
+    context.note(uid, |known| {
+        // What watches told said something else. They may catch up soon, or not: somebody took a label away.
+        let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
+        known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
+    });
+    let told = context.publisher.tell(&cluster, &intent, &pass).await;
+    context.metrics.observe(&intent, &pass, started.elapsed());
+    if let Err(error) = told {
+        context.metrics.error("StatusNotWritten");
+        tracing::warn!(cluster = format!("{namespace}/{name}"), "the status was not written: {error}");
+        return Ok(Action::requeue(context.backoff(uid)));
+    }
+    if matches!(pass.acted, Acted::Done(Step::Object(ObjectStep::RemoveFinalizer))) {
+        context.forget(&namespace, &name, uid);
+        return Ok(Action::await_change());
+    }
+    context.sweep();
+    Ok(Action::requeue(context.pause(uid, &pass)))
+}
+
+/// What came of looking at a cluster through what watches have told.
+enum CacheCheck {
+    /// All is as it was told before, and nothing is to be done.
+    Current(Action),
+    Outdated,
+    /// It was not the time for one.
+    Skipped,
+}
+
+/// Nothing was to be done, everything could be read, and no certificate is on its way.
+fn is_steady(pass: &PassResult) -> bool {
+    let seen = &pass.seen.observation;
+    let certificates = seen.tls.as_ref().is_none_or(|report| report.fault.is_none() && report.waits.is_none());
+    matches!(pass.acted, Acted::Nothing) && seen.unread.is_empty() && certificates
+}
+
+fn error_policy(cluster: Arc<ConsistentCluster>, error: &kube::Error, context: Arc<Context>) -> Action {
+    context.metrics.error("ClusterUnreadable");
+    tracing::warn!(cluster = cluster.name_any(), "cannot be read: {error}");
+    Action::requeue(context.backoff(cluster.metadata.uid.as_deref().unwrap_or_default()))
+}
+
+impl Context {
+    /// Changes nothing and tells nothing: what a watch told may be old.
+    async fn check_cache(&self, cached: &ConsistentCluster) -> CacheCheck {
+        let started = Instant::now();
+        let intent = Intent::of(cached);
+        let identity = intent.identity();
+        if !self.note(&identity.uid, |known| known.may_use_cache(&intent, cached, started)) {
+            return CacheCheck::Skipped;
+        }
+        let pass = reconcile::check_cache(&self.platform, &self.members, &intent, cached.status.as_ref()).await;
+        let Some(pass) = pass.filter(|pass| is_told(&self.platform.cache, cached, &intent, pass)) else {
+            return CacheCheck::Outdated;
+        };
+        self.platform.certificates.note_in_use(identity, &pass.seen);
+        self.platform.users.note(&intent, &pass.seen);
+        self.metrics.observe(&intent, &pass, started.elapsed());
+        CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
+    }
+
+    /// The namespace of another operator that keeps this cluster.
+    fn kept_by_another(&self, cluster: &ConsistentCluster) -> Option<String> {
+        let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
+        let told = cluster.status.as_ref().and_then(|status| status.operator.as_ref());
+        self.note(uid, |known| ownership::other_keeper(&mut known.other, told, &self.platform.home, Instant::now()))
+    }
+
+    /// Leaves the cluster to another operator, and tells so once.
+    async fn step_back(&self, cluster: &ConsistentCluster, other: &str) {
+        let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+        self.metrics.forget(&namespace, &name);
+        self.note(cluster.metadata.uid.as_deref().unwrap_or_default(), |known| known.steady = None);
+        self.platform.users.forget(cluster.metadata.uid.as_deref().unwrap_or_default());
+        let home = &self.platform.home;
+        let text = format!(
+            "the operator of namespace {other} looks after this cluster, and the one of {home} leaves it alone; let only one of them \
+             watch {namespace}"
+        );
+        self.publisher.tell_once(cluster, "KeptByAnother", text).await;
+    }
+
+    fn note<T>(&self, uid: &str, look: impl FnOnce(&mut ClusterMemory) -> T) -> T {
+        look(self.known.lock().expect("no panic happens while this is noted").entry(uid.to_owned()).or_default())
+    }
+
+    /// The cluster is gone.
+    fn forget(&self, namespace: &str, name: &str, uid: &str) {
+        self.metrics.forget(namespace, name);
+        self.forget_uid(uid);
+    }
+
+    fn forget_uid(&self, uid: &str) {
+        self.known.lock().expect("no panic happens while this is noted").remove(uid);
+        self.publisher.forget(uid);
+        self.platform.users.forget(uid);
+        self.platform.certificates.forget(uid);
+        self.platform.neighbours.forget(uid);
+        self.platform.tries.lock().expect("no panic happens while tries are counted").forget(uid);
+    }
+
+    /// Forgets clusters whose end nobody saw here, now and then: somebody took their finalizer away, or the answer that it is gone
+    /// was lost.
+    fn sweep(&self) {
+        {
+            let mut swept = self.swept.lock().expect("no panic happens while this is noted");
+            if swept.elapsed() < SWEEP_EVERY {
+                return;
+            }
+            *swept = Instant::now();
+        }
+        let there = self.platform.cache.uids();
+        let known: Vec<String> = {
+            let known = self.known.lock().expect("no panic happens while this is noted");
+            known.keys().filter(|uid| !there.contains(*uid)).cloned().collect()
+        };
+        known.iter().for_each(|uid| self.forget_uid(uid));
+        self.metrics.keep(|uid| there.contains(uid));
+    }
+
+    fn pause(&self, uid: &str, pass: &PassResult) -> Duration {
+        if let Acted::Refused(..) = pass.acted {
+            return self.backoff(uid);
+        }
+        self.note(uid, |known| known.refusals = 0);
+        match (&pass.acted, &pass.plan.next) {
+            (Acted::Done(_), _) => AFTER_STEP,
+            (_, Decision::Steady | Decision::Blocked(_)) => STEADY,
+            (_, Decision::Wait(_) | Decision::Act(_)) => MOVING,
+        }
+    }
+
+    /// Doubles up to the most, and is spread, so that an API server that comes back is not met by everybody at once.
+    fn backoff(&self, uid: &str) -> Duration {
+        let count = self.note(uid, |known| {
+            // What failed is looked at live.
+            known.steady = None;
+            known.refusals = known.refusals.saturating_add(1);
+            known.refusals
+        });
+        let full = BACKOFF_FIRST.saturating_mul(1 << (count - 1).min(8)).min(BACKOFF_MAX);
+        let spread = names::seed(&format!("{uid}/{count}")) % 500;
+        full.mul_f64(0.75 + f64::from(u32::try_from(spread).unwrap_or(0)) / 1_000.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::ConsistentClusterSpec;
+
+    use super::*;
+
+    #[test]
+    fn a_glance_is_enough_for_a_while_and_for_nobody_who_wants_something_else() {
+        let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
+        cluster.metadata.generation = Some(7);
+        let now = Instant::now();
+        let known = |steady| ClusterMemory { steady, ..ClusterMemory::default() };
+        let after = |known: &ClusterMemory, cluster: &ConsistentCluster, pause: Duration| {
+            known.may_use_cache(&Intent::of(cluster), cluster, now + pause)
+        };
+        assert!(!after(&known(None), &cluster, Duration::ZERO), "never read live");
+        let steady = known(Some(LastSteady { at: now, requested: RequestedState::of(&cluster) }));
+        assert!(after(&steady, &cluster, LIVE_EVERY / 2));
+        assert!(!after(&steady, &cluster, LIVE_EVERY));
+        let mut newer = cluster.clone();
+        newer.metadata.generation = Some(8);
+        assert!(!after(&steady, &newer, Duration::ZERO), "the spec was edited");
+        let mut asked = cluster.clone();
+        asked.annotations_mut().insert("quorate.dev/restart".to_owned(), "all".to_owned());
+        assert!(!after(&steady, &asked, Duration::ZERO), "an annotation asks for something");
+        let since = k8s_openapi::jiff::Timestamp::UNIX_EPOCH;
+        cluster.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(since));
+        assert!(!after(&steady, &cluster, Duration::ZERO), "it is being deleted");
+    }
+}

@@ -1,0 +1,123 @@
+//! What somebody else changed of an object that we keep. The API server notes who set which field last: a field that is ours no more was
+//! taken by an edit, and one of a record that is somebody else's was put there. Objects in watches have no such notes; they are read
+//! live now and then. Pure.
+
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
+use quorate_api::names;
+use quorate_plan::ClusterIdentity;
+use serde_json::{Value, json};
+
+use crate::kubernetes::client::request::MANAGER;
+use crate::kubernetes::render::objects::service_ports;
+
+/// Fields that must stay as we applied them, by the way to each. What else is set on a Service by hand, such as its type, may be meant.
+pub(crate) const SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"], &["f:spec", "f:selector"]];
+/// That of the leader selects nobody.
+pub(crate) const LEADER_SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"]];
+pub(crate) const POLICY: &[&[&str]] =
+    &[&["f:spec", "f:ingress"], &["f:spec", "f:podSelector"], &["f:spec", "f:policyTypes"]];
+pub(crate) const BUDGET: &[&[&str]] =
+    &[&["f:spec", "f:selector"], &["f:spec", "f:minAvailable"], &["f:spec", "f:unhealthyPodEvictionPolicy"]];
+/// What a record's pods are made from. Labels and annotations that others add there do no harm.
+pub(crate) const TEMPLATE: &[&str] = &["f:spec", "f:template", "f:spec"];
+
+/// Whether all of these fields are as we applied them last. Where nobody noted anything, they are taken to be.
+pub(crate) fn is_ours(meta: &ObjectMeta, fields: &[&[&str]]) -> bool {
+    let applied = entries(meta).find(|entry| entry.operation.as_deref() == Some("Apply") && is_by_us(entry));
+    applied.is_none_or(|entry| fields.iter().all(|way| has(entry, way)))
+}
+
+/// The merge patch that undoes edits which server-side apply cannot undo: it merges ports by number, and keeps a selector that it never set.
+/// Ports that a user added are kept.
+pub(crate) fn service_repair(live: &Service, identity: &ClusterIdentity) -> Option<Value> {
+    let (name, spec) = (live.metadata.name.as_ref()?, live.spec.as_ref()?);
+    let mut ports = spec.ports.clone().unwrap_or_default();
+    for wanted in service_ports(identity, name) {
+        let matches = |port: &ServicePort| {
+            port.name == wanted.name || (port.port, &port.protocol) == (wanted.port, &wanted.protocol)
+        };
+        let at = ports.iter().position(matches).unwrap_or(ports.len());
+        let ServicePort { node_port, app_protocol, .. } = ports.get(at).cloned().unwrap_or_default();
+        ports.retain(|port| !matches(port));
+        ports.insert(at, ServicePort { node_port, app_protocol, ..wanted });
+    }
+    let selector = spec.selector.as_ref().filter(|_| *name != names::leader_service(&identity.name));
+    let differs = spec.ports.as_ref() != Some(&ports) || spec.selector.as_ref() != selector;
+    differs.then(|| json!({"metadata": {"resourceVersion": live.metadata.resource_version}, "spec": {"ports": ports, "selector": selector}}))
+}
+
+/// Whether somebody else set anything below this field.
+pub(crate) fn is_touched(meta: &ObjectMeta, way: &[&str]) -> bool {
+    entries(meta).any(|entry| !is_by_us(entry) && has(entry, way))
+}
+
+/// Of an object that is about to be written whole: what others set of it is theirs no more. The list must not become empty, for then
+/// the API server stops to keep it.
+pub(crate) fn take_back(meta: &mut ObjectMeta) {
+    if let Some(entries) = &mut meta.managed_fields {
+        entries.retain(|entry| is_by_us(entry) || is_of_subresource(entry));
+    }
+}
+
+fn is_of_subresource(entry: &ManagedFieldsEntry) -> bool {
+    !entry.subresource.as_deref().unwrap_or_default().is_empty()
+}
+
+/// Of the object itself; what controllers say of it stands in its status.
+fn entries(meta: &ObjectMeta) -> impl Iterator<Item = &ManagedFieldsEntry> {
+    meta.managed_fields.iter().flatten().filter(|entry| !is_of_subresource(entry))
+}
+
+fn is_by_us(entry: &ManagedFieldsEntry) -> bool {
+    entry.manager.as_deref() == Some(MANAGER)
+}
+
+fn has(entry: &ManagedFieldsEntry, way: &[&str]) -> bool {
+    let Some(fields) = &entry.fields_v1 else { return false };
+    way.iter().try_fold(&fields.0, |fields: &Value, step| fields.get(step)).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn meta(entries: &Value) -> ObjectMeta {
+        serde_json::from_value(json!({ "managedFields": entries })).expect("metadata")
+    }
+
+    fn entry(manager: &str, operation: &str, fields: Value) -> Value {
+        json!({"manager": manager, "operation": operation, "fieldsType": "FieldsV1", "fieldsV1": fields})
+    }
+
+    #[test]
+    fn a_rule_that_was_opened_by_hand_is_ours_no_more() {
+        let whole = json!({"f:metadata": {}, "f:spec": {"f:ingress": {}, "f:podSelector": {}, "f:policyTypes": {}}});
+        let left = json!({"f:metadata": {}, "f:spec": {"f:podSelector": {}, "f:policyTypes": {}}});
+        let taken = json!({"f:spec": {"f:ingress": {}}});
+        assert!(is_ours(&meta(&json!([entry(MANAGER, "Apply", whole)])), POLICY));
+        let edited = json!([entry(MANAGER, "Apply", left), entry("kubectl-edit", "Update", taken)]);
+        assert!(!is_ours(&meta(&edited), POLICY));
+        assert!(is_ours(&ObjectMeta::default(), POLICY), "a watch does not tell");
+    }
+
+    #[test]
+    fn an_image_set_by_hand_is_seen_and_a_status_or_a_label_is_not() {
+        let ours = entry(
+            MANAGER,
+            "Update",
+            json!({"f:spec": {"f:replicas": {}, "f:template": {"f:spec": {"f:containers": {}}}}}),
+        );
+        let mut status = entry("kube-controller-manager", "Update", json!({"f:status": {"f:replicas": {}}}));
+        status["subresource"] = json!("status");
+        let restarted = json!({"f:spec": {"f:template": {"f:metadata": {"f:annotations": {}}}}});
+        let restarted = entry("kubectl-rollout", "Update", restarted);
+        assert!(!is_touched(&meta(&json!([ours.clone(), status.clone(), restarted])), TEMPLATE));
+        let image = json!({"f:spec": {"f:template": {"f:spec": {"f:containers": {"k:{\"name\":\"member\"}": {"f:image": {}}}}}}});
+        let mut edited = meta(&json!([ours, status, entry("kubectl-set", "Update", image)]));
+        assert!(is_touched(&edited, TEMPLATE));
+        take_back(&mut edited);
+        assert!(!is_touched(&edited, TEMPLATE));
+        assert_eq!(edited.managed_fields.expect("a list").len(), 2, "ours, and the status");
+    }
+}

@@ -1,0 +1,807 @@
+//! Reads one cluster's objects: live, since what authorises a step must not come from a watch that lags, or out of what watches
+//! have told, to say how the cluster is.
+//!
+//! Objects are listed by the cluster's name and joined by lineage and UID. Those of other lineages appear only in the inventory.
+
+pub(super) mod cache;
+pub(super) mod drift;
+pub(super) mod inventory;
+pub(super) mod participants;
+mod pod_events;
+mod volume_task;
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt::Debug;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1 as core;
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolumeClaim, Secret, Service};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use kube::api::ListParams;
+use kube::{Api, Client, Resource};
+use quorate_api::{ConsistentCluster, ConsistentRecovery, FailureDomainKey, TlsMode, names, units};
+use quorate_plan::{
+    ClusterId, ClusterIdentity, ConfigId, Defaults, Deletion, Intent, MemberId, MemberRecord, Observation, Pod,
+    PodPhase, PodReadiness, Presence, RetireReason, Retirement, Running, StartAs, Termination, TlsModes,
+    VOLUME_ELSEWHERE, Volume,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::client::request::timed;
+use super::render::objects::{ADMIN_PORT, LeaderEndpoint};
+use super::render::{network, objects, pod};
+use crate::platform::{ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
+use cache::Cache;
+
+/// The retirement mark as it stands in the annotation.
+#[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct RetirementMark {
+    pub member_id: Option<String>,
+    pub incarnation: u64,
+    pub term: u64,
+    pub index: u64,
+    pub reason: String,
+}
+
+/// A node is asked for its zone again after this long: one of the same name may be made anew elsewhere.
+const ZONE_KEPT: Duration = Duration::from_secs(60);
+
+/// What is told of these when they could not be read begins so.
+const RECORDS: &str = "member records";
+const PODS: &str = "pods";
+
+const ANNOTATION_RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
+/// By which Kubernetes counts the pods of a StatefulSet that have its newest template.
+pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
+
+/// Whether it is known which members there are, whatever else could not be read.
+pub(super) fn knows_members(observed: &Observation) -> bool {
+    !observed.unread.iter().any(|what| [RECORDS, PODS].iter().any(|members| what.starts_with(members)))
+}
+
+/// Zones of nodes.
+#[derive(Debug, Default)]
+pub struct Zones(Mutex<HashMap<String, (Instant, Option<String>)>>);
+
+/// One cluster's objects, or what bears their names.
+#[derive(Debug, Default)]
+pub struct Objects {
+    pub cluster: Option<Arc<ConsistentCluster>>,
+    pub services: Vec<Arc<Service>>,
+    pub budget: Option<Arc<PodDisruptionBudget>>,
+    pub policy: Option<Arc<NetworkPolicy>>,
+    pub sets: Vec<Arc<StatefulSet>>,
+    pub pods: Vec<Arc<core::Pod>>,
+    pub claims: Vec<Arc<PersistentVolumeClaim>>,
+    /// Why a record's pod is not made, or has not started on its node, by the record's UID.
+    pub refusals: HashMap<String, String>,
+    pub namespace_ends: bool,
+    pub recoveries: Vec<Arc<ConsistentRecovery>>,
+    /// Metadata of the CA Secret. It is read only while the cluster has no peer Service.
+    pub authority: Option<ObjectMeta>,
+}
+
+/// A live reading. `home` is the namespace the operator runs in; who does not know it takes what the NetworkPolicy says.
+pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Option<&str>) -> ObservedCluster {
+    let identity = intent.identity();
+    let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
+    let objects = live(client, identity, &mut unread, &mut unread_shared).await;
+    // What goes with the cluster anyhow keeps nobody from deleting it.
+    if !matches!(intent, Intent::Delete(_)) {
+        unread.append(&mut unread_shared);
+    }
+    let zones = zones.of(client, &objects.pods).await;
+    let mut seen = read(objects, &zones, identity, home);
+    seen.observation.unread = unread;
+    seen
+}
+
+/// A reading out of what watches have told; nothing until they have told everything.
+pub(super) async fn observe_cached(
+    cache: &Cache,
+    client: &Client,
+    zones: &Zones,
+    intent: &Intent,
+    home: Option<&str>,
+) -> Option<ObservedCluster> {
+    let identity = intent.identity();
+    let objects = cache.objects(identity)?;
+    let zones = zones.of(client, &objects.pods).await;
+    Some(read(objects, &zones, identity, home))
+}
+
+/// What could not be read is noted, apart where it is nothing of a member's.
+async fn live(
+    client: &Client,
+    identity: &ClusterIdentity,
+    unread: &mut Vec<String>,
+    shared: &mut Vec<String>,
+) -> Objects {
+    let (budget_name, policy_name) = (names::budget(&identity.name), names::network_policy(&identity.name));
+    let (recoveries, cluster, services, budget, policy, sets, pods, claims) = tokio::join!(
+        recoveries(client, identity),
+        object::<ConsistentCluster>(client, identity, &identity.name),
+        list::<Service>(client, identity),
+        object::<PodDisruptionBudget>(client, identity, &budget_name),
+        object::<NetworkPolicy>(client, identity, &policy_name),
+        list::<StatefulSet>(client, identity),
+        list::<core::Pod>(client, identity),
+        list::<PersistentVolumeClaim>(client, identity),
+    );
+    let sets = sets.unwrap_or_else(|e| unreadable(unread, RECORDS, &e));
+    let pods = pods.unwrap_or_else(|e| unreadable(unread, PODS, &e));
+    let claims = claims.unwrap_or_else(|e| unreadable(unread, "volumes", &e));
+    let cluster = cluster.unwrap_or_else(|e| unreadable(unread, "the ConsistentCluster", &e));
+    let goes = |meta: &ObjectMeta| meta.deletion_timestamp.is_some();
+    // Whoever deletes a namespace deletes all that is in it, pods first.
+    let may_end = cluster.iter().any(|c| goes(&c.metadata)) || pods.iter().any(|pod| goes(&pod.metadata));
+    let peer = names::peer_service(&identity.name);
+    let has_peer = services
+        .iter()
+        .flatten()
+        .any(|s| s.metadata.name.as_ref() == Some(&peer) && is_controlled_by(&s.metadata, &identity.uid));
+    let authority = if has_peer { Ok(None) } else { authority(client, identity).await };
+    Objects {
+        authority: authority.unwrap_or_else(|e| unreadable(shared, "the CA Secret", &e)),
+        recoveries: recoveries.unwrap_or_else(|e| unreadable(shared, "ConsistentRecoveries", &e)),
+        namespace_ends: may_end && namespace_ends(client, &identity.namespace).await,
+        refusals: pod_events::read(client, identity, &sets, &pods).await,
+        cluster,
+        sets,
+        pods,
+        claims,
+        services: services.unwrap_or_else(|e| unreadable(shared, "Services", &e)),
+        budget: budget.unwrap_or_else(|e| unreadable(shared, "the PodDisruptionBudget", &e)),
+        policy: policy.unwrap_or_else(|e| unreadable(shared, "the NetworkPolicy", &e)),
+    }
+}
+
+async fn recoveries(client: &Client, identity: &ClusterIdentity) -> Result<Vec<Arc<ConsistentRecovery>>, kube::Error> {
+    let api = Api::<ConsistentRecovery>::namespaced(client.clone(), &identity.namespace);
+    optional(timed(api.list(&ListParams::default())).await.map(|list| list.items.into_iter().map(Arc::new).collect()))
+}
+
+async fn authority(client: &Client, identity: &ClusterIdentity) -> Result<Option<ObjectMeta>, kube::Error> {
+    let api = Api::<Secret>::namespaced(client.clone(), &identity.namespace);
+    optional(
+        timed(api.get_metadata(&names::authority_secret(&identity.name))).await.map(|secret| Some(secret.metadata)),
+    )
+}
+
+/// An installation may lack the recovery CRD, or the permission to read Secrets.
+fn optional<T: Default>(result: Result<T, kube::Error>) -> Result<T, kube::Error> {
+    match result {
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(T::default()),
+        other => other,
+    }
+}
+
+/// Whether a namespace is being deleted. Who may not read it does not know, and goes on as if it stayed.
+pub(super) async fn namespace_ends(client: &Client, name: &str) -> bool {
+    let found = timed(Api::<Namespace>::all(client.clone()).get_opt(name)).await.ok().flatten();
+    found.is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
+}
+
+/// What the objects say, however they were come by. What is somebody else's is not there.
+pub(super) fn read(
+    objects: Objects,
+    zones: &BTreeMap<String, String>,
+    identity: &ClusterIdentity,
+    home: Option<&str>,
+) -> ObservedCluster {
+    let mut seen = ObservedCluster::default();
+    seen.observation.inventory = Some(inventory::read(&objects, identity));
+    let Objects { cluster, mut services, budget, policy, sets, pods, claims, refusals, namespace_ends, .. } = objects;
+    services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
+    seen.observation.objects.namespace_ends = namespace_ends;
+    // What somebody else changed is not as it was applied, whatever its stamp says.
+    let budget = own(budget, identity).filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET));
+    let policy = own(policy, identity).filter(|policy| drift::is_ours(&policy.metadata, drift::POLICY));
+    let cluster = cluster.filter(|c| c.metadata.uid.as_deref() == Some(&identity.uid));
+    let finalizers = cluster.iter().flat_map(|c| c.metadata.finalizers.iter().flatten());
+    if finalizers.into_iter().any(|f| f == names::FINALIZER_CLUSTER) {
+        seen.observation.objects.finalizer = Presence::Present;
+    }
+    for set in sets.iter().filter(|s| is_of_incarnation(&s.metadata, identity)) {
+        let uid = set.metadata.uid.as_deref().unwrap_or_default();
+        let pod = pods.iter().find(|p| is_controlled_by(&p.metadata, uid));
+        let observed = |p: &core::Pod| Pod { is_restart_asked: is_restart_asked(set, p), ..observed_pod(p, zones) };
+        let mut record = member_record(set, pod.map(|p| observed(p)));
+        let by_scheduler = || pod.and_then(|p| unplaced(p)?.message.clone());
+        record.refused = refusals.get(uid).cloned().or_else(by_scheduler);
+        if let Some(ip) = pod.and_then(|p| pod_ip(p)) {
+            let spoken = record.pod.as_ref().map_or(TlsMode::Disabled, |p| p.tls_modes.admin());
+            let scheme = if spoken == TlsMode::Disabled { "http" } else { "https" };
+            seen.admin_urls.insert(record.name.clone(), format!("{scheme}://{}:{ADMIN_PORT}", bracketed(ip)));
+        }
+        seen.ending.extend(pod.and_then(|p| ending(p)));
+        seen.renamed.extend(pod.and_then(|p| renamed(set, &record, p)));
+        seen.observation.records.push(record);
+    }
+    shared_objects(&services, budget.as_deref(), policy.as_deref(), identity, &mut seen);
+    let objects = &mut seen.observation.objects;
+    objects.home = home.map(str::to_owned).or_else(|| network::home(policy.as_deref()?)).unwrap_or_default();
+    objects.policy_hash =
+        policy.and_then(|p| annotation(&p.metadata, names::ANNOTATION_OBJECTS_HASH).map(str::to_owned));
+    seen.prunable = claims.iter().filter_map(|c| prunable(&c.metadata)).collect();
+    seen.observation.volumes =
+        claims.iter().filter(|c| is_of_incarnation(&c.metadata, identity)).filter_map(|c| volume(c)).collect();
+    seen
+}
+
+fn unreadable<T: Default>(unread: &mut Vec<String>, what: &str, error: &kube::Error) -> T {
+    unread.push(format!("{what}: {error}"));
+    T::default()
+}
+
+async fn list<K>(client: &Client, identity: &ClusterIdentity) -> Result<Vec<Arc<K>>, kube::Error>
+where
+    K: Resource<Scope = k8s_openapi::NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+    K::DynamicType: Default,
+{
+    let api = Api::<K>::namespaced(client.clone(), &identity.namespace);
+    let selector =
+        format!("{}={},{}={}", names::LABEL_CLUSTER, identity.name, names::LABEL_MANAGED_BY, names::MANAGED_BY);
+    let ours = ListParams::default().labels(&selector);
+    Ok(timed(api.list(&ours)).await?.items.into_iter().map(Arc::new).collect())
+}
+
+async fn object<K>(client: &Client, identity: &ClusterIdentity, name: &str) -> Result<Option<Arc<K>>, kube::Error>
+where
+    K: Resource<Scope = k8s_openapi::NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
+    K::DynamicType: Default,
+{
+    let api = Api::<K>::namespaced(client.clone(), &identity.namespace);
+    Ok(timed(api.get_opt(name)).await?.map(Arc::new))
+}
+
+/// The object if the cluster owns it.
+fn own<K: Resource>(object: Option<Arc<K>>, identity: &ClusterIdentity) -> Option<Arc<K>> {
+    object.filter(|object| is_controlled_by(object.meta(), &identity.uid))
+}
+
+/// Reads the Services, the budget and what the cluster was founded under. What is missing or made by somebody else is not there,
+/// and is applied again.
+fn shared_objects(
+    services: &[Arc<Service>],
+    budget: Option<&PodDisruptionBudget>,
+    policy: Option<&NetworkPolicy>,
+    identity: &ClusterIdentity,
+    seen: &mut ObservedCluster,
+) {
+    let own = |name: &str, owner: &str| {
+        services.iter().find(|s| s.metadata.name.as_deref() == Some(name) && is_controlled_by(&s.metadata, owner))
+    };
+    let cluster = &identity.name;
+    // What somebody else changed is applied again. What it says of the cluster holds all the same.
+    let as_applied = |service: &&Arc<Service>| {
+        let is_leaders = service.metadata.name.as_ref() == Some(&names::leader_service(cluster));
+        drift::is_ours(&service.metadata, if is_leaders { drift::LEADER_SERVICE } else { drift::SERVICE })
+            && drift::service_repair(service, identity).is_none()
+    };
+    let peer = own(&names::peer_service(cluster), &identity.uid);
+    let shared = [
+        peer,
+        own(&names::client_service(cluster), &identity.uid),
+        own(&names::leader_service(cluster), &identity.uid),
+    ];
+    let stamps = shared.map(|s| annotation(&s.filter(as_applied)?.metadata, names::ANNOTATION_OBJECTS_HASH));
+    let staying = seen.observation.records.iter().filter(|r| r.deletion == Deletion::No);
+    let is_unserved = |record: &&MemberRecord| own(&record.name, &record.uid).filter(as_applied).is_none();
+    let unserved = staying.filter(is_unserved).map(|r| r.name.clone()).collect();
+    let hash = stamps[0].filter(|first| stamps.iter().all(|s| *s == Some(first))).map(str::to_owned);
+    seen.has_leader_service = shared[2].is_some();
+    // An adopted Service has no owner yet, but its annotations apply.
+    let peer = services.iter().find(|s| s.metadata.name == Some(names::peer_service(cluster)));
+    let objects = &mut seen.observation.objects;
+    objects.unserved = unserved;
+    let founded = |meta: &ObjectMeta| Defaults::parse(annotation(meta, names::ANNOTATION_DEFAULTS));
+    let (said, by_policy) = (peer.map(|s| founded(&s.metadata)), policy.map(|p| founded(&p.metadata)));
+    // Should somebody delete the Service that says it, or its mark, the policy still knows: nobody loses TLS by that.
+    objects.defaults = said.max(by_policy);
+    objects.applied_hash = hash.filter(|_| said == objects.defaults);
+    objects.founding_image = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_IMAGE)).map(str::to_owned);
+    let is_current = |s: &&Arc<Service>| {
+        let marked =
+            annotation(&s.metadata, names::ANNOTATION_BOOTSTRAPPED_INCARNATION).and_then(|text| text.parse().ok());
+        marked.unwrap_or(names::FIRST_INCARNATION) == identity.incarnation
+    };
+    let mark = peer.filter(is_current).and_then(|s| annotation(&s.metadata, names::ANNOTATION_BOOTSTRAPPED));
+    objects.bootstrapped = mark.and_then(|text| u64::from_str_radix(text, 16).ok()).map(ClusterId);
+    objects.budget_min_available = budget.and_then(|b| match b.spec.as_ref()?.min_available.as_ref()? {
+        IntOrString::Int(value) => u32::try_from(*value).ok(),
+        IntOrString::String(_) => None,
+    });
+}
+
+fn is_of_incarnation(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
+    let label = meta.labels.as_ref().and_then(|l| l.get(names::LABEL_INCARNATION));
+    label.is_some_and(|text| *text == identity.incarnation.to_string()) && !is_of_other_lineage(meta, identity)
+}
+
+fn is_of_other_lineage(meta: &ObjectMeta, identity: &ClusterIdentity) -> bool {
+    meta.labels
+        .as_ref()
+        .and_then(|l| l.get(names::LABEL_CLUSTER_UID))
+        .is_some_and(|lineage| *lineage != identity.lineage)
+}
+
+pub(super) fn termination(meta: &ObjectMeta) -> Termination {
+    if meta.deletion_timestamp.is_some() { Termination::Terminating } else { Termination::No }
+}
+
+pub(super) fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
+    meta.owner_references.iter().flatten().any(|o| o.controller == Some(true) && o.uid == uid)
+}
+
+pub(super) fn annotation<'a>(meta: &'a ObjectMeta, key: &str) -> Option<&'a str> {
+    meta.annotations.as_ref()?.get(key).map(String::as_str)
+}
+
+fn millis(time: Option<&Time>) -> u64 {
+    time.map_or(0, |t| u64::try_from(t.0.as_millisecond()).unwrap_or_default())
+}
+
+pub(super) fn deletion(meta: &ObjectMeta) -> Deletion {
+    if meta.deletion_timestamp.is_some() { Deletion::Requested } else { Deletion::No }
+}
+
+/// Reads a record back from its StatefulSet.
+pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
+    let meta = &set.metadata;
+    let text = |key| annotation(meta, key);
+    let replicas = set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1);
+    let template = set.spec.as_ref().map(|s| &s.template);
+    MemberRecord {
+        name: meta.name.clone().unwrap_or_default(),
+        uid: meta.uid.clone().unwrap_or_default(),
+        resource_version: meta.resource_version.clone().unwrap_or_default(),
+        member_id: text(names::ANNOTATION_MEMBER_ID).and_then(parse_id),
+        start: match text(names::ANNOTATION_START) {
+            Some("seed") => Some(StartAs::Seed),
+            Some("member") => Some(StartAs::Member),
+            _ => None,
+        },
+        // A template that somebody else changed is nobody's requested.
+        template_hash: text(names::ANNOTATION_TEMPLATE_HASH)
+            .filter(|_| !drift::is_touched(meta, drift::TEMPLATE))
+            .unwrap_or_default()
+            .to_owned(),
+        running: if replicas == 0 { Running::Stopped } else { Running::Started },
+        retirement: text(names::ANNOTATION_RETIRING).and_then(retirement),
+        deletion: deletion(meta),
+        created_ms: millis(meta.creation_timestamp.as_ref()),
+        tls_modes: template.and_then(|t| t.metadata.as_ref()).map_or_else(TlsModes::default, spoken),
+        refused: None,
+        pod,
+    }
+}
+
+fn parse_id(text: &str) -> Option<MemberId> {
+    u64::from_str_radix(text, 16).ok().filter(|id| *id != 0).map(MemberId)
+}
+
+fn retirement(text: &str) -> Option<Retirement> {
+    let RetirementMark { member_id, incarnation, term, index, reason } = serde_json::from_str(text).ok()?;
+    Some(Retirement {
+        member_id: member_id.as_deref().and_then(parse_id),
+        config_at: ConfigId { incarnation, term, index },
+        reason: RetireReason::parse(&reason)?,
+    })
+}
+
+fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
+    let meta = &pod.metadata;
+    let spec = pod.spec.as_ref();
+    let status = pod.status.as_ref();
+    let node = spec.and_then(|s| s.node_name.clone());
+    let member = member_container(pod);
+    Pod {
+        uid: meta.uid.clone().unwrap_or_default(),
+        phase: match status.and_then(|s| s.phase.as_deref()) {
+            Some("Running") => PodPhase::Running,
+            Some("Succeeded" | "Failed") => PodPhase::Ended,
+            Some("Pending") | None => PodPhase::Pending,
+            Some(_) => PodPhase::Unknown,
+        },
+        readiness: if is_ready(pod) { PodReadiness::Ready } else { PodReadiness::NotReady },
+        termination: termination(meta),
+        ends_ms: meta.deletion_timestamp.as_ref().map(|at| millis(Some(at))),
+        waiting_reason: waiting_reason(pod),
+        has_started: member.is_some_and(|c| c.started == Some(true)),
+        restarts: member.map_or(0, |c| u32::try_from(c.restart_count).unwrap_or_default()),
+        last_exit: member.and_then(last_exit),
+        out_of_reach: None,
+        is_restart_asked: false,
+        template_hash: annotation(meta, names::ANNOTATION_TEMPLATE_HASH).unwrap_or_default().to_owned(),
+        image: spec.and_then(member_image).unwrap_or_default(),
+        zone: node.as_ref().and_then(|n| zones.get(n).cloned()),
+        node,
+        created_ms: millis(meta.creation_timestamp.as_ref()),
+        tls_modes: spoken(meta),
+    }
+}
+
+/// A pod that ends in order and that the Service of its member still selects. One that is not ready may be deleted because its node
+/// does not answer, and go on there for long: other members must find it.
+fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
+    let meta = &pod.metadata;
+    let is_selected = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_INCARNATION));
+    if !is_selected || deletion(meta) == Deletion::No || !is_ready(pod) {
+        return None;
+    }
+    Some(TerminatingPod { name: meta.name.clone()?, uid: meta.uid.clone()? })
+}
+
+/// `kubectl rollout restart` writes down when, on the template alone: a pod that was made from it has the same.
+fn is_restart_asked(set: &StatefulSet, pod: &core::Pod) -> bool {
+    let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
+    let asked = template.and_then(|meta| annotation(meta, ANNOTATION_RESTARTED));
+    asked.is_some() && asked != annotation(&pod.metadata, ANNOTATION_RESTARTED)
+}
+
+/// A pod that needs no restart, though the template of its record is another one for Kubernetes: that of the first member does not
+/// found a cluster any more, for one.
+fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<RenamedRevision> {
+    let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
+    let revision = status.update_revision.as_ref()?;
+    let known = record.pod.as_ref().filter(|known| known.termination == Termination::No && !known.is_restart_asked)?;
+    let is_other = pod.metadata.labels.as_ref()?.get(LABEL_REVISION)? != revision;
+    (is_other && known.template_hash == record.template_hash).then(|| RenamedRevision {
+        pod: pod.metadata.name.clone().unwrap_or_default(),
+        uid: known.uid.clone(),
+        revision: revision.clone(),
+    })
+}
+
+fn spoken(meta: &ObjectMeta) -> TlsModes {
+    objects::read_spoken(annotation(meta, names::ANNOTATION_TLS))
+}
+
+fn is_ready(pod: &core::Pod) -> bool {
+    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_ref());
+    conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
+/// Reasons that pass by themselves; the pod is being made.
+const PASSING: [&str; 3] = ["ContainerCreating", INITIALIZING, "Completed"];
+const INITIALIZING: &str = "PodInitializing";
+
+/// Others may be injected beside it, and say nothing of the member.
+pub(super) fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus> {
+    pod.status.as_ref()?.container_statuses.iter().flatten().find(|c| c.name == pod::CONTAINER)
+}
+
+/// That of an injected container may stand first.
+fn member_image(spec: &core::PodSpec) -> Option<String> {
+    spec.containers.iter().find(|c| c.name == pod::CONTAINER)?.image.clone()
+}
+
+/// How the process ended that ended last.
+fn last_exit(member: &core::ContainerStatus) -> Option<String> {
+    let ended = |state: &Option<core::ContainerState>| state.as_ref()?.terminated.clone();
+    let ended = ended(&member.state).or_else(|| ended(&member.last_state))?;
+    ended.reason.or_else(|| Some(format!("exit code {}", ended.exit_code)))
+}
+
+/// The scheduler's words for nodes that cannot reach the volume of a pod.
+/// Kubernetes 1.33 changed them.
+const VOLUME_CONFLICT: [&str; 2] = ["volume node affinity conflict", "didn't match PersistentVolume's node affinity"];
+
+pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
+    let status = pod.status.as_ref()?;
+    let told = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
+    let passes = |reason: &String| !PASSING.contains(&reason.as_str());
+    // Until containers that must run before it have done so, the member waits for them.
+    let before = || status.init_container_statuses.iter().flatten().filter_map(told).find(passes);
+    let reason = match member_container(pod).and_then(told) {
+        Some(reason) if reason == INITIALIZING => before().map(|reason| format!("Init:{reason}")),
+        reason => reason.filter(passes),
+    };
+    let placement = || {
+        let said = unplaced(pod)?;
+        let is_tied =
+            said.message.as_ref().is_some_and(|message| VOLUME_CONFLICT.iter().any(|words| message.contains(words)));
+        if is_tied { Some(VOLUME_ELSEWHERE.to_owned()) } else { said.reason.clone() }
+    };
+    reason.or_else(placement)
+}
+
+/// What the scheduler says of a pod that no node takes.
+pub(super) fn unplaced(pod: &core::Pod) -> Option<&core::PodCondition> {
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")
+}
+
+pub(super) fn leader_endpoint(pod: &core::Pod) -> Option<LeaderEndpoint> {
+    let (ip, name) = (pod_ip(pod)?.to_owned(), pod.metadata.name.clone()?);
+    let others = pod.status.iter().flat_map(|s| s.pod_ips.iter().flatten()).map(|other| other.ip.clone());
+    let ips = std::iter::once(ip.clone()).chain(others.filter(|other| *other != ip)).collect();
+    Some(LeaderEndpoint { ips, pod: name, node: pod.spec.as_ref().and_then(|s| s.node_name.clone()) })
+}
+
+fn pod_ip(pod: &core::Pod) -> Option<&str> {
+    pod.status.as_ref()?.pod_ip.as_deref().filter(|ip| !ip.is_empty())
+}
+
+fn bracketed(ip: &str) -> String {
+    if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
+}
+
+/// Volumes have no owner, and those of earlier operators bear the label by which other tools prune.
+fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
+    meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
+    Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
+}
+
+pub(super) fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
+    let meta = &claim.metadata;
+    let size = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage");
+    let status = claim.status.as_ref();
+    let capacity = status.and_then(|status| status.capacity.as_ref()?.get("storage"));
+    let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
+    let remount = conditions.find(|c| c.type_ == "FileSystemResizePending" && c.status == "True");
+    Some(Volume {
+        record: meta.labels.as_ref()?.get(names::LABEL_MEMBER)?.clone(),
+        name: meta.name.clone()?,
+        uid: meta.uid.clone()?,
+        resource_version: meta.resource_version.clone()?,
+        record_uid: annotation(meta, names::ANNOTATION_RECORD_UID).unwrap_or_default().to_owned(),
+        size_bytes: size.and_then(|q| units::quantity_bytes(&q.0)).unwrap_or_default(),
+        asked_bytes: annotation(meta, names::ANNOTATION_SIZE).and_then(units::quantity_bytes),
+        capacity_bytes: capacity.and_then(|q| units::quantity_bytes(&q.0)),
+        remount_since_ms: remount.and_then(|c| c.last_transition_time.as_ref()).map(|since| millis(Some(since))),
+        class: claim.spec.as_ref()?.storage_class_name.clone(),
+        is_class_explicit: annotation(meta, names::ANNOTATION_CLASS).is_some(),
+        deletion: deletion(meta),
+    })
+}
+
+impl Zones {
+    /// Zones of the nodes these pods run on. A node that may not be read has none.
+    async fn of(&self, client: &Client, pods: &[Arc<core::Pod>]) -> BTreeMap<String, String> {
+        let nodes = pods.iter().filter_map(|p| p.spec.as_ref()?.node_name.clone());
+        let mut found = BTreeMap::new();
+        for node in nodes {
+            if let Some(zone) = self.zone(client, &node).await {
+                found.insert(node, zone);
+            }
+        }
+        found
+    }
+
+    async fn zone(&self, client: &Client, node: &str) -> Option<String> {
+        let known = self.0.lock().expect("no panic happens while zones are looked up").get(node).cloned();
+        if let Some((_, zone)) = known.as_ref().filter(|(read, _)| read.elapsed() < ZONE_KEPT) {
+            return zone.clone();
+        }
+        let zone = match timed(Api::<Node>::all(client.clone()).get_opt(node)).await {
+            // Its label may still come.
+            Ok(found) => Some(found.and_then(|n| n.metadata.labels?.remove(FailureDomainKey::Zone.as_str()))?),
+            // Namespaced operators may not read nodes. Others ask again.
+            Err(kube::Error::Api(status)) if status.code == 403 => None,
+            Err(_) => return known.and_then(|(_, zone)| zone),
+        };
+        let mut zones = self.0.lock().expect("no panic happens while zones are looked up");
+        zones.retain(|_, (read, _)| read.elapsed() < 2 * ZONE_KEPT);
+        zones.insert(node.to_owned(), (Instant::now(), zone.clone()));
+        zone
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kubernetes::testing;
+
+    /// What is read of the Services and the NetworkPolicy that were rendered under these defaults.
+    fn read(services: Option<Defaults>, policy: Option<Defaults>) -> (Option<Defaults>, Option<String>) {
+        let identity = testing::identity();
+        let rendered = |of| {
+            let mut wanted = testing::cluster();
+            wanted.defaults = of;
+            objects::services(&wanted, "h").map(Arc::new).to_vec()
+        };
+        let services = services.map(rendered).unwrap_or_default();
+        let policy = policy.map(|of| NetworkPolicy {
+            metadata: ObjectMeta {
+                annotations: of.number().map(|n| [(names::ANNOTATION_DEFAULTS.to_owned(), n.to_owned())].into()),
+                ..objects::owned_meta(&identity, "orders".to_owned())
+            },
+            spec: None,
+        });
+        let mut seen = ObservedCluster::default();
+        shared_objects(&services, None, policy.as_ref(), &identity, &mut seen);
+        (seen.observation.objects.defaults, seen.observation.objects.applied_hash)
+    }
+
+    #[test]
+    fn only_the_members_own_container_speaks_for_the_member() {
+        let waits = |reason: &str| serde_json::json!({"waiting": {"reason": reason}});
+        let runs = || serde_json::json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}});
+        let killed = || serde_json::json!({"terminated": {"reason": "OOMKilled", "exitCode": 137}});
+        let read = |phase: &str, member: serde_json::Value, last: serde_json::Value, before: serde_json::Value| {
+            let one = |name: &str, state: serde_json::Value, last: serde_json::Value| {
+                serde_json::json!({
+                    "name": name, "image": "i", "imageID": "", "ready": false, "restartCount": 4, "started": state.get("running").is_some(),
+                    "state": state, "lastState": last,
+                })
+            };
+            let pod: core::Pod = serde_json::from_value(serde_json::json!({
+                "metadata": {"name": "orders-x-0", "uid": "p1"},
+                "spec": {"containers": [{"name": "istio-proxy", "image": "proxy:1"}, {"name": "member", "image": "quorate:1"}]},
+                "status": {
+                    "phase": phase, "initContainerStatuses": [one("istio-init", before, serde_json::json!({}))],
+                    // An injected container comes first, and crashes.
+                    "containerStatuses": [one("istio-proxy", waits("CrashLoopBackOff"), killed()), one("member", member, last)],
+                },
+            }))
+            .expect("a pod");
+            let pod = observed_pod(&pod, &BTreeMap::new());
+            assert_eq!(pod.image, "quorate:1", "it may be all that is left to tell what members run");
+            (pod.waiting_reason, pod.last_exit, pod.has_started)
+        };
+        let (none, text) = (serde_json::json!({}), |text: &str| Some(text.to_owned()));
+        assert_eq!(read("Running", runs(), none.clone(), none.clone()), (None, None, true));
+        assert_eq!(read("Running", runs(), killed(), none.clone()), (None, text("OOMKilled"), true));
+        let crashed = read("Running", waits("CrashLoopBackOff"), killed(), none.clone());
+        assert_eq!(crashed, (text("CrashLoopBackOff"), text("OOMKilled"), false));
+        let blocked = read("Pending", waits("PodInitializing"), none.clone(), waits("ImagePullBackOff"));
+        assert_eq!(blocked, (text("Init:ImagePullBackOff"), None, false));
+        assert_eq!(read("Pending", waits("PodInitializing"), none.clone(), runs()), (None, None, false));
+    }
+
+    #[test]
+    fn a_pod_that_no_node_takes_is_told_in_the_words_of_the_scheduler() {
+        let words = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims";
+        let set: StatefulSet = serde_json::from_value(serde_json::json!({
+            "metadata": {"name": "orders-x", "uid": "s1", "labels": {names::LABEL_INCARNATION: "1"}},
+            "spec": {"selector": {}, "serviceName": "x", "template": {}},
+        }))
+        .expect("a StatefulSet");
+        let pod: core::Pod = serde_json::from_value(serde_json::json!({
+            "metadata": {"name": "orders-x-0", "uid": "p1", "ownerReferences": [
+                {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "orders-x", "uid": "s1", "controller": true},
+            ]},
+            "status": {"phase": "Pending", "conditions": [
+                {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": words},
+            ]},
+        }))
+        .expect("a pod");
+        let objects = Objects { sets: vec![Arc::new(set)], pods: vec![Arc::new(pod)], ..Objects::default() };
+        let seen = super::read(objects, &BTreeMap::new(), &testing::identity(), None);
+        let told = quorate_plan::view::ClusterView::why_down(&seen.observation.records[0]);
+        assert_eq!(told, format!("Unschedulable: {words}"));
+    }
+
+    #[test]
+    fn a_selector_set_by_hand_is_applied_again_and_takes_nothing_away_that_is_known() {
+        let mut cluster = testing::cluster();
+        cluster.defaults = Defaults::V3;
+        let read = |edited: &str, fields: serde_json::Value| {
+            let mut services = objects::services(&cluster, "h");
+            for service in services.iter_mut().filter(|s| s.metadata.name.as_deref() == Some(edited)) {
+                let applied = serde_json::json!([{
+                    "manager": "quorate-operator", "operation": "Apply", "fieldsV1": {"f:spec": fields},
+                }]);
+                service.metadata.managed_fields = serde_json::from_value(applied).expect("managed fields");
+                let annotations = service.metadata.annotations.get_or_insert_default();
+                annotations.insert(names::ANNOTATION_BOOTSTRAPPED.to_owned(), "c1".to_owned());
+            }
+            let mut seen = ObservedCluster::default();
+            shared_objects(&services.map(Arc::new), None, None, &cluster.identity, &mut seen);
+            let objects = seen.observation.objects;
+            (objects.applied_hash.is_some(), objects.defaults, objects.bootstrapped)
+        };
+        let (ports, founded) = (serde_json::json!({"f:ports": {}}), Some(Defaults::V3));
+        let whole = serde_json::json!({"f:ports": {}, "f:selector": {}});
+        assert_eq!(read("orders-peer", whole), (true, founded, Some(ClusterId(0xc1))));
+        assert_eq!(read("orders-peer", ports.clone()), (false, founded, Some(ClusterId(0xc1))));
+        assert_eq!(read("orders", ports.clone()), (false, founded, None));
+        assert_eq!(read("orders-leader", ports), (true, founded, None), "it has no selector");
+    }
+
+    #[test]
+    fn a_template_that_asks_for_no_restart_is_the_pods_and_one_that_does_is_heard() {
+        let read = |template_hash: &str, restarted: Option<&str>, seen_generation: i64| {
+            let asked: BTreeMap<_, _> = restarted.map(|at| (ANNOTATION_RESTARTED, at)).into_iter().collect();
+            let set: StatefulSet = serde_json::from_value(serde_json::json!({
+                "metadata": {
+                    "name": "orders-x", "uid": "s1", "generation": 5, "labels": {names::LABEL_INCARNATION: "1"},
+                    "annotations": {names::ANNOTATION_TEMPLATE_HASH: "h"},
+                },
+                "spec": {"selector": {}, "serviceName": "x", "template": {"metadata": {"annotations": asked}}},
+                "status": {"replicas": 1, "observedGeneration": seen_generation, "updateRevision": "orders-x-2"},
+            }))
+            .expect("a StatefulSet");
+            let pod: core::Pod = serde_json::from_value(serde_json::json!({"metadata": {
+                "name": "orders-x-0", "uid": "p1", "labels": {LABEL_REVISION: "orders-x-1"},
+                "annotations": {names::ANNOTATION_TEMPLATE_HASH: template_hash, ANNOTATION_RESTARTED: "2026-01-01T00:00:00Z"},
+                "ownerReferences": [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "orders-x", "uid": "s1", "controller": true}],
+            }}))
+            .expect("a pod");
+            let objects = Objects { sets: vec![Arc::new(set)], pods: vec![Arc::new(pod)], ..Objects::default() };
+            let seen = super::read(objects, &BTreeMap::new(), &testing::identity(), None);
+            let is_asked = seen.observation.records[0].pod.as_ref().expect("its pod").is_restart_asked;
+            (is_asked, seen.renamed.first().map(|renamed| renamed.revision.clone()))
+        };
+        let newest = Some("orders-x-2".to_owned());
+        assert_eq!(read("h", None, 5), (false, newest.clone()));
+        assert_eq!(read("h", Some("2026-01-01T00:00:00Z"), 5), (false, newest), "it was restarted");
+        assert_eq!(read("h", Some("2026-02-02T00:00:00Z"), 5), (true, None));
+        assert_eq!(read("h", None, 4), (false, None), "Kubernetes has not seen the template yet");
+        assert_eq!(read("old", None, 5), (false, None), "it is to be restarted");
+    }
+
+    #[test]
+    fn clients_are_kept_from_a_pod_that_ends_in_order() {
+        let pod = |is_ready: bool, is_ending: bool, labels: &[&str]| core::Pod {
+            metadata: ObjectMeta {
+                name: Some("orders-x-0".to_owned()),
+                uid: Some("p1".to_owned()),
+                labels: Some(labels.iter().map(|label| ((*label).to_owned(), "1".to_owned())).collect()),
+                deletion_timestamp: is_ending.then_some(Time(k8s_openapi::jiff::Timestamp::UNIX_EPOCH)),
+                ..ObjectMeta::default()
+            },
+            status: Some(core::PodStatus {
+                conditions: Some(vec![core::PodCondition {
+                    type_: "Ready".to_owned(),
+                    status: if is_ready { "True" } else { "False" }.to_owned(),
+                    ..core::PodCondition::default()
+                }]),
+                ..core::PodStatus::default()
+            }),
+            ..core::Pod::default()
+        };
+        let named = TerminatingPod { name: "orders-x-0".to_owned(), uid: "p1".to_owned() };
+        assert_eq!(ending(&pod(true, true, &[names::LABEL_INCARNATION, names::LABEL_MEMBER])), Some(named));
+        assert_eq!(ending(&pod(true, true, &[names::LABEL_MEMBER])), None, "it was done");
+        assert_eq!(ending(&pod(true, false, &[names::LABEL_INCARNATION])), None, "it stays");
+        assert_eq!(ending(&pod(false, true, &[names::LABEL_INCARNATION])), None, "its node may be cut off");
+    }
+
+    #[test]
+    fn a_volume_that_other_tools_would_prune_is_noticed_and_a_new_one_is_none() {
+        let wanted = quorate_api::ConsistentCluster::new("orders", quorate_api::ConsistentClusterSpec::default());
+        let Intent::Run(wanted) = Intent::of(&wanted) else { panic!("the default spec is valid") };
+        let mut claim = objects::claim(&wanted, "orders-x", "s1");
+        claim.metadata.uid = Some("v1".to_owned());
+        let prunable = |claim: &PersistentVolumeClaim| {
+            let objects = Objects { claims: vec![Arc::new(claim.clone())], ..Objects::default() };
+            super::read(objects, &BTreeMap::new(), &wanted.identity, None).prunable
+        };
+        assert_eq!(prunable(&claim), []);
+        claim.metadata.labels.get_or_insert_default().insert(names::LABEL_INSTANCE.to_owned(), "orders".to_owned());
+        assert_eq!(prunable(&claim), [PrunableVolume { name: "orders-x-data".to_owned(), uid: "v1".to_owned() }]);
+    }
+
+    #[test]
+    fn what_a_cluster_was_founded_under_is_read_and_not_lost_with_one_mark() {
+        use Defaults::{V1, V2, V3, V4};
+        let (there, again) = (Some("h".to_owned()), None);
+        for (services, policy, founded, applied) in [
+            (None, None, None, &again),
+            // Of an operator that knew no marks: nothing is written, nobody is changed.
+            (Some(V1), None, Some(V1), &there),
+            // The same, and its spec asks for a policy.
+            (Some(V1), Some(V1), Some(V1), &there),
+            (Some(V2), Some(V2), Some(V2), &there),
+            (Some(V2), None, Some(V2), &there),
+            (Some(V3), Some(V3), Some(V3), &there),
+            (Some(V4), Some(V4), Some(V4), &there),
+            // The Services, or the mark on one of them, were taken away by hand.
+            (None, Some(V2), Some(V2), &again),
+            (Some(V1), Some(V2), Some(V2), &again),
+        ] {
+            let found = read(services, policy);
+            assert_eq!((found.0, &found.1), (founded, applied), "{services:?} {policy:?}");
+        }
+    }
+}

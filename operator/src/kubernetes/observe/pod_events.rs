@@ -1,0 +1,125 @@
+//! Why a pod is not made, or does not start on its node: the API server tells the one to the StatefulSet's controller, the kubelet knows
+//! the other, and both tell it in Events.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Event, Pod};
+use k8s_openapi::jiff::Timestamp;
+use kube::api::ListParams;
+use kube::{Api, Client};
+use quorate_plan::ClusterIdentity;
+
+use super::is_controlled_by;
+use crate::kubernetes::client::request::{MANAGER, timed};
+
+/// More of one StatefulSet make no sense: repeated ones are folded.
+const EVENTS_MAX: u32 = 50;
+
+/// What holds up a pod that has a node: a volume or a Secret that is not there, or no network.
+const OBSTACLES: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
+
+/// Of each record that is to have a pod and has none, or whose pod has not started on its node: why, by its UID. Who may not read
+/// Events does not know.
+pub(crate) async fn read(
+    client: &Client,
+    identity: &ClusterIdentity,
+    sets: &[Arc<StatefulSet>],
+    pods: &[Arc<Pod>],
+) -> HashMap<String, String> {
+    let api = Api::<Event>::namespaced(client.clone(), &identity.namespace);
+    let asked = sets.iter().map(async |set| {
+        let uid = set.metadata.uid.as_ref()?;
+        let pod = pods.iter().find(|pod| is_controlled_by(&pod.metadata, uid));
+        let subject = match pod {
+            None => Some(uid).filter(|_| wants_pod(set))?,
+            Some(pod) => pod.metadata.uid.as_ref().filter(|_| is_held_up(pod))?,
+        };
+        let about = format!("involvedObject.uid={subject},type=Warning");
+        let found = timed(api.list(&ListParams::default().fields(&about).limit(EVENTS_MAX))).await.ok()?;
+        let why = if pod.is_some() { obstacle(&found.items) } else { refusal(set, &found.items) };
+        Some((uid.clone(), why?))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+fn wants_pod(set: &StatefulSet) -> bool {
+    set.metadata.deletion_timestamp.is_none() && set.spec.as_ref().is_some_and(|spec| spec.replicas != Some(0))
+}
+
+/// It has a node, and nothing of it runs there yet.
+fn is_held_up(pod: &Pod) -> bool {
+    let is_pending = pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"));
+    is_pending && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some())
+}
+
+/// The newest obstacle, in the kubelet's words.
+fn obstacle(events: &[Event]) -> Option<String> {
+    let is_one = |event: &&Event| event.reason.as_deref().is_some_and(|reason| OBSTACLES.contains(&reason));
+    let dated = events.iter().filter(is_one).filter_map(|event| Some((told_at(event)?, event.message.as_deref()?)));
+    dated.max().map(|(_, message)| message.to_owned())
+}
+
+/// The newest refusal, in the API server's words. One from before the record was last written may be over.
+fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
+    let ours = set.metadata.managed_fields.iter().flatten().filter(|f| f.manager.as_deref() == Some(MANAGER));
+    let written = ours.filter_map(|field| Some(field.time.as_ref()?.0)).max();
+    let refused = events.iter().filter(|event| event.reason.as_deref() == Some("FailedCreate"));
+    let dated = refused.filter_map(|event| Some((told_at(event)?, event.message.as_deref()?)));
+    let (_, message) = dated.filter(|(at, _)| written.is_none_or(|written| *at >= written)).max()?;
+    // What comes before it names the pod and the StatefulSet, which everybody knows.
+    Some(message.split_once("failed error: ").map_or(message, |(_, words)| words).to_owned())
+}
+
+fn told_at(event: &Event) -> Option<Timestamp> {
+    let of_series = event.series.as_ref().and_then(|series| Some(series.last_observed_time.as_ref()?.0));
+    let last = event.last_timestamp.as_ref().map(|at| at.0);
+    of_series.max(last).or_else(|| Some(event.event_time.as_ref()?.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(at: &str, reason: &str, message: &str) -> Event {
+        let event = serde_json::json!({
+            "metadata": {}, "involvedObject": {}, "lastTimestamp": at, "reason": reason, "message": message,
+        });
+        serde_json::from_value(event).expect("an Event")
+    }
+
+    #[test]
+    fn the_newest_refusal_since_the_record_was_written_is_told_in_the_words_of_the_api_server() {
+        let set: StatefulSet = serde_json::from_value(serde_json::json!({
+            "metadata": {"uid": "s1", "managedFields": [
+                {"manager": "quorate-operator", "time": "2026-01-01T10:00:00Z"},
+                {"manager": "kube-controller-manager", "time": "2026-01-01T12:00:00Z", "subresource": "status"},
+            ]},
+        }))
+        .expect("a StatefulSet");
+        let words = "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found";
+        let told = |at, words: &str| {
+            event(at, "FailedCreate", &format!("create Pod orders-x-0 in StatefulSet orders-x failed error: {words}"))
+        };
+        let old = told("2026-01-01T09:59:59Z", "exceeded quota");
+        let newest = told("2026-01-01T10:05:00Z", words);
+        let between = told("2026-01-01T10:01:00Z", "exceeded quota");
+        let other = event("2026-01-01T10:06:00Z", "RecreatingFailedPod", "a failed pod is made anew");
+        assert_eq!(refusal(&set, std::slice::from_ref(&old)), None, "the record was written since");
+        assert_eq!(refusal(&set, &[old, newest, between, other]).as_deref(), Some(words));
+    }
+
+    #[test]
+    fn a_secret_that_is_not_there_is_told_in_the_words_of_the_kubelet() {
+        let missing = "MountVolume.SetUp failed for volume \"tls-client\" : secret \"certs\" not found";
+        let events = [
+            event("2026-01-01T10:00:00Z", "FailedAttachVolume", "Multi-Attach error for volume \"pvc-1\""),
+            event("2026-01-01T10:05:00Z", "FailedMount", missing),
+            event("2026-01-01T10:06:00Z", "FailedToRetrieveImagePullSecret", "it may be pulled all the same"),
+        ];
+        assert_eq!(obstacle(&events).as_deref(), Some(missing));
+        assert_eq!(obstacle(&events[2..]), None);
+    }
+}

@@ -1,0 +1,67 @@
+//! Reads the results of the pods that inspect or restore a volume. Pure.
+
+use k8s_openapi::api::core::v1::{ContainerState, ContainerStateTerminated, Pod};
+use kube::ResourceExt;
+use quorate_api::names;
+use quorate_plan::recovery::{FoundTask, VolumeTaskState};
+
+use super::{member_container, termination, unplaced, waiting_reason};
+use crate::kubernetes::backups::{diagnose, workload};
+use crate::kubernetes::render::volume_task::RESTORE;
+
+/// The exit code for an unknown flag or subcommand.
+const USAGE_ERROR: i32 = 2;
+
+/// None if the pod is not a task.
+pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
+    let is_restore = pod.labels().get(names::LABEL_TASK)? == RESTORE;
+    Some(FoundTask {
+        name: pod.name_any(),
+        uid: pod.uid()?,
+        is_restore,
+        termination: termination(&pod.metadata),
+        state: fetch_state(pod, is_restore).unwrap_or_else(|| state(pod)),
+    })
+}
+
+/// None if the pod fetches nothing, or if the rest of the pod decides.
+fn fetch_state(pod: &Pod, is_restore: bool) -> Option<VolumeTaskState> {
+    let spec = pod.spec.as_ref()?;
+    spec.init_containers.iter().flatten().chain(&spec.containers).find(|found| found.name == workload::CONTAINER)?;
+    match diagnose::outcome(pod) {
+        Some(Ok(output)) if is_restore && !output.empty => None,
+        Some(outcome) => Some(VolumeTaskState::Fetched(outcome.map(Box::new))),
+        None => diagnose::obstacle(pod).map(|problem| VolumeTaskState::Pending(problem.message)),
+    }
+}
+
+/// The container decides rather than the pod's phase, because an injected sidecar may never exit.
+fn state(pod: &Pod) -> VolumeTaskState {
+    let exit = |state: &Option<ContainerState>| state.as_ref()?.terminated.clone();
+    let exit = member_container(pod).and_then(|status| exit(&status.state).or_else(|| exit(&status.last_state)));
+    let failed = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"));
+    let retry = |why: String| VolumeTaskState::Pending(format!("{why}; delete pod {} to retry", pod.name_any()));
+    match (exit, failed) {
+        (Some(exit), _) if exit.exit_code == 0 => VolumeTaskState::Succeeded(exit.message.unwrap_or_default()),
+        // A killed process proves nothing about the volume, which may be the most complete one.
+        (Some(exit), _) if exit.exit_code >= 128 => retry(format!("killed: {}", exit.reason.unwrap_or_default())),
+        (Some(exit), _) => VolumeTaskState::Failed(failure(&exit)),
+        (None, Some(status)) => retry(status.message.clone().unwrap_or_default()),
+        (None, None) => {
+            let reason = unplaced(pod).and_then(|condition| condition.message.clone()).or_else(|| waiting_reason(pod));
+            VolumeTaskState::Pending(reason.unwrap_or_else(|| format!("pod {}", pod.name_any())))
+        }
+    }
+}
+
+fn failure(exit: &ContainerStateTerminated) -> String {
+    let log = exit.message.as_deref().unwrap_or_default().trim();
+    if exit.exit_code == USAGE_ERROR {
+        return format!("{}; set spec.image to version 0.2 or later", log.lines().next().unwrap_or_default());
+    }
+    match log.lines().next_back() {
+        // The timestamp would make every retry look like a new failure.
+        Some(line) => line.split_once(" ERROR ").map_or(line, |(_, error)| error).to_owned(),
+        None => format!("exit code {}", exit.exit_code),
+    }
+}

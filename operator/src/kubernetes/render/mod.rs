@@ -1,0 +1,7 @@
+//! Renders the objects of a cluster from its intent. Nothing here contacts the API server.
+
+pub mod network;
+pub mod objects;
+pub(super) mod placement;
+pub mod pod;
+pub(super) mod volume_task;

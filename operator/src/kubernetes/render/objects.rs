@@ -1,0 +1,453 @@
+//! The objects of a cluster, rendered. Pure: equal arguments give equal objects.
+//!
+//! A record is a StatefulSet of at most one pod; see `observe` for the way back.
+
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy};
+use k8s_openapi::api::core::v1::{
+    PersistentVolumeClaim, PersistentVolumeClaimSpec, Service, ServicePort, ServiceSpec, VolumeResourceRequirements,
+};
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use quorate_api::{ClientService, TlsMode, names};
+use quorate_plan::{ClusterIdentity, StartAs, TlsModes, ValidatedCluster};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::placement::Predecessor;
+use super::pod;
+use crate::platform::MemberUrls;
+
+pub const CLIENT_PORT: i32 = 2379;
+pub const PEER_PORT: i32 = 2380;
+pub const ADMIN_PORT: i32 = 2381;
+/// Plain text, for probes and for what reads metrics, where clients speak TLS.
+pub const METRICS_PORT: i32 = 2382;
+const VOTER: &str = "true";
+
+/// Labels of every object that has an owner.
+pub fn labels(identity: &ClusterIdentity) -> BTreeMap<String, String> {
+    [
+        ("app.kubernetes.io/name", "quorate"),
+        (names::LABEL_INSTANCE, identity.name.as_str()),
+        (names::LABEL_MANAGED_BY, names::MANAGED_BY),
+        (names::LABEL_CLUSTER, identity.name.as_str()),
+        (names::LABEL_CLUSTER_UID, identity.lineage.as_str()),
+    ]
+    .into_iter()
+    .chain(std::iter::once((names::LABEL_INCARNATION, identity.incarnation.to_string().as_str())))
+    .map(|(k, v)| (k.to_owned(), v.to_owned()))
+    .collect()
+}
+
+pub(crate) fn member_labels(identity: &ClusterIdentity, record: &str, is_voter: bool) -> BTreeMap<String, String> {
+    let mut labels = labels(identity);
+    labels.insert(names::LABEL_MEMBER.to_owned(), record.to_owned());
+    if is_voter {
+        labels.insert(names::LABEL_VOTER.to_owned(), VOTER.to_owned());
+    }
+    labels
+}
+
+/// What selects the members' pods, and nothing else of this cluster.
+pub(crate) fn pod_selector(identity: &ClusterIdentity) -> BTreeMap<String, String> {
+    [(names::LABEL_CLUSTER_UID, identity.lineage.as_str()), (names::LABEL_MANAGED_BY, names::MANAGED_BY)]
+        .into_iter()
+        .map(|(k, v)| (k.to_owned(), v.to_owned()))
+        .collect()
+}
+
+/// Members that are to stay. One that is being replaced does not count any more.
+pub(crate) fn voter_selector(identity: &ClusterIdentity) -> LabelSelector {
+    let mut labels = pod_selector(identity);
+    labels.insert(names::LABEL_VOTER.to_owned(), VOTER.to_owned());
+    LabelSelector { match_labels: Some(labels), ..LabelSelector::default() }
+}
+
+pub fn owner(identity: &ClusterIdentity) -> OwnerReference {
+    OwnerReference {
+        api_version: "quorate.dev/v1alpha1".to_owned(),
+        kind: "ConsistentCluster".to_owned(),
+        name: identity.name.clone(),
+        uid: identity.uid.clone(),
+        controller: Some(true),
+        block_owner_deletion: Some(false),
+    }
+}
+
+/// What goes with a member's record.
+pub fn record_owner(record: &str, record_uid: &str) -> OwnerReference {
+    OwnerReference {
+        api_version: "apps/v1".to_owned(),
+        kind: "StatefulSet".to_owned(),
+        name: record.to_owned(),
+        uid: record_uid.to_owned(),
+        controller: Some(true),
+        block_owner_deletion: Some(false),
+    }
+}
+
+/// What a certificate is good for, as members read it.
+pub fn role_uri(identity: &ClusterIdentity, role: &str) -> String {
+    format!("quorate://{}/{role}", identity.lineage)
+}
+
+pub fn owned_meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
+    meta(identity, name)
+}
+
+fn meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
+    ObjectMeta {
+        name: Some(name),
+        namespace: Some(identity.namespace.clone()),
+        labels: Some(labels(identity)),
+        owner_references: Some(vec![owner(identity)]),
+        ..ObjectMeta::default()
+    }
+}
+
+/// A member's name in the cluster's DNS: its own Service, whose address is there before the pod is and does not change with it.
+///
+/// A pod's own name would not do: DNS servers remember for half a minute that it was not there, or where it was last.
+pub fn host(identity: &ClusterIdentity, record: &str) -> String {
+    format!("{record}.{}.svc", identity.namespace)
+}
+
+/// Every name under which a client or another member may reach this one.
+pub fn certificate_names(identity: &ClusterIdentity, record: &str) -> Vec<String> {
+    let cluster = &identity.name;
+    let services = [names::client_service(cluster), names::leader_service(cluster), names::peer_service(cluster)];
+    let all = services.into_iter().chain([record.to_owned()]).flat_map(|service| {
+        let spaced = format!("{service}.{}", identity.namespace);
+        [service, format!("{spaced}.svc"), format!("{spaced}.svc.cluster.local"), spaced]
+    });
+    all.chain(["localhost".to_owned(), "127.0.0.1".to_owned()]).collect()
+}
+
+/// The name that leads to every member there is, ready or not.
+pub(crate) fn peers_host(identity: &ClusterIdentity) -> String {
+    format!("{}.{}.svc", names::peer_service(&identity.name), identity.namespace)
+}
+
+pub fn urls(cluster: &ValidatedCluster, record: &str) -> MemberUrls {
+    let host = host(&cluster.identity, record);
+    MemberUrls {
+        peer: vec![format!("{}://{host}:{PEER_PORT}", scheme(cluster.tls.peer.mode))],
+        client: vec![format!("{}://{host}:{CLIENT_PORT}", scheme(cluster.tls.client.mode))],
+    }
+}
+
+/// As long as both are spoken, everybody is told of the one that everybody understands.
+pub(crate) fn scheme(mode: TlsMode) -> &'static str {
+    match mode {
+        TlsMode::Disabled | TlsMode::Preferred => "http",
+        TlsMode::Required => "https",
+    }
+}
+
+/// What a pod tls_modes, as its annotation says it.
+pub fn tls_modes(cluster: &ValidatedCluster) -> String {
+    format!("{}/{}", cluster.tls.client.mode.as_str(), cluster.tls.peer.mode.as_str())
+}
+
+/// What a pod's annotation says it speaks; plain text where it has none.
+pub fn read_spoken(text: Option<&str>) -> TlsModes {
+    let mode = |word: Option<&str>| match word {
+        Some("Required") => TlsMode::Required,
+        Some("Preferred") => TlsMode::Preferred,
+        _ => TlsMode::Disabled,
+    };
+    let mut words = text.unwrap_or_default().split('/');
+    TlsModes { client: mode(words.next()), peer: mode(words.next()) }
+}
+
+/// What a record is rendered from besides the spec.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordFacts<'a> {
+    pub name: &'a str,
+    pub start: Option<StartAs>,
+    pub template_hash: &'a str,
+    pub is_voter: bool,
+    /// Other members that may be asked for the configuration.
+    pub others: &'a [String],
+    /// Where the member runs whose place this one is to take.
+    pub succeeds: Option<&'a Predecessor>,
+}
+
+/// A member record as it is created: stopped.
+pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> StatefulSet {
+    let identity = &cluster.identity;
+    let mut metadata = meta(identity, facts.name.to_owned());
+    metadata.labels = Some(member_labels(identity, facts.name, facts.is_voter));
+    metadata.finalizers = Some(vec![names::FINALIZER_LEAVE.to_owned()]);
+    metadata.annotations =
+        Some(BTreeMap::from([(names::ANNOTATION_TEMPLATE_HASH.to_owned(), facts.template_hash.to_owned())]));
+    let mut selector = pod_selector(identity);
+    selector.insert(names::LABEL_MEMBER.to_owned(), facts.name.to_owned());
+    StatefulSet {
+        metadata,
+        spec: Some(StatefulSetSpec {
+            replicas: Some(0),
+            // OrderedReady cannot take a bad template back.
+            pod_management_policy: Some("Parallel".to_owned()),
+            update_strategy: Some(StatefulSetUpdateStrategy {
+                type_: Some("OnDelete".to_owned()),
+                ..StatefulSetUpdateStrategy::default()
+            }),
+            service_name: Some(names::peer_service(&identity.name)),
+            revision_history_limit: Some(2),
+            selector: LabelSelector { match_labels: Some(selector), ..LabelSelector::default() },
+            template: pod::template(cluster, facts),
+            ..StatefulSetSpec::default()
+        }),
+        ..StatefulSet::default()
+    }
+}
+
+/// A record's volume, stamped with the record's UID. No owner: what happens to it is policy, not garbage collection.
+pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> PersistentVolumeClaim {
+    let identity = &cluster.identity;
+    let storage = &cluster.storage;
+    let mut labels = member_labels(identity, record, false);
+    labels.remove(names::LABEL_INSTANCE);
+    let stamps = [(names::ANNOTATION_RECORD_UID, record_uid), (names::ANNOTATION_SIZE, storage.size.as_str())];
+    let class = storage.class.as_deref().map(|class| (names::ANNOTATION_CLASS, class));
+    let stamps = stamps.into_iter().chain(class).map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    PersistentVolumeClaim {
+        metadata: ObjectMeta {
+            name: Some(names::volume(record)),
+            namespace: Some(identity.namespace.clone()),
+            labels: Some(beside(&storage.metadata.labels, labels)),
+            annotations: Some(beside(&storage.metadata.annotations, stamps)),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PersistentVolumeClaimSpec {
+            access_modes: Some(vec!["ReadWriteOnce".to_owned()]),
+            storage_class_name: storage.class.clone(),
+            resources: Some(VolumeResourceRequirements {
+                requests: Some(BTreeMap::from([("storage".to_owned(), Quantity(storage.new_size.clone()))])),
+                ..VolumeResourceRequirements::default()
+            }),
+            ..PersistentVolumeClaimSpec::default()
+        }),
+        ..PersistentVolumeClaim::default()
+    }
+}
+
+/// The shared objects, stamped with what they were rendered from. Their types are left out unless the spec has one: Kubernetes fills in
+/// ClusterIP, and what a person set by hand stays.
+pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
+    let identity = &cluster.identity;
+    let stamped = |name: String| {
+        let stamp = BTreeMap::from([(names::ANNOTATION_OBJECTS_HASH.to_owned(), hash.to_owned())]);
+        ObjectMeta { annotations: Some(stamp), ..meta(identity, name) }
+    };
+    let mut peer = stamped(names::peer_service(&identity.name));
+    let founded = cluster.defaults.number().map(|number| (names::ANNOTATION_DEFAULTS.to_owned(), number.to_owned()));
+    let image = cluster.founding_image.as_ref().map(|image| (names::ANNOTATION_IMAGE.to_owned(), image.clone()));
+    peer.annotations.get_or_insert_default().extend(founded.into_iter().chain(image));
+
+    let service = |metadata, spec| Service { metadata, spec: Some(spec), ..Service::default() };
+    [
+        service(
+            peer,
+            ServiceSpec {
+                cluster_ip: Some("None".to_owned()),
+                // Members find each other before they are ready, or they would never be.
+                publish_not_ready_addresses: Some(true),
+                selector: Some(pod_selector(identity)),
+                ports: Some(service_ports(identity, &names::peer_service(&identity.name))),
+                ..ServiceSpec::default()
+            },
+        ),
+        client_service(cluster, stamped(names::client_service(&identity.name))),
+        service(
+            stamped(names::leader_service(&identity.name)),
+            ServiceSpec {
+                ports: Some(service_ports(identity, &names::leader_service(&identity.name))),
+                ..ServiceSpec::default()
+            },
+        ),
+    ]
+}
+
+/// The Service of all members, as `spec.network.clientService` wants it.
+fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Service {
+    let ClientService {
+        kind,
+        labels,
+        annotations,
+        load_balancer_class,
+        load_balancer_source_ranges,
+        node_port,
+        external_traffic_policy,
+    } = &cluster.network.client_service;
+    metadata.labels = Some(beside(labels, metadata.labels.unwrap_or_default()));
+    metadata.annotations = Some(beside(annotations, metadata.annotations.unwrap_or_default()));
+    let port = ServicePort { node_port: *node_port, ..service_port("client", CLIENT_PORT) };
+    let mut selector = pod_selector(&cluster.identity);
+    // A superseded member that returns must not receive clients.
+    if cluster.identity.incarnation > names::FIRST_INCARNATION {
+        selector.insert(names::LABEL_INCARNATION.to_owned(), cluster.identity.incarnation.to_string());
+    }
+    let spec = ServiceSpec {
+        type_: kind.as_ref().map(as_written),
+        selector: Some(selector),
+        ports: Some(vec![port]),
+        load_balancer_class: load_balancer_class.clone(),
+        load_balancer_source_ranges: (!load_balancer_source_ranges.is_empty())
+            .then(|| load_balancer_source_ranges.clone()),
+        external_traffic_policy: external_traffic_policy.as_ref().map(as_written),
+        ..ServiceSpec::default()
+    };
+    Service { metadata, spec: Some(spec), ..Service::default() }
+}
+
+/// A part of the spec that has Kubernetes' own words, as Kubernetes' own type.
+pub(crate) fn as_written<T: DeserializeOwned>(wanted: &impl Serialize) -> T {
+    let value = serde_json::to_value(wanted).expect("the spec is plain data");
+    serde_json::from_value(value).expect("the spec has only fields that Kubernetes has, which a test compares")
+}
+
+/// What a person wants on an object beside ours, which goes before.
+pub(crate) fn beside(wanted: &BTreeMap<String, String>, own: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    wanted.clone().into_iter().chain(own).collect()
+}
+
+/// A member's own address; goes with its record.
+pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str) -> Service {
+    let mut metadata = meta(identity, record.to_owned());
+    metadata.labels = Some(member_labels(identity, record, false));
+    metadata.owner_references = Some(vec![record_owner(record, record_uid)]);
+    let mut selector = pod_selector(identity);
+    selector.insert(names::LABEL_MEMBER.to_owned(), record.to_owned());
+    // Not one of the StatefulSet's selector: taking it away does not take the pod from its record.
+    selector.insert(names::LABEL_INCARNATION.to_owned(), identity.incarnation.to_string());
+    Service {
+        metadata,
+        spec: Some(ServiceSpec {
+            // Members find each other before they are ready, or they would never be.
+            publish_not_ready_addresses: Some(true),
+            selector: Some(selector),
+            ports: Some(service_ports(identity, record)),
+            ..ServiceSpec::default()
+        }),
+        ..Service::default()
+    }
+}
+
+pub(crate) fn service_ports(identity: &ClusterIdentity, service: &str) -> Vec<ServicePort> {
+    let (client, peer) = (service_port("client", CLIENT_PORT), service_port("peer", PEER_PORT));
+    if service == names::client_service(&identity.name) || service == names::leader_service(&identity.name) {
+        vec![client]
+    } else {
+        vec![client, peer, service_port("admin", ADMIN_PORT)]
+    }
+}
+
+fn service_port(name: &str, port: i32) -> ServicePort {
+    ServicePort {
+        name: Some(name.to_owned()),
+        port,
+        target_port: Some(IntOrString::Int(port)),
+        protocol: Some("TCP".to_owned()),
+        ..ServicePort::default()
+    }
+}
+
+/// The leader that serves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaderEndpoint {
+    /// One of each family that the pod has.
+    pub ips: Vec<String>,
+    pub pod: String,
+    pub node: Option<String>,
+}
+
+/// Who keeps an EndpointSlice: not Kubernetes' own controller.
+pub const LABEL_SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
+pub const SLICE_MANAGED_BY: &str = "quorate.dev";
+
+/// The addresses behind the leader Service: the leader that serves, or nothing. A slice holds one family and can never hold
+/// another, so each family has its own.
+pub fn leader_slices(identity: &ClusterIdentity, leader: Option<&LeaderEndpoint>) -> [EndpointSlice; 2] {
+    let of = |is_v6: bool| leader.into_iter().flat_map(|l| &l.ips).find(move |ip| ip.contains(':') == is_v6);
+    let name = names::leader_service(&identity.name);
+    [(name.clone(), "IPv4", of(false)), (format!("{name}-ipv6"), "IPv6", of(true))].map(|(own, family, ip)| {
+        let endpoint = leader.zip(ip).map(|(leader, ip)| leader_at(identity, leader, ip));
+        leader_slice(identity, own, family, endpoint)
+    })
+}
+
+fn leader_at(identity: &ClusterIdentity, leader: &LeaderEndpoint, ip: &str) -> Endpoint {
+    Endpoint {
+        addresses: vec![ip.to_owned()],
+        conditions: Some(EndpointConditions { ready: Some(true), ..EndpointConditions::default() }),
+        node_name: leader.node.clone(),
+        target_ref: Some(k8s_openapi::api::core::v1::ObjectReference {
+            kind: Some("Pod".to_owned()),
+            name: Some(leader.pod.clone()),
+            namespace: Some(identity.namespace.clone()),
+            ..Default::default()
+        }),
+        ..Endpoint::default()
+    }
+}
+
+fn leader_slice(identity: &ClusterIdentity, name: String, family: &str, endpoint: Option<Endpoint>) -> EndpointSlice {
+    let mut metadata = meta(identity, name);
+    let service = names::leader_service(&identity.name);
+    let own = [("kubernetes.io/service-name", service.as_str()), (LABEL_SLICE_MANAGED_BY, SLICE_MANAGED_BY)];
+    metadata.labels.get_or_insert_default().extend(own.map(|(k, v)| (k.to_owned(), v.to_owned())));
+    EndpointSlice {
+        metadata,
+        address_type: family.to_owned(),
+        endpoints: endpoint.into_iter().collect(),
+        ports: Some(vec![EndpointPort {
+            name: Some("client".to_owned()),
+            port: Some(CLIENT_PORT),
+            protocol: Some("TCP".to_owned()),
+            ..EndpointPort::default()
+        }]),
+    }
+}
+
+/// Says whether what is to be there is there. A slice that leads nowhere may be missing.
+pub fn is_there(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
+    match now.iter().map(Borrow::borrow).find(|slice| slice.metadata.name == wanted.metadata.name) {
+        Some(there) => same_endpoints(there, wanted),
+        None => wanted.endpoints.is_empty(),
+    }
+}
+
+/// Says whether two slices lead to the same address, by the same port, under the same Service and owner.
+fn same_endpoints(a: &EndpointSlice, b: &EndpointSlice) -> bool {
+    let target = |slice: &EndpointSlice| {
+        let ends = slice.endpoints.iter();
+        ends.map(|e| (e.addresses.clone(), e.target_ref.as_ref().and_then(|t| t.name.clone()))).collect::<Vec<_>>()
+    };
+    let ports = |slice: &EndpointSlice| slice.ports.iter().flatten().map(|p| p.port).collect::<Vec<_>>();
+    let service = |slice: &EndpointSlice| slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name").cloned();
+    let owner = |slice: &EndpointSlice| Some(slice.metadata.owner_references.as_ref()?.first()?.uid.clone());
+    target(a) == target(b) && ports(a) == ports(b) && service(a) == service(b) && owner(a) == owner(b)
+}
+
+/// The floor that evictions by others leave: an integer, of voters only.
+pub fn budget(identity: &ClusterIdentity, min_available: u32) -> PodDisruptionBudget {
+    PodDisruptionBudget {
+        metadata: meta(identity, names::budget(&identity.name)),
+        spec: Some(PodDisruptionBudgetSpec {
+            min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
+            selector: Some(voter_selector(identity)),
+            // PodReadiness depends on the quorum: AlwaysAllow would let a drain take everybody while it is lost.
+            unhealthy_pod_eviction_policy: Some("IfHealthyBudget".to_owned()),
+            ..PodDisruptionBudgetSpec::default()
+        }),
+        ..PodDisruptionBudget::default()
+    }
+}

@@ -1,0 +1,118 @@
+//! Where pods of members may run: what `spec.topology` says, and beside it what a person adds in `spec.podTemplate`. Pure.
+
+use k8s_openapi::api::core::v1::{
+    Affinity, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PreferredSchedulingTerm,
+    TopologySpreadConstraint, WeightedPodAffinityTerm,
+};
+use quorate_api::{FailureDomainKey, PodAntiAffinity};
+use quorate_plan::{Pod, ValidatedCluster};
+
+use super::objects::{as_written, voter_selector};
+
+/// The zone, or else the node, of a member whose place a new one is to take.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Predecessor {
+    pub key: FailureDomainKey,
+    pub domain: String,
+}
+
+impl Predecessor {
+    pub(crate) fn of(cluster: &ValidatedCluster, pod: &Pod) -> Option<Predecessor> {
+        cluster.domains.iter().find_map(|key| {
+            let domain = match key {
+                FailureDomainKey::Zone => pod.zone.clone(),
+                FailureDomainKey::Hostname => pod.node.clone(),
+            };
+            domain.map(|domain| Predecessor { key: *key, domain })
+        })
+    }
+
+    /// Only a wish: its node may be why the member is replaced.
+    fn term(&self) -> PreferredSchedulingTerm {
+        let among = |key: &str| NodeSelectorRequirement {
+            key: key.to_owned(),
+            operator: "In".to_owned(),
+            values: Some(vec![self.domain.clone()]),
+        };
+        let preference = match self.key {
+            FailureDomainKey::Zone => {
+                NodeSelectorTerm { match_expressions: Some(vec![among(self.key.as_str())]), match_fields: None }
+            }
+            // A node's label may differ from its name.
+            FailureDomainKey::Hostname => {
+                NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![among("metadata.name")]) }
+            }
+        };
+        PreferredSchedulingTerm { weight: 100, preference }
+    }
+}
+
+/// Members keep apart where there is room by default, since a small cluster of machines is no reason not to run.
+pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor>) -> Option<Affinity> {
+    let mut affinity: Affinity = cluster.pods.affinity.as_ref().map(as_written).unwrap_or_default();
+    let near = affinity.pod_affinity.iter_mut().flat_map(|rules| {
+        terms(
+            &mut rules.required_during_scheduling_ignored_during_execution,
+            &mut rules.preferred_during_scheduling_ignored_during_execution,
+        )
+    });
+    let away = affinity.pod_anti_affinity.iter_mut().flat_map(|rules| {
+        terms(
+            &mut rules.required_during_scheduling_ignored_during_execution,
+            &mut rules.preferred_during_scheduling_ignored_during_execution,
+        )
+    });
+    for term in near.chain(away) {
+        term.label_selector.get_or_insert_with(|| voter_selector(&cluster.identity));
+    }
+    if cluster.domains.contains(&FailureDomainKey::Hostname) {
+        let term = PodAffinityTerm {
+            topology_key: FailureDomainKey::Hostname.as_str().to_owned(),
+            // With as many nodes as members, the node of the member that leaves is the only one for who replaces it.
+            label_selector: Some(voter_selector(&cluster.identity)),
+            ..PodAffinityTerm::default()
+        };
+        let rules = affinity.pod_anti_affinity.get_or_insert_default();
+        match cluster.apart {
+            PodAntiAffinity::Preferred => rules
+                .preferred_during_scheduling_ignored_during_execution
+                .get_or_insert_default()
+                .push(WeightedPodAffinityTerm { weight: 100, pod_affinity_term: term }),
+            PodAntiAffinity::Required => {
+                rules.required_during_scheduling_ignored_during_execution.get_or_insert_default().push(term);
+            }
+        }
+    }
+    if let Some(predecessor) = succeeds {
+        let nodes = affinity.node_affinity.get_or_insert_default();
+        nodes.preferred_during_scheduling_ignored_during_execution.get_or_insert_default().push(predecessor.term());
+    }
+    (affinity != Affinity::default()).then_some(affinity)
+}
+
+fn terms<'a>(
+    required: &'a mut Option<Vec<PodAffinityTerm>>,
+    preferred: &'a mut Option<Vec<WeightedPodAffinityTerm>>,
+) -> impl Iterator<Item = &'a mut PodAffinityTerm> {
+    let preferred = preferred.iter_mut().flatten().map(|weighted| &mut weighted.pod_affinity_term);
+    required.iter_mut().flatten().chain(preferred)
+}
+
+/// A label that a person has a constraint for is spread over as that one says, and not as `topology` would.
+pub(crate) fn spread(cluster: &ValidatedCluster) -> Option<Vec<TopologySpreadConstraint>> {
+    let mut constraints: Vec<TopologySpreadConstraint> = as_written(&cluster.pods.topology_spread_constraints);
+    let zone = FailureDomainKey::Zone;
+    if cluster.domains.contains(&zone) && constraints.iter().all(|one| one.topology_key != zone.as_str()) {
+        constraints.push(TopologySpreadConstraint {
+            max_skew: 1,
+            topology_key: zone.as_str().to_owned(),
+            when_unsatisfiable: "ScheduleAnyway".to_owned(),
+            ..TopologySpreadConstraint::default()
+        });
+    }
+    for constraint in &mut constraints {
+        // Whoever is to take the place of a member that still runs is drawn to the zone which that one leaves.
+        constraint.label_selector.get_or_insert_with(|| voter_selector(&cluster.identity));
+    }
+    (!constraints.is_empty()).then_some(constraints)
+}

@@ -1,0 +1,388 @@
+//! Tells what a pass found: the status, Events, and the addresses behind the leader's and the members' Services. Decides nothing.
+
+use std::borrow::Borrow;
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::runtime::events::{Event, EventType, Recorder, Reporter};
+use kube::{Api, Client, Resource, ResourceExt};
+use quorate_api::{
+    ConditionStatus, ConsistentCluster, ConsistentClusterStatus, ConsistentRecovery, OperatorStatus, names,
+    status_differs, units,
+};
+use quorate_plan::recovery::{ClaimProvenance, FoundClaim};
+use quorate_plan::{ClusterIdentity, Intent, Presence};
+use serde_json::json;
+
+use super::act::patch_params;
+use super::client::request::{MANAGER, timed, verdict};
+use super::observe::cache::Cache;
+use super::observe::{LABEL_REVISION, leader_endpoint};
+use super::render::objects;
+use super::render::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint, SLICE_MANAGED_BY};
+use crate::events::{EventDraft, Severity};
+use crate::platform::{ActError, PrunableVolume, RenamedRevision, TerminatingPod};
+use crate::reconcile::PassResult;
+use crate::{clock, events};
+
+/// The API server rejects an Event with a longer note.
+const NOTE_BYTES_MAX: usize = 1_024;
+/// Numbers that move all the time reach the status this often when nothing else changes.
+const VOLATILE_EVERY: Duration = Duration::from_secs(30);
+
+pub(super) struct Publisher {
+    client: Client,
+    reporter: Reporter,
+    /// The namespace of this operator.
+    home: String,
+    /// What each cluster was told, by UID.
+    told: Mutex<HashMap<String, PublishState>>,
+}
+
+#[derive(Debug, Default)]
+struct PublishState {
+    news: events::Published,
+    /// When the status was last written.
+    wrote: Option<Instant>,
+    /// What was told beside it, and is not told again.
+    once: Option<String>,
+}
+
+impl Publisher {
+    pub fn new(client: Client, instance: &str, home: &str) -> Publisher {
+        let reporter = Reporter { controller: MANAGER.to_owned(), instance: Some(instance.to_owned()) };
+        Publisher { reporter, client, home: home.to_owned(), told: Mutex::default() }
+    }
+
+    pub async fn tell(
+        &self,
+        cluster: &ConsistentCluster,
+        intent: &Intent,
+        pass: &PassResult,
+    ) -> Result<(), kube::Error> {
+        let identity = intent.identity();
+        for note in self.told(&identity.uid, |told| told.news.events_of(cluster.status.as_ref(), pass)) {
+            match self.publish(cluster, &note).await {
+                Ok(()) => self.told(&identity.uid, |told| told.news.is_published(note)),
+                Err(error) => tracing::warn!(reason = note.reason, "an Event was not published: {error}"),
+            }
+        }
+        let orphans = matches!(intent, Intent::Delete(policy) if policy.orphans(&pass.seen.observation));
+        if !orphans && let Err(error) = self.point_to_leader(identity, pass).await {
+            tracing::warn!(cluster = identity.name, "the leader Service was not updated: {error}");
+        }
+        if !is_left_alone(cluster, intent) {
+            for pod in &pass.seen.ending {
+                self.detach_from_service(identity, pod).await;
+            }
+        }
+        // Also while the cluster is paused: it takes nothing from a member, and may save its data.
+        for volume in &pass.seen.prunable {
+            self.keep_from_pruning(identity, volume).await;
+        }
+        for renamed in &pass.seen.renamed {
+            self.count_as_rolled_out(identity, renamed).await;
+        }
+        self.mark_original_claims(identity, pass).await;
+        self.write_status(cluster, identity, pass).await?;
+        self.write_recoveries(identity, pass).await
+    }
+
+    /// Lets a later adoption distinguish the claims that members used from copies of them.
+    async fn mark_original_claims(&self, identity: &ClusterIdentity, pass: &PassResult) {
+        let observed = &pass.seen.observation;
+        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
+        for FoundClaim { volume, provenance, .. } in observed.inventory.iter().flat_map(|inventory| &inventory.claims) {
+            let is_used =
+                observed.records.iter().any(|record| record.uid == volume.record_uid && record.member_id.is_some());
+            if !is_used || *provenance != ClaimProvenance::Unknown {
+                continue;
+            }
+            let mark =
+                json!({"metadata": {"uid": volume.uid, "annotations": {names::ANNOTATION_CLAIM_UID: volume.uid}}});
+            if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&mark))).await {
+                tracing::warn!(volume = volume.name, "cannot annotate the claim: {error}");
+            }
+        }
+    }
+
+    async fn write_recoveries(&self, identity: &ClusterIdentity, pass: &PassResult) -> Result<(), kube::Error> {
+        let api = Api::<ConsistentRecovery>::namespaced(self.client.clone(), &identity.namespace);
+        for request in pass.seen.observation.inventory.iter().flat_map(|inventory| &inventory.requests) {
+            let name = request.name_any();
+            let Some(status) = pass.plan.report.recoveries.get(&name) else { continue };
+            let body = json!({
+                "apiVersion": ConsistentRecovery::api_version(&()), "kind": ConsistentRecovery::kind(&()),
+                "metadata": {"name": name, "resourceVersion": request.metadata.resource_version},
+                "status": status,
+            });
+            match timed(api.patch_status(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&body))).await {
+                Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+                result => drop(result?),
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells what no status says, until something else is told so.
+    pub async fn tell_once(&self, cluster: &ConsistentCluster, reason: &'static str, text: String) {
+        let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
+        if self.told(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
+            return;
+        }
+        tracing::warn!(cluster = cluster.metadata.name, "{text}");
+        let note = EventDraft { severity: Severity::Warning, reason, text };
+        if let Err(error) = self.publish(cluster, &note).await {
+            tracing::warn!(reason, "an Event was not published: {error}");
+        }
+    }
+
+    async fn publish(&self, cluster: &ConsistentCluster, note: &EventDraft) -> Result<(), kube::Error> {
+        let event = Event {
+            type_: match note.severity {
+                Severity::Normal => EventType::Normal,
+                Severity::Warning => EventType::Warning,
+            },
+            reason: note.reason.to_owned(),
+
+            note: Some(
+                note.text
+                    .char_indices()
+                    .take_while(|(at, c)| at + c.len_utf8() <= NOTE_BYTES_MAX)
+                    .map(|(_, c)| c)
+                    .collect(),
+            ),
+            action: note.reason.to_owned(),
+            secondary: None,
+        };
+        let regarding = cluster.object_ref(&());
+        // A recorder that is kept would fold this into an earlier Event of the same reason, and lose which member it is about.
+        let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
+        timed(recorder.publish(&event, &regarding)).await
+    }
+
+    /// The leader Service has an endpoint only while its leader serves, as far as anybody can be asked.
+    async fn point_to_leader(&self, identity: &ClusterIdentity, pass: &PassResult) -> Result<(), kube::Error> {
+        let objects = &pass.seen.observation.objects;
+        if !pass.seen.has_leader_service || objects.finalizer == Presence::Absent {
+            return Ok(());
+        }
+        let api = Api::<EndpointSlice>::namespaced(self.client.clone(), &identity.namespace);
+        // Read each time: somebody may have deleted or changed them.
+        let of_leader = format!("{},{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}", names::selector(&identity.lineage));
+        let live = timed(api.list(&ListParams::default().labels(&of_leader))).await?.items;
+        let leader = match leads_to(&pass.status, &live) {
+            Some(record) => self.endpoint(identity, &record).await?,
+            None => None,
+        };
+        for slice in slices(identity, &pass.status, leader.as_ref(), &live) {
+            if !objects::is_there(&live, &slice) {
+                let name = slice.name_any();
+                timed(api.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&slice))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The Service of a member leads to its pod whether that is ready or not, or members could not find each other at first; and so
+    /// it would lead to the pod's address for a while after nobody answers there any more. A client that dials it then waits for up to
+    /// twenty seconds before it tries again. While nothing is behind the Service it is refused at once. Connections that stand go on.
+    async fn detach_from_service(&self, identity: &ClusterIdentity, pod: &TerminatingPod) {
+        let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
+        let unlabel = json!({"metadata": {"uid": pod.uid, "labels": {names::LABEL_INCARNATION: null}}});
+        if let Err(error) = timed(api.patch(&pod.name, &patch_params(MANAGER), &Patch::Merge(&unlabel))).await
+            && let ActError::Failed(why) = verdict("the pod", &error)
+        {
+            tracing::warn!(pod = pod.name, "its Service still leads to a pod that ends: {why}");
+        }
+    }
+
+    /// Volumes have no owner. With this label, Argo CD and others take them for leftovers of an application and delete them.
+    async fn keep_from_pruning(&self, identity: &ClusterIdentity, volume: &PrunableVolume) {
+        let api = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &identity.namespace);
+        let unlabel = json!({"metadata": {"uid": volume.uid, "labels": {names::LABEL_INSTANCE: null}}});
+        if let Err(error) = timed(api.patch(&volume.name, &patch_params(MANAGER), &Patch::Merge(&unlabel))).await
+            && let ActError::Failed(why) = verdict("the volume", &error)
+        {
+            let label = names::LABEL_INSTANCE;
+            tracing::warn!(volume = volume.name, "tools that prune by {label} may delete it: {why}; remove the label");
+        }
+    }
+
+    /// Kubernetes counts pods by the name of their revision. Without this, an alert that many have would say for ever that the
+    /// StatefulSet is not rolled out.
+    async fn count_as_rolled_out(&self, identity: &ClusterIdentity, renamed: &RenamedRevision) {
+        let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
+        let label = json!({"metadata": {"uid": renamed.uid, "labels": {LABEL_REVISION: renamed.revision}}});
+        if let Err(error) = timed(api.patch(&renamed.pod, &patch_params(MANAGER), &Patch::Merge(&label))).await
+            && let ActError::Failed(why) = verdict("the pod", &error)
+        {
+            tracing::warn!(pod = renamed.pod, "its StatefulSet counts as not rolled out: {why}");
+        }
+    }
+
+    async fn endpoint(&self, identity: &ClusterIdentity, record: &str) -> Result<Option<LeaderEndpoint>, kube::Error> {
+        let name = names::pod(record);
+        let pod = timed(Api::<Pod>::namespaced(self.client.clone(), &identity.namespace).get_opt(&name)).await?;
+        Ok(pod.as_ref().and_then(leader_endpoint))
+    }
+
+    async fn write_status(
+        &self,
+        cluster: &ConsistentCluster,
+        identity: &ClusterIdentity,
+        pass: &PassResult,
+    ) -> Result<(), kube::Error> {
+        let differs = cluster.status.as_ref().is_none_or(|old| status_differs(old, &pass.status));
+        let wrote = self.told(&identity.uid, |told| told.wrote);
+        let is_due = wrote.is_none_or(|at| at.elapsed() >= VOLATILE_EVERY);
+        if !differs && !is_due {
+            self.told(&identity.uid, |told| told.news.is_in_status());
+            return Ok(());
+        }
+        let renew_time = units::rfc3339(clock::now_ms());
+        let operator = Some(OperatorStatus { namespace: self.home.clone(), renew_time });
+        let status = ConsistentClusterStatus { operator, ..pass.status.clone() };
+        let mut body = json!({
+            "apiVersion": ConsistentCluster::api_version(&()), "kind": ConsistentCluster::kind(&()),
+            // A namesake made since then gets a conflict, not somebody else's status.
+            "metadata": {"name": identity.name, "uid": identity.uid},
+            "status": status,
+        });
+        let api = Api::<ConsistentCluster>::namespaced(self.client.clone(), &identity.namespace);
+        let params = PatchParams::apply(MANAGER).force();
+        let result = loop {
+            let result = timed(api.patch_status(&identity.name, &params, &Patch::Apply(&body))).await;
+            if !result.as_ref().is_err_and(|error| drop_undeclared(&mut body["status"], error)) {
+                break result;
+            }
+        };
+        match result {
+            Ok(_) => {}
+            // Gone, which is what a finished deletion looks like.
+            Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        self.told(&identity.uid, |told| {
+            told.wrote = Some(Instant::now());
+            told.news.is_in_status();
+        });
+        Ok(())
+    }
+
+    /// The cluster is gone.
+    pub fn forget(&self, uid: &str) {
+        self.told.lock().expect("no panic happens while this is noted").remove(uid);
+    }
+
+    fn told<T>(&self, uid: &str, look: impl FnOnce(&mut PublishState) -> T) -> T {
+        look(self.told.lock().expect("no panic happens while this is noted").entry(uid.to_owned()).or_default())
+    }
+}
+
+/// Server-side apply refuses status fields that an older CRD lacks. Removes those that the error names, and returns whether there were any.
+fn drop_undeclared(status: &mut serde_json::Value, error: &kube::Error) -> bool {
+    let (Some(fields), kube::Error::Api(refusal)) = (status.as_object_mut(), error) else { return false };
+    let before = fields.len();
+    fields.retain(|name, _| !refusal.message.contains(&format!(".status.{name}: field not declared")));
+    fields.len() < before
+}
+
+/// Nothing of it is changed: it is paused, or goes as a whole.
+fn is_left_alone(cluster: &ConsistentCluster, intent: &Intent) -> bool {
+    cluster.spec.paused || matches!(intent, Intent::Delete(_))
+}
+
+fn leader_serves(status: &ConsistentClusterStatus) -> ConditionStatus {
+    status.condition("LeaderServing").map_or(ConditionStatus::False, |c| c.status)
+}
+
+/// The record that the leader Service leads to: of the leader, while it serves. Where nobody could be asked, whoever it led to:
+/// that the operator is cut off says nothing about the leader.
+fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]) -> Option<String> {
+    match leader_serves(status) {
+        ConditionStatus::True => status.leader.as_ref().map(|leader| leader.name.clone()),
+        ConditionStatus::False => None,
+        ConditionStatus::Unknown => {
+            let led = now.iter().find_map(|slice| slice.borrow().endpoints.first());
+            let pod = led?.target_ref.as_ref()?.name.as_deref()?;
+            pod.strip_suffix("-0").map(str::to_owned)
+        }
+    }
+}
+
+/// What is to stand behind the leader Service, which stood at `now`. Without a word of a leader, only the very addresses that it led to.
+fn slices(
+    identity: &ClusterIdentity,
+    status: &ConsistentClusterStatus,
+    leader: Option<&LeaderEndpoint>,
+    now: &[impl Borrow<EndpointSlice>],
+) -> [EndpointSlice; 2] {
+    let led = objects::leader_slices(identity, leader);
+    let is_same = || led.iter().all(|slice| objects::is_there(now, slice));
+    if leader_serves(status) != ConditionStatus::Unknown || is_same() {
+        return led;
+    }
+    objects::leader_slices(identity, None)
+}
+
+/// Whether all that a glance shows is told already: the status says it, the leader Service leads there, and no other to a pod that ends.
+pub(super) fn is_told(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
+    let identity = intent.identity();
+    let now = cache.leader_slices(identity);
+    let leader = leads_to(&pass.status, &now).and_then(|record| cache.endpoint(identity, &record));
+    let wanted = slices(identity, &pass.status, leader.as_ref(), &now);
+    let leads_there = wanted.iter().all(|slice| objects::is_there(&now, slice));
+    let is_hidden = pass.seen.ending.is_empty() || is_left_alone(cluster, intent);
+    let is_published_already =
+        leads_there && is_hidden && pass.seen.prunable.is_empty() && pass.plan.report.recoveries.is_empty();
+    is_published_already && cluster.status.as_ref().is_some_and(|told| !status_differs(told, &pass.status))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_api::{Condition, LeaderStatus};
+
+    use super::*;
+    use crate::kubernetes::testing;
+
+    #[test]
+    fn the_leader_service_stays_where_it_was_while_nobody_can_be_asked() {
+        let identity = testing::identity();
+        let status = |serving: ConditionStatus| {
+            let condition = Condition {
+                kind: "LeaderServing".to_owned(),
+                status: serving,
+                observed_generation: None,
+                last_transition_time: String::new(),
+                reason: "X".to_owned(),
+                message: String::new(),
+            };
+            let leader = LeaderStatus { name: "orders-b".to_owned(), ..LeaderStatus::default() };
+            ConsistentClusterStatus {
+                conditions: vec![condition],
+                leader: Some(leader),
+                ..ConsistentClusterStatus::default()
+            }
+        };
+        let at =
+            |record: &str, ip: &str| LeaderEndpoint { pod: names::pod(record), ips: vec![ip.to_owned()], node: None };
+        let now = objects::leader_slices(&identity, Some(&at("orders-a", "10.0.0.1")));
+        let (yes, no, unknown) = (ConditionStatus::True, ConditionStatus::False, ConditionStatus::Unknown);
+        assert_eq!(leads_to(&status(yes), &now).as_deref(), Some("orders-b"));
+        assert_eq!(leads_to(&status(no), &now), None);
+        assert_eq!(leads_to(&status(unknown), &now).as_deref(), Some("orders-a"));
+        assert_eq!(leads_to(&status(unknown), &[] as &[EndpointSlice]), None);
+        let may = |serving, leader| {
+            let slices = slices(&identity, &status(serving), Some(&leader), &now);
+            slices.iter().any(|slice| !slice.endpoints.is_empty())
+        };
+        assert!(may(yes, at("orders-b", "10.0.0.2")));
+        assert!(may(unknown, at("orders-a", "10.0.0.1")));
+        assert!(!may(unknown, at("orders-a", "10.0.0.9")), "a pod that was made anew does not lead for its name");
+    }
+}
