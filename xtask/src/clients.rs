@@ -24,7 +24,7 @@ pub fn suite(programs: &Programs) -> Result<()> {
     // The tests mostly wait, so they run while the Rust application compiles.
     std::thread::scope(|scope| {
         let rust = scope.spawn(|| suite.install_crates());
-        let go = step("clients", "Go tests", || suite.run("go", "go test -count=1 -timeout=5m ."));
+        let go = step("clients", "Go tests", || suite.run("go", "go test -vet=off -count=1 -timeout=5m ."));
         let python = step("clients", "Python tests", || suite.pytest("tests"));
         step("clients", "crates", || rust.join().expect("the build thread does not panic")).and(go).and(python)
     })?;
@@ -64,7 +64,8 @@ impl ClientSuite {
         command.args(words).current_dir(dir).env("PATH", &self.search_path).env("PYTHONPATH", self.app("site"));
         command.env("QUORATE_PROGRAMS", &self.programs).env("QUORATE_INVENTORY", self.apps.path());
         // As for etcdctl, so that Go reuses the compiled dependencies.
-        command.envs([("CGO_ENABLED", "0"), ("GOFLAGS", "-trimpath -buildvcs=false"), ("GOWORK", "off")]);
+        command.envs([("CGO_ENABLED", "0"), ("GOWORK", "off"), ("GOGC", "400")]);
+        command.env("GOFLAGS", format!("-trimpath -buildvcs=false '{}'", tools::QUICK_GO_FLAGS));
         command
     }
 

@@ -23,6 +23,9 @@ const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
 /// Debian packages come from a near mirror; anything longer hangs.
 const APT_LIMIT_SECONDS: u64 = 10 * 60;
 
+/// Turns off optimization, inlining and debug data. Builds share compiled packages only if they have the same flags.
+pub const QUICK_GO_FLAGS: &str = "-gcflags=all=-N -l -dwarf=false";
+
 /// A program, the folder of its go.mod under `e2e/rig/go/`, and the package and module it is.
 #[derive(Debug)]
 struct GoProgram {
@@ -41,6 +44,8 @@ const PROMETHEUS_MODULE: &str = "github.com/prometheus/prometheus";
 const KUBERNETES_MODULE: &str = "k8s.io/kubernetes";
 
 const ETCD: GoProgram = program("etcd", "etcd", "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/server/v3");
+/// The etcd of kind's control plane. Unlike [`ETCD`], it is not optimized.
+const NODE_ETCD: GoProgram = GoProgram { name: "node/etcd", ..ETCD };
 const ETCDCTL: GoProgram = program("etcdctl", "etcd", "go.etcd.io/etcd/etcdctl/v3", "go.etcd.io/etcd/etcdctl/v3");
 const ETCDUTL: GoProgram = program("etcdutl", "etcd", "go.etcd.io/etcd/etcdutl/v3", "go.etcd.io/etcd/etcdutl/v3");
 const BENCHMARK: GoProgram =
@@ -80,6 +85,10 @@ const KUBERNETES: [GoProgram; 6] = [
 
 pub fn etcd() -> Result<PathBuf> {
     ETCD.installed()
+}
+
+pub fn node_etcd() -> Result<PathBuf> {
+    NODE_ETCD.installed()
 }
 
 pub fn etcdctl() -> Result<PathBuf> {
@@ -217,9 +226,9 @@ impl GoProgram {
         if self.module == PROMETHEUS_MODULE { &["-tags", "remove_all_sd"] } else { &[] }
     }
 
-    /// Shortens the build by omitting inlining and debug data. Benchmarks compare against etcd, so it keeps the defaults.
+    /// Benchmarks and conformance suites compare against etcd as its authors build it. Other programs only have to build quickly.
     fn compiler_flags(&self) -> &'static [&'static str] {
-        if self.module.starts_with("go.etcd.io/") { &[] } else { &["-gcflags=all=-l -dwarf=false"] }
+        if [ETCD.name, BENCHMARK.name].contains(&self.name) { &[] } else { &[QUICK_GO_FLAGS] }
     }
 
     /// Programs that report a version take it from the linker.
@@ -242,8 +251,8 @@ impl GoProgram {
 
     /// Builds beside the place and moves it there, so that a program in the cache is always whole.
     fn build(&self, path: &Path) -> Result<()> {
-        let part = bin_dir().join(format!(".{}.{}", self.name, std::process::id()));
-        fs::create_dir_all(bin_dir()).with_context(|| format!("cannot make {}", bin_dir().display()))?;
+        let part = path.with_extension("partial");
+        write(&part, "")?;
         Run::new("go", format!("go build {}", self.package))
             .args(["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-ldflags", &self.linker_flags()?])
             .args(self.tags())

@@ -147,7 +147,7 @@ fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Installs the programs of the node image, and returns their directory.
 pub fn programs() -> Result<PathBuf> {
     tools::kubectl()?;
-    tools::etcd()?;
+    tools::node_etcd()?;
     tools::coredns()?;
     tools::local_path_provisioner()?;
     tools::kubernetes()
@@ -265,9 +265,10 @@ fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Res
         found.map(String::as_str).with_context(|| format!("`kubeadm config images list` names no {part}: {wanted:?}"))
     };
     let mut control_plane = Vec::new();
-    for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "etcd"] {
+    for program in ["kube-apiserver", "kube-controller-manager", "kube-scheduler"] {
         control_plane.push(program_image(engine, named(program)?, &bin.join(program), &[], None)?);
     }
+    control_plane.push(program_image(engine, named("etcd")?, &tools::node_etcd()?, &[], None)?);
     let everywhere = [
         program_image(engine, named("coredns")?, &bin.join("coredns"), &[], None)?,
         program_image(engine, LOCAL_PATH, &bin.join("local-path-provisioner"), &[], None)?,
