@@ -120,11 +120,11 @@ pub fn read_log<D: Disk>(disk: &mut D) -> Result<(DirectoryOwner, Recovered), Lo
     let (_, newest) = check_meta(&read_meta(disk)?, None)?;
     let (ids, mut replay, mut tail) = (live_segments(&names)?, Replay::default(), None);
     for id in &ids {
-        let mut walk = Walk::read(disk, &Options::new(0), *id, &newest.identity, tail.as_ref())?;
+        let mut walk = Walk::read(disk, *id, &newest.identity, tail.as_ref())?;
         disk.close(walk.tail.file);
         replay.segments.open(*id);
         walk.replay(&mut replay)?;
-        walk.end(ids.last() == Some(id), &newest, false)?;
+        walk.end(ids.last() == Some(id), &newest)?;
         tail = Some(walk.tail);
     }
     let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file is left"))?;
