@@ -18,7 +18,7 @@ pub(crate) const ROLE: u8 = 2;
 pub(crate) const TOKEN_KEY: u8 = 3;
 
 #[derive(Clone, Debug)]
-pub(super) struct RoleRecord {
+pub(crate) struct RoleRecord {
     pub permissions: Vec<KeyPermission>,
     pub readable: KeyIntervals,
     pub writable: KeyIntervals,

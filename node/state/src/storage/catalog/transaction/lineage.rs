@@ -15,7 +15,7 @@ use crate::storage::catalog::{Catalog, Table};
 
 /// A history that this cluster was restored from. It began the records above the previous one's `last_number`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PastHistory {
+pub(crate) struct PastHistory {
     pub history: ClusterHistory,
     pub last_number: u64,
 }
