@@ -12,7 +12,7 @@ pub(crate) enum IntervalEnd {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct KeyIntervals(Vec<(Bytes, IntervalEnd)>);
+pub(crate) struct KeyIntervals(Vec<(Bytes, IntervalEnd)>);
 
 impl KeyIntervals {
     pub fn union<'a>(ranges: impl Iterator<Item = &'a KeyRange>) -> KeyIntervals {
