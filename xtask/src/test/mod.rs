@@ -98,7 +98,9 @@ pub fn test(args: &TestArgs) -> Result<()> {
         selected.iter().for_each(|part| println!("{}", part.name));
         return Ok(());
     }
-    let needs: Vec<Needs> = selected.iter().flat_map(|part| part.needs).copied().collect();
+    let mut needs: Vec<Needs> = selected.iter().flat_map(|part| part.needs).copied().collect();
+    needs.sort();
+    needs.dedup();
     prerequisites::check(&needs)?;
     let report = TestReport { started: Instant::now(), results: Mutex::default() };
     let run = TestRun::new(args.tier());
@@ -131,11 +133,8 @@ pub fn test(args: &TestArgs) -> Result<()> {
 
 /// Compiles the workspace while the tools are downloaded.
 fn set_up(run: &TestRun, needs: &[Needs]) -> Result<()> {
-    let mut distinct = needs.to_vec();
-    distinct.sort();
-    distinct.dedup();
     std::thread::scope(|scope| {
-        let installed = scope.spawn(|| distinct.iter().try_for_each(|need| need.install()));
+        let installed = scope.spawn(|| needs.iter().try_for_each(|need| need.install()));
         let built = if needs.contains(&Needs::Build) { run.build() } else { Ok(()) };
         built.and(installed.join().expect("the installer does not panic"))
     })

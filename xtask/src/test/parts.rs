@@ -90,9 +90,6 @@ pub static PARTS: [TestPart; 23] = {
         part("kubernetes", Default, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false))
         }),
-        part("up", Full, &[Go], |_| {
-            suite::local_suite(&BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?)
-        }),
         part("upgrade-0.1", Full, &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?)),
         part("install-0.1", Full, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_1, true)
@@ -113,6 +110,10 @@ pub static PARTS: [TestPart; 23] = {
         part("fuzz", Full, &[], |_| xtask(&["fuzz", "--seconds", "60"])),
         part("chaos", Full, &[Root], |_| xtask(&["chaos"])),
         part("conformance", Full, &[Go], |_| xtask(&["conformance", "--fresh"])),
+        // Last, because its build replaces the programs of the other parts.
+        part("up", Full, &[Go], |_| {
+            suite::local_suite(&BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?)
+        }),
     ]
 };
 
@@ -131,11 +132,8 @@ impl TestRun {
         cmd::run(BuildProfile::Test.cargo("build")?.arg("--all-targets"))
     }
 
-    /// The programs of [`TestRun::build`]. They are copied into place again, because the part `up` replaces them.
+    /// The programs of [`TestRun::build`].
     fn programs(&self) -> Result<Programs> {
-        if self.tier == Tier::Full {
-            return cmd::build_programs(&PROGRAMS);
-        }
         let built = Programs { dir: cmd::target_dir().join(BuildProfile::Test.output_dir()?), is_static: false };
         Ok(Programs::prebuilt("QUORATE_PROGRAMS")?.unwrap_or(built))
     }
