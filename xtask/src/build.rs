@@ -92,9 +92,6 @@ impl Programs {
     pub fn node(&self) -> PathBuf {
         self.dir.join("quorate-node")
     }
-    pub fn backup(&self) -> PathBuf {
-        self.dir.join("quorate-backup")
-    }
     pub fn operator(&self) -> PathBuf {
         self.dir.join("quorate-operator")
     }
