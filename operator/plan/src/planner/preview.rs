@@ -3,12 +3,10 @@
 use crate::concerns::manual_requests::restart_is_asked;
 use crate::model::member::{MemberRecord, Running};
 use crate::model::report::{Decision, Operation, PlannedStep, UPCOMING_MAX};
-use crate::model::step::{
-    StepName, StepName as Activate, StepName as AddLearner, StepName as ApplyTemplate, StepName as CreateMember,
-    StepName as CreateVolume, StepName as DeleteRecord, StepName as DeleteVolume, StepName as MarkRetiring,
-    StepName as Observe, StepName as Promote, StepName as RecordBootstrap, StepName as RecordMemberId,
-    StepName as RemoveFinalizer, StepName as RemoveMember, StepName as RestartMember, StepName as SealSeed,
-    StepName as StartMember, StepName as StopMember, StepName as SwapVoter,
+use crate::model::step::StepName::{
+    self, Activate, AddLearner, ApplyTemplate, CreateMember, CreateVolume, DeleteRecord, DeleteVolume, MarkRetiring,
+    Observe, Promote, RecordBootstrap, RecordMemberId, RemoveFinalizer, RemoveMember, RestartMember, SealSeed,
+    StartMember, StopMember, SwapVoter,
 };
 use crate::pass::Pass;
 use crate::view::ConfirmedLeader;
