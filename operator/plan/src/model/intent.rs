@@ -317,9 +317,9 @@ pub struct TransactionsIntent {
 /// What members are told of a participant.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ParticipantSettings {
-    urls: String,
+    pub(crate) urls: String,
     /// `CLUSTER PEM`; nothing where nobody speaks TLS.
-    certificates: Option<String>,
+    pub(crate) certificates: Option<String>,
 }
 
 impl TransactionsIntent {
