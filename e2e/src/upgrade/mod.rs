@@ -15,7 +15,7 @@ use anyhow::{Context, Result, ensure};
 use tokio::process::Command;
 
 const PREVIOUS_VERSION: &str = "0.1";
-const CURRENT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
+pub const CURRENT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
 /// What a member logs when it is too old for the cluster version.
 const TOO_OLD: &str = "has agreed on version";
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
-use quorate_backup::{BackupFile, directory, lease_warning};
+use quorate_backup::{BackupExtension, BackupFile, directory, lease_warning};
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
@@ -15,7 +15,7 @@ use quorate_datadir::versions;
 use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta, Term};
 use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
-use quorate_state::{Command, ImageSource, Machine, RestoreImage, RestorePlan};
+use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan};
 
 /// Keeps a batch of the largest values within the register file's limit.
 const REGISTERS_PER_FLUSH: usize = 32;
@@ -38,9 +38,11 @@ pub(crate) struct SeedState {
 
 impl SeedState {
     /// Reads a backup file, a directory of backups, or a stopped member's data directory.
-    pub(crate) fn read(path: &Path) -> Result<SeedState> {
+    ///
+    /// The state has the cluster version `version_max`, or a higher one if the source requires it.
+    pub(crate) fn read(path: &Path, version_max: ClusterVersion) -> Result<SeedState> {
         if Survivor::is_at(path) {
-            return SeedState::of_survivor(&Survivor::read(path)?);
+            return SeedState::of_survivor(&Survivor::read(path)?, version_max);
         }
         let file = BackupFile::open(&directory::resolve(path)?, false)?;
         let living = file.living()?;
@@ -50,30 +52,33 @@ impl SeedState {
             has_history || !living.is_empty() || !file.auth().is_empty(),
             "there is no key in the file: choose another backup"
         );
-        SeedState::new(living.image()?, living.source(), file.term(), &file.extension().registers, file.warnings())
+        SeedState::new(living.image()?, living.source(), file.term(), file.extension(), file.warnings(), version_max)
     }
 
-    pub(crate) fn of_survivor(survivor: &Survivor) -> Result<SeedState> {
+    pub(crate) fn of_survivor(survivor: &Survivor, version_max: ClusterVersion) -> Result<SeedState> {
         let (view, extension) = (&survivor.salvaged.view, &survivor.extension);
         let image = view.image(survivor.owner.cluster_id);
-        SeedState::new(image, view.image_source(), view.applied_term(), &extension.registers, extension.warnings())
+        SeedState::new(image, view.image_source(), view.applied_term(), extension, extension.warnings(), version_max)
     }
 
     fn new(
         image: RestoreImage,
         source: ImageSource,
         last_term: Term,
-        registers: &BTreeMap<Bytes, Bytes>,
+        extension: &BackupExtension,
         mut warnings: Vec<String>,
+        version_max: ClusterVersion,
     ) -> Result<SeedState> {
+        let registers = &extension.registers;
         for (key, value) in registers {
             quorate_register::check_key(key).map_err(|why| anyhow!("a register is invalid: {why}"))?;
             ensure!(value.len() <= quorate_register::VALUE_BYTES_MAX, "the register {key:?} is too large");
         }
         warnings.extend(lease_warning(image.leases.len()));
         let plan = RestorePlan { source, stamp: super::stamp()?, bump: None, overwrite: false };
+        let version = version_max.max(required_version(extension)?);
         // Some clients take a lower term for a sign of a stale member.
-        let machine = Machine::restored(image, &plan, last_term.min(u32::MAX.into()) + 1)?;
+        let machine = Machine::restored_at(version, image, &plan, last_term.min(u32::MAX.into()) + 1)?;
         Ok(SeedState { machine, warnings, registers: registers.clone() })
     }
 
@@ -109,6 +114,12 @@ impl SeedState {
         log.adopt_checkpoint(&mut Recovered::default(), &meta)?;
         Ok(versions::keep(dir, self.machine.cluster_version())?)
     }
+}
+
+/// The lowest cluster version that can hold the source. A snapshot of etcd has no origin, but it can have users.
+fn required_version(extension: &BackupExtension) -> Result<ClusterVersion> {
+    let (major, minor) = extension.origin.as_ref().map_or((0, 0), |origin| (origin.major, origin.minor));
+    Ok(ClusterVersion::new(major.try_into()?, minor.try_into()?).max(Feature::Authentication.since()))
 }
 
 /// Tags continue from the incarnation, which is above every tag of the old history.

@@ -55,7 +55,7 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
          add the others with `etcdctl member add`; or start all members empty and run `quorate-backup restore`"
     );
     // With an ID derived from the flags, a leftover flag and a replaced disk would supersede the living cluster.
-    install(args, SeedState::read(source)?, crate::random()?.max(1), id)
+    install(args, SeedState::read(source, args.version_max())?, crate::random()?.max(1), id)
 }
 
 /// Carries out `--force-new-cluster`. The flag acts once: left in a unit file, it must not split the cluster later.
@@ -77,7 +77,8 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> 
     let survivor = block_in_place(|| Survivor::read(&args.data_dir)).context("--force-new-cluster")?;
     refuse_live_quorum(args, plane, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
-    block_in_place(|| install(args, SeedState::of_survivor(&survivor)?, cluster_id, id)).context("--force-new-cluster")
+    block_in_place(|| install(args, SeedState::of_survivor(&survivor, args.version_max())?, cluster_id, id))
+        .context("--force-new-cluster")
 }
 
 /// A member reports the configuration only after a quorum has confirmed it.

@@ -185,8 +185,21 @@ impl Machine {
     /// # Errors
     /// [`RestoreRefusal::Invalid`].
     pub fn restored(image: RestoreImage, plan: &RestorePlan, term: u64) -> Result<Machine, StateError> {
+        Machine::restored_at(ClusterVersion::SPOKEN, image, plan, term)
+    }
+
+    /// Like [`Machine::restored`], at a cluster version that must support everything in the image.
+    ///
+    /// # Errors
+    /// The image is invalid.
+    pub fn restored_at(
+        version: ClusterVersion,
+        image: RestoreImage,
+        plan: &RestorePlan,
+        term: u64,
+    ) -> Result<Machine, StateError> {
         let mut state = State::new();
-        (state.applied_index, state.applied_term, state.cluster_version) = (1, term, ClusterVersion::SPOKEN);
+        (state.applied_index, state.applied_term, state.cluster_version) = (1, term, version);
         state.install(image, plan)?;
         Ok(Machine::of(state))
     }

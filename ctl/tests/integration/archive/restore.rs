@@ -129,7 +129,7 @@ async fn archiving_begins_when_a_held_version_allows_it_and_spans_an_upgrade() {
     let (client, archiver) = (connect(&cluster).await, rig.archive(&cluster.endpoints(), "--max-lag 1s"));
     archiver.wait_for_error("Unsupported");
     assert!(rig.objects("/log/").is_empty());
-    for minor in [2, 3] {
+    for minor in [2, 3, 4] {
         let member = &mut cluster.members[0];
         member.kill();
         *member.flags.last_mut().unwrap() = format!("--max-cluster-version=0.{minor}");

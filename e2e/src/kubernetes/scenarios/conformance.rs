@@ -148,6 +148,7 @@ pub async fn standard_forms(cluster: &Cluster) -> Result<String> {
     let version = text(&object(cluster, name).await?, "/status/clusterVersion");
     ensure!(version == "0.1", "the cluster version is {version:?}");
     edit(cluster, name, json!({"maxClusterVersion": null})).await?;
-    cluster.mine(&["wait", "qcc/forms", "--for=jsonpath={.status.clusterVersion}=0.3", "--timeout=120s"]).await?;
+    let risen = format!("--for=jsonpath={{.status.clusterVersion}}={}", crate::upgrade::CURRENT_VERSION);
+    cluster.mine(&["wait", "qcc/forms", &risen, "--timeout=120s"]).await?;
     delete(cluster, name).await
 }

@@ -99,7 +99,7 @@ pub struct Args {
     /// fits every cluster
     #[arg(long, default_value = TOKEN_DEFAULT)]
     pub initial_cluster_token: String,
-    /// Keep the cluster version at or below this version, such as 0.1, so that an upgrade can be rolled back. Setting it on one
+    /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting it on one
     /// member is enough. Features of later versions are unavailable until it is removed. It never lowers the cluster version
     #[arg(long, value_name = "VERSION", value_parser = units::cluster_version)]
     pub max_cluster_version: Option<ClusterVersion>,

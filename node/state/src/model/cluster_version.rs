@@ -19,8 +19,11 @@ impl ClusterVersion {
         ClusterVersion { major, minor }
     }
 
-    /// What this program understands. A test holds it equal to the package's version.
-    pub const SPOKEN: ClusterVersion = ClusterVersion::new(0, 3);
+    /// The first version after release 0.3. A new [`Feature`] returns this from [`Feature::since`].
+    pub const V0_4: ClusterVersion = ClusterVersion::new(0, 4);
+
+    /// The highest version that this program supports. A test checks that it equals the package version.
+    pub const SPOKEN: ClusterVersion = ClusterVersion::V0_4;
 }
 
 impl fmt::Display for ClusterVersion {
