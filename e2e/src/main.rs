@@ -51,7 +51,7 @@ enum Command {
     Host(hosted::host::HostArgs),
     /// Upgrades and rolls back members between the previous release and the current build, under load
     Upgrade(upgrade::rolling::RollingArgs),
-    /// Opens the data directories and the backup of an earlier version, or records them
+    /// Opens the data, backups and repositories of an earlier version, or records them
     Fixture(upgrade::fixtures::FixtureArgs),
     /// Checks that the public names of a release still exist, or records them
     PublicNames(upgrade::names::PublicNamesArgs),

@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use quorate_proto::admin::v1 as admin;
 use quorate_proto::admin::v1::admin_client::AdminClient;
+use quorate_proto::quorate::v1::{IdentifyRequest, participant_client::ParticipantClient};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -86,12 +87,46 @@ impl MixedCluster {
         Ok(())
     }
 
+    /// Uses the admin ports, which need no login.
     pub async fn elect(&self, at: usize) -> Result<()> {
-        eventually(&format!("m{at} to lead"), async || match self.members.leader().await? {
-            leader if leader == at => Ok(()),
-            leader => self.members.move_leader(leader, at, CALL_LIMIT).await,
+        eventually(&format!("m{at} to lead"), async || {
+            let target = self.status(at).await?;
+            if target.role == "Leader" && target.own_term_applied {
+                return Ok(());
+            }
+            let leader = target.members.iter().find(|member| member.id == target.leader_id);
+            let leader = leader.and_then(|leader| leader.name.strip_prefix('m')).context("there is no leader")?;
+            let request = admin::TransferLeaderRequest { to: target.member_id, expect_term: target.term };
+            self.admin(leader.parse()?).await?.transfer_leader(request).await?;
+            bail!("m{leader} is transferring the leadership")
         })
         .await
+    }
+
+    /// Waits until a member has a leader and has applied every acknowledged write.
+    pub async fn catch_up(&self, at: usize) -> Result<()> {
+        let probe = async || Ok(self.admin(at).await?.probe(admin::ProbeRequest::default()).await.map(drop)?);
+        eventually("a linearizable read", probe).await
+    }
+
+    /// The cluster ID and the incarnation of the data, which rises with every restore.
+    pub async fn history(&self, at: usize) -> Result<String> {
+        let mut client = ParticipantClient::new(self.connect_as_root(at).await?);
+        let history = client.identify(IdentifyRequest {}).await?.into_inner();
+        Ok(format!("history {:x}.{}", history.cluster_id, history.incarnation))
+    }
+
+    pub fn admin_urls(&self) -> Vec<String> {
+        self.members.list.iter().map(|member| member.admin_url()).collect()
+    }
+
+    /// The admin port if authentication is enabled, and otherwise the client port.
+    async fn root_url(&self, at: usize) -> Result<String> {
+        Ok(if self.status(at).await?.auth_enabled { self.admin_urls().swap_remove(at) } else { self.url(at) })
+    }
+
+    pub async fn connect_as_root(&self, at: usize) -> Result<Channel> {
+        channel(&self.root_url(at).await?, CALL_LIMIT).await
     }
 
     pub fn url(&self, at: usize) -> String {
@@ -127,8 +162,9 @@ impl MixedCluster {
     }
 
     /// Runs `quorate-backup` from `programs` against this cluster.
-    pub async fn backup(&self, programs: &Path, verb: &str, file: &Path) -> Result<String> {
-        output(Command::new(programs.join("quorate-backup")).args(["--endpoints", &self.url(0), verb]).arg(file)).await
+    pub async fn backup(&self, programs: &Path, args: &[&str], file: &Path) -> Result<String> {
+        let mut command = Command::new(programs.join("quorate-backup"));
+        output(command.args(["--endpoints", &self.root_url(0).await?]).args(args).arg(file)).await
     }
 
     /// Returns the status code and body of a GET request to a member's client port.

@@ -1,12 +1,13 @@
 //! Installs from release files, upgrades the previous chart and rolls it back, on a Kubernetes cluster without Quorate.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{CURRENT_VERSION, PREVIOUS_VERSION, TOO_OLD};
+use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, read};
 use crate::kubernetes::KubernetesArgs;
 use crate::kubernetes::api::KubeApi;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, WRITER, text};
@@ -14,6 +15,8 @@ use crate::poll::until;
 use crate::scenario::ScenarioReport;
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+/// Served from Kubernetes 1.36.
+const MUTATING_POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
 const POLICY: &str = "quorate-crd-downgrade";
 const OPERATOR_NAMESPACE: &str = "--namespace=quorate-system";
 /// Part of the message with which the policy denies a request.
@@ -35,6 +38,9 @@ pub struct InstallArgs {
     /// Source tree of the previous release
     #[arg(long)]
     baseline_source: String,
+    /// The version of the previous release
+    #[arg(long, default_value = "0.3")]
+    previous_version: EarlierRelease,
     /// Also test a fresh chart, a denied rollback, the hold and a refused image
     #[arg(long)]
     extended: bool,
@@ -67,7 +73,7 @@ impl InstallSuite {
         report.scenario("operator_upgrade_restarts_no_member", self.upgrade_operator()).await?;
         report.scenario("helm_rollback_keeps_crds_and_fields", self.roll_back_chart()).await?;
         if self.args.extended {
-            report.scenario("members_upgrade_under_hold", self.roll(Some(PREVIOUS_VERSION))).await?;
+            report.scenario("members_upgrade_under_hold", self.roll(Some(self.args.previous_version.as_str()))).await?;
         }
         report.scenario("upgraded_members_raise_the_version", self.roll(None)).await?;
         if self.args.extended {
@@ -86,8 +92,8 @@ impl InstallSuite {
         let old_crds = format!("{}/crds", self.args.baseline_source);
         expect_denial(self.kubectl(&["apply", "-f", &old_crds]).await)?;
         // Server-side apply leaves the release annotation in place, so only the schema shows the downgrade.
-        let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", &old_crds];
-        expect_denial(self.kubectl(&forced).await)?;
+        let forced = ["apply", "--server-side", "--force-conflicts", "--field-manager=other", "-f", "-"];
+        expect_denial(self.cluster.kubectl(&forced, Some(&crd_without_hold(Path::new(&old_crds))?)).await)?;
         self.kubectl(&["apply", "-f", &self.args.install_yaml]).await?;
         self.delete_cluster().await?;
         self.kubectl(&["delete", "-f", &self.args.install_yaml]).await?;
@@ -113,14 +119,15 @@ impl InstallSuite {
     async fn upgrade_operator(&self) -> Result<String> {
         let before = self.pods("/metadata/uid").await?;
         self.upgrade_chart().await?;
-        self.expect_version(PREVIOUS_VERSION).await?;
+        self.expect_version(self.args.previous_version.as_str()).await?;
         ensure!(self.pods("/metadata/uid").await? == before, "the new operator restarted members");
         Ok(String::new())
     }
 
     async fn roll_back_chart(&self) -> Result<String> {
-        // The previous CRD lacks maxClusterVersion. Pausing keeps each operator from restarting the members over it.
-        self.cluster.edit(json!({"paused": true, "maxClusterVersion": PREVIOUS_VERSION})).await?;
+        // The CRD of 0.1 lacks maxClusterVersion. Pausing keeps each operator from restarting the members over it.
+        let hold = self.args.previous_version.as_str();
+        self.cluster.edit(json!({"paused": true, "maxClusterVersion": hold})).await?;
         let crds = self.crds().await?;
         let check = async |timeout: &str| {
             // Fields are pruned on a write. Wait for the previous operator to write the status as well.
@@ -128,26 +135,30 @@ impl InstallSuite {
             until("the operator to write the status", LIMIT, POLL, async || self.cluster.status().await).await?;
             ensure!(self.crds().await? == crds, "the rollback changed or deleted a CRD");
             let spec = self.cluster.custom_resource().await?["spec"].take();
-            ensure!(spec["maxClusterVersion"] == PREVIOUS_VERSION, "the rollback erased a field: {spec}");
+            ensure!(spec["maxClusterVersion"] == hold, "the rollback erased a field: {spec}");
             Ok(())
         };
-        self.helm(&["rollback", "quorate", "1"]).await?;
-        self.expect_operator(&self.args.baseline_image).await?;
-        check("11m").await?;
-        self.upgrade_chart().await?;
-        if !self.args.extended {
-            return Ok(String::new());
+        let can_mutate = self.has_mutating_policies().await?;
+        if can_mutate {
+            self.helm(&["rollback", "quorate", "1"]).await?;
+            self.expect_operator(&self.args.baseline_image).await?;
+            check("11m").await?;
+            self.upgrade_chart().await?;
+            if !self.args.extended {
+                return Ok("with the mutating policy".into());
+            }
+            // Kubernetes before 1.36 has only the validating policy. The chart of 0.3 creates the binding again, but Helm
+            // applies the CRDs first.
+            self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
         }
-
-        // Kubernetes before 1.36 has only the validating policy.
-        self.kubectl(&["delete", "mutatingadmissionpolicybinding", POLICY]).await?;
         let probe = ["annotate", "--dry-run=server", "crd/consistentclusters.quorate.dev", "quorate.dev/release-"];
-        until("the mutation to stop", LIMIT, POLL, async || expect_denial(self.kubectl(&probe).await)).await?;
+        until("the policy to deny a downgrade", LIMIT, POLL, async || expect_denial(self.kubectl(&probe).await))
+            .await?;
         expect_denial(self.helm(&["rollback", "quorate", "1"]).await)?;
         self.expect_operator(&self.args.baseline_image).await?;
         check("12m").await?;
         self.upgrade_chart().await?;
-        Ok("with and without the mutating policy".into())
+        Ok(if can_mutate { "with and without the mutating policy" } else { "without the mutating policy" }.into())
     }
 
     async fn roll(&self, hold: Option<&str>) -> Result<String> {
@@ -196,7 +207,9 @@ impl InstallSuite {
     async fn uninstall_chart(&self) -> Result<()> {
         self.delete_cluster().await?;
         self.helm(&["uninstall", "quorate"]).await?;
-        self.kubectl(&["delete", "mutatingadmissionpolicy,mutatingadmissionpolicybinding", POLICY]).await?;
+        if self.has_mutating_policies().await? {
+            self.kubectl(&["delete", "mutatingadmissionpolicy,mutatingadmissionpolicybinding", POLICY]).await?;
+        }
         self.kubectl(&["delete", "--ignore-not-found", "-f", &self.args.install_yaml]).await.map(drop)
     }
 
@@ -238,11 +251,23 @@ impl InstallSuite {
         Ok(self.cluster.owned("pods").await?.iter().map(|pod| text(pod, field)).collect())
     }
 
-    /// The specs of Quorate's CRDs.
-    async fn crds(&self) -> Result<Vec<Value>> {
-        let specs = self.cluster.api.items(CRDS).await?.into_iter().map(|mut crd| crd["spec"].take());
-        Ok(specs.filter(|spec| spec["group"] == "quorate.dev").collect())
+    async fn has_mutating_policies(&self) -> Result<bool> {
+        Ok(self.cluster.api.get_opt(MUTATING_POLICIES).await?.is_some())
     }
+
+    /// The release and the spec of each of Quorate's CRDs. Two releases can have equal specs.
+    async fn crds(&self) -> Result<Vec<Value>> {
+        let crds = self.cluster.api.items(CRDS).await?.into_iter().filter(|crd| crd["spec"]["group"] == "quorate.dev");
+        Ok(crds.map(|crd| json!([crd["metadata"]["annotations"]["quorate.dev/release"], crd["spec"]])).collect())
+    }
+}
+
+/// The ConsistentCluster CRD in `dir` without `spec.maxClusterVersion`, so that it lacks a field of the current CRD.
+fn crd_without_hold(dir: &Path) -> Result<String> {
+    let mut crd: Value = serde_yaml_ng::from_str(&read(&dir.join("quorate.dev_consistentclusters.yaml"))?)?;
+    let fields = crd.pointer_mut("/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties");
+    fields.and_then(Value::as_object_mut).context("the CRD has no spec fields")?.remove("maxClusterVersion");
+    Ok(crd.to_string())
 }
 
 fn set_image(image: &str) -> Result<String> {

@@ -1,20 +1,25 @@
 //! Compatibility with earlier versions, tested against their real programs and the files they wrote.
 
+mod authenticated;
+mod backups;
 mod cluster;
+mod contents;
 pub mod fixtures;
 pub mod kubernetes;
 pub mod names;
 mod patterns;
+mod repository;
 pub mod rolling;
+mod users;
 mod workload;
 
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 use tokio::process::Command;
 
-const PREVIOUS_VERSION: &str = "0.1";
 pub const CURRENT_VERSION: &str = concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"));
 /// What a member logs when it is too old for the cluster version.
 const TOO_OLD: &str = "has agreed on version";
@@ -22,6 +27,25 @@ const TOO_OLD: &str = "has agreed on version";
 const WAIT_LIMIT: Duration = Duration::from_secs(90);
 const CALL_LIMIT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
+
+/// A release that the current build must be compatible with.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum EarlierRelease {
+    #[value(name = "0.1")]
+    V0_1,
+    #[value(name = "0.3")]
+    V0_3,
+}
+
+impl EarlierRelease {
+    /// The highest cluster version that the release supports.
+    fn as_str(self) -> &'static str {
+        match self {
+            EarlierRelease::V0_1 => "0.1",
+            EarlierRelease::V0_3 => "0.3",
+        }
+    }
+}
 
 async fn eventually<T>(what: &str, probe: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     crate::poll::until(what, WAIT_LIMIT, POLL, probe).await
@@ -33,7 +57,8 @@ async fn output(command: &mut Command) -> Result<String> {
     let result = tokio::time::timeout(WAIT_LIMIT, command.kill_on_drop(true).output()).await;
     let result =
         result.with_context(|| format!("{shown} timed out"))?.with_context(|| format!("cannot run {shown}"))?;
-    ensure!(result.status.success(), "{shown} failed: {}", String::from_utf8_lossy(&result.stderr));
+    let [stdout, stderr] = [&result.stdout, &result.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    ensure!(result.status.success(), "{shown} failed: {stderr}{stdout}");
     Ok(String::from_utf8(result.stdout)?)
 }
 

@@ -1,16 +1,20 @@
-//! One round of requests that uses each single-cluster pattern of release 0.1 and checks the responses.
+//! One round of requests that uses each pattern of a release and checks the responses.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient};
+use quorate_proto::quorate::v1::{ExecuteRequest, Share, TransactionState, transactions_client::TransactionsClient};
 use quorate_proto::quorate::v1::{ReadRegisterRequest, WriteRegisterRequest, register_client::RegisterClient};
 use quorate_proto::v3electionpb::{self as election, election_client::ElectionClient};
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest, lock_client::LockClient};
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
+
+use super::users;
+use crate::transfers;
 
 /// Leases are left to expire, so that expiry is replicated between versions too.
 const LEASE_SECONDS: i64 = 15;
@@ -52,10 +56,9 @@ pub struct PatternRound {
 }
 
 impl PatternRound {
-    /// Calls `acknowledged` once the key and the register of this round must survive.
+    /// The patterns of release 0.1. Calls `acknowledged` once the key and the register of this round must survive.
     pub async fn run(&self, acknowledged: impl FnOnce()) -> Result<()> {
-        let grant = pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
-        let lease = LeaseClient::new(self.writer.clone()).lease_grant(grant).await?.into_inner().id;
+        let lease = self.grant_lease().await?;
         let written = self.fenced_write(lease).await?;
         let register = WriteRegisterRequest { key: self.key.clone().into(), value: self.key.clone().into() };
         RegisterClient::new(self.writer.clone()).write(register).await?;
@@ -65,6 +68,56 @@ impl PatternRound {
         self.watch(revision(&written)).await?;
         self.election(lease).await?;
         self.synchronous_writes(lease).await
+    }
+
+    /// What cluster versions 0.2 and 0.3 added. `participant` is the cluster's name for itself.
+    pub async fn run_additions(&self, participant: &str) -> Result<()> {
+        self.fenced_transaction(participant, self.grant_lease().await?).await?;
+        self.replace_keys().await?;
+        users::add(&self.writer, &self.key, false).await?;
+        users::remove(&self.reader, &self.key).await
+    }
+
+    async fn grant_lease(&self) -> Result<i64> {
+        let grant = pb::LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
+        Ok(LeaseClient::new(self.writer.clone()).lease_grant(grant).await?.into_inner().id)
+    }
+
+    /// Commits a transaction under a lock, reads it with its session token, and repeats it after the unlock.
+    pub async fn fenced_transaction(&self, participant: &str, lease: i64) -> Result<()> {
+        let mut locks = LockClient::new(self.writer.clone());
+        let lock = locks.lock(LockRequest { name: format!("lock/fenced/{}", self.key).into(), lease }).await?;
+        let (fence, key) = (trailer(&lock, "quorate-fence")?, format!("fenced/{}", self.key));
+        let request = |value: &str| {
+            let operations = vec![transfers::put(key.clone(), value.into())];
+            let shares = vec![Share { participant: participant.into(), operations, ..Default::default() }];
+            with_headers(ExecuteRequest { shares, ..Default::default() }, &[("quorate-fence", &fence)])
+        };
+        let mut coordinator = TransactionsClient::new(self.writer.clone());
+        let done = coordinator.execute(request(&self.key)?).await?.into_inner();
+        if done.state() != TransactionState::Committed {
+            return Err(Status::aborted(done.message).into());
+        }
+        let token = &done.participants.first().context("the transaction has no participant")?.session;
+        let range = pb::RangeRequest { key: key.clone().into(), ..Default::default() };
+        let read = with_headers(range, &[("quorate-session", token), ("quorate-consistency", "causal")])?;
+        let found = KvClient::new(self.reader.clone()).range(read).await?.into_inner().kvs;
+        ensure!(found.first().is_some_and(|kv| kv.value == self.key), "a read after the commit returned {found:?}");
+        locks.unlock(UnlockRequest { key: lock.into_inner().key }).await?;
+        match coordinator.execute(request("stale")?).await.map(|response| response.get_ref().state()) {
+            Ok(TransactionState::Aborting | TransactionState::Aborted) => Ok(()),
+            Ok(state) => bail!("a transaction with fence {fence} is {state:?} after the unlock"),
+            Err(status) if status.code() == Code::FailedPrecondition => Ok(()),
+            Err(status) => Err(status.into()),
+        }
+    }
+
+    /// Puts a key directly after an open-ended delete that covers it.
+    pub async fn replace_keys(&self) -> Result<()> {
+        let delete = pb::DeleteRangeRequest { key: "~".into(), range_end: "\0".into(), ..Default::default() };
+        let delete = pb::RequestOp { request: Some(pb::request_op::Request::RequestDeleteRange(delete)) };
+        let success = vec![delete, transfers::put("~replaced".into(), self.key.clone())];
+        Ok(KvClient::new(self.writer.clone()).txn(pb::TxnRequest { success, ..Default::default() }).await.map(drop)?)
     }
 
     async fn fenced_write(&self, lease: i64) -> Result<Response<pb::PutResponse>> {

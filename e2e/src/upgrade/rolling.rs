@@ -1,4 +1,4 @@
-//! Rolling upgrades and rollbacks between the previous release and the current build, under load.
+//! Rolling upgrades and rollbacks between an earlier release and the current build, under load.
 
 use std::path::PathBuf;
 
@@ -7,10 +7,11 @@ use clap::Args;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::{cluster_client::ClusterClient, kv_client::KvClient};
 
+use super::authenticated::AuthenticatedUpgrade;
 use super::cluster::{CHECKPOINT_ENTRIES, MixedCluster, node};
-use super::fixtures::restore_and_list;
+use super::repository::DirectoryRepository;
 use super::workload::UpgradeWorkload;
-use super::{CURRENT_VERSION, PREVIOUS_VERSION, TOO_OLD, WAIT_LIMIT, eventually};
+use super::{CURRENT_VERSION, EarlierRelease, TOO_OLD, WAIT_LIMIT, backups, eventually};
 use crate::chaos::judge::current_revision;
 use crate::chaos::members::{ChaosMember, Program};
 use crate::scenario::ScenarioReport;
@@ -24,13 +25,16 @@ const LOG_LEVEL: &str = "--log-level=info,quorate_node::auditor=debug,quorate_no
 pub struct RollingArgs {
     /// Directory with the programs of the previous release
     #[arg(long)]
-    previous: PathBuf,
+    pub(super) previous: PathBuf,
+    /// The version of those programs
+    #[arg(long, default_value = "0.3")]
+    pub(super) previous_version: EarlierRelease,
     /// Directory with the current programs
     #[arg(long)]
-    programs: PathBuf,
+    pub(super) programs: PathBuf,
     /// Empty directory for data and logs
     #[arg(long)]
-    work: PathBuf,
+    pub(super) work: PathBuf,
 }
 
 struct RollingUpgrade {
@@ -40,6 +44,7 @@ struct RollingUpgrade {
     new: Program,
     /// The current build, held at the previous cluster version.
     held: Program,
+    previous_version: &'static str,
 }
 
 pub async fn run(args: RollingArgs) -> Result<()> {
@@ -49,18 +54,33 @@ pub async fn run(args: RollingArgs) -> Result<()> {
 }
 
 async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()> {
+    let (from, previous_version) = (args.previous_version, args.previous_version.as_str());
     let old = node(&args.previous, &[AUDIT_INTERVAL, LOG_LEVEL]);
     let new = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL]);
-    let held = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL, "--max-cluster-version", PREVIOUS_VERSION]);
+    let held = node(&args.programs, &[AUDIT_INTERVAL, LOG_LEVEL, "--max-cluster-version", previous_version]);
     report.scenario("mixed_members_bootstrap_a_cluster", bootstrap(args, "mixed", [&old, &new, &new], &old)).await?;
     report.scenario("cluster_created_under_hold_rolls_back", bootstrap(args, "held", [&held; 3], &old)).await?;
+    if from >= EarlierRelease::V0_3 {
+        let test = AuthenticatedUpgrade::start(args.work.join("authenticated"), &old, &new, &args.programs).await?;
+        report.scenario("mixed_members_enforce_permissions", test.permissions()).await?;
+        report.scenario("mixed_members_restore_keys_and_users", test.restores()).await?;
+        report.scenario("mixed_members_obey_the_corruption_alarm", test.corruption_alarm()).await?;
+        report.scenario("tokens_and_users_survive_rollback_and_upgrade", test.roll_back_and_upgrade()).await?;
+    }
 
     let cluster = MixedCluster::launch(args.work.join("upgraded"), 0, &[&old; 3]).await?;
     let previous = MixedCluster::launch(args.work.join("previous"), 1, &[&old]).await?;
     let current = MixedCluster::launch(args.work.join("current"), 2, &[&new]).await?;
-    let workload = UpgradeWorkload::start([&cluster, &previous, &current]).await?;
-    let mut test = RollingUpgrade { cluster, workload, old, new, held };
-    report.scenario("previous_release_serves_every_pattern", test.serve(&[0], PREVIOUS_VERSION)).await?;
+    let mut archive = None;
+    if from >= EarlierRelease::V0_3 {
+        cluster.expect_version(previous_version).await?;
+        backups::restore_in_place(&cluster, &args.programs).await?;
+        let repository = DirectoryRepository::open(&args.programs, args.work.join("archive"), None)?;
+        archive = Some((repository.archive(&cluster).await?, repository));
+    }
+    let workload = UpgradeWorkload::start([&cluster, &previous, &current], from).await?;
+    let mut test = RollingUpgrade { cluster, workload, old, new, held, previous_version };
+    report.scenario("previous_release_serves_every_pattern", test.serve(&[0], previous_version)).await?;
     report.scenario("one_new_member_with_either_leader", test.upgrade(0)).await?;
     report.scenario("two_new_members_with_either_leader", test.upgrade(1)).await?;
     report.scenario("snapshot_from_old_to_new", test.snapshot(2, 0, test.new.clone())).await?;
@@ -72,25 +92,24 @@ async fn scenarios(args: &RollingArgs, report: &mut ScenarioReport) -> Result<()
     report.scenario("version_rises_when_the_last_hold_is_released", test.release()).await?;
     report.scenario("old_member_is_refused_after_the_rise", test.refuse_old()).await?;
     report.scenario("nothing_acknowledged_is_lost", test.workload.verify([&test.cluster, &previous, &current])).await?;
-    report.scenario("previous_release_restores_a_new_backup", restore_on_previous(args, &current)).await
+    let Some((archiver, repository)) = archive else {
+        return report
+            .scenario("previous_release_restores_a_new_backup", backups::restore_on_0_1(args, &current))
+            .await;
+    };
+    report.scenario("archive_spans_the_upgrade", backups::replay_archive(&repository, archiver, &test.cluster)).await?;
+    report.scenario("restore_under_hold_rolls_back", backups::restore_under_hold(args, &previous, &test.held)).await?;
+    report.scenario("new_backup_needs_the_new_version", backups::refuse_new_backup(args, &current, &test.held)).await
 }
 
 async fn bootstrap(args: &RollingArgs, name: &str, programs: [&Program; 3], old: &Program) -> Result<String> {
     let mut cluster = MixedCluster::launch(args.work.join(name), 0, &programs).await?;
     audit(&cluster, 1).await?;
-    cluster.expect_version(PREVIOUS_VERSION).await?;
+    cluster.expect_version(args.previous_version.as_str()).await?;
     cluster.roll(&[1], old).await?;
     audit(&cluster, 1).await?;
     cluster.members.end().await;
     Ok(String::new())
-}
-
-async fn restore_on_previous(args: &RollingArgs, source: &MixedCluster) -> Result<String> {
-    let file = args.work.join("backup.db");
-    source.backup(&args.programs, "save", &file).await?;
-    let restored = restore_and_list(&args.previous, &file, args.work.join("restored")).await?;
-    ensure!(restored == super::fixtures::contents(source).await?, "the restored keys differ");
-    Ok(format!("{} keys", restored.len()))
 }
 
 impl RollingUpgrade {
@@ -117,7 +136,7 @@ impl RollingUpgrade {
 
     async fn upgrade(&mut self, at: usize) -> Result<String> {
         self.cluster.roll(&[at], &self.new).await?;
-        self.serve(&[at, 2], PREVIOUS_VERSION).await
+        self.serve(&[at, 2], self.previous_version).await
     }
 
     /// Keeps `follower` down until `leader` has discarded the log entries that it needs.
@@ -136,7 +155,7 @@ impl RollingUpgrade {
         self.cluster.ready().await?;
         let chunks = self.cluster.status(follower).await?.snapshot_chunks;
         ensure!(chunks > 0, "m{follower} caught up without a snapshot");
-        self.serve(&[follower], PREVIOUS_VERSION).await?;
+        self.serve(&[follower], self.previous_version).await?;
         Ok(format!("{chunks} chunks"))
     }
 
@@ -168,18 +187,18 @@ impl RollingUpgrade {
 
     async fn roll_back(&mut self, members: &[usize]) -> Result<String> {
         self.cluster.roll(members, &self.old).await?;
-        self.serve(&[0], PREVIOUS_VERSION).await
+        self.serve(&[0], self.previous_version).await
     }
 
     async fn hold(&mut self) -> Result<String> {
         self.cluster.roll(&ALL, &self.held).await?;
-        self.serve(&[0], PREVIOUS_VERSION).await
+        self.serve(&[0], self.previous_version).await
     }
 
     async fn release(&mut self) -> Result<String> {
         self.cluster.roll(&[2], &self.held).await?;
         self.cluster.roll(&[0, 1], &self.new).await?;
-        self.serve(&[0, 2], PREVIOUS_VERSION).await?;
+        self.serve(&[0, 2], self.previous_version).await?;
         self.cluster.roll(&[2], &self.new).await?;
         self.cluster.expect_version(CURRENT_VERSION).await?;
         self.serve(&[0], CURRENT_VERSION).await

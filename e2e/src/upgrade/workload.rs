@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::cluster::MixedCluster;
 use super::patterns::{PatternRound, ROUND_LIMIT, check_register, is_transient};
-use super::{CALL_LIMIT, POLL, WAIT_LIMIT, eventually};
+use super::{CALL_LIMIT, EarlierRelease, POLL, WAIT_LIMIT, eventually};
 use crate::chaos::judge::{check_acks, current_revision, same_hashes};
 use crate::chaos::load::Load;
 use crate::chaos::members::channel;
@@ -17,6 +17,8 @@ use crate::transfers::{Bank, NOTES};
 use crate::writer::{ClientTlsArgs, read_all};
 
 const PATTERN_PREFIX: &str = "pattern/";
+/// The names of the clusters as participants.
+const NAMES: [&str; 3] = ["upgraded", "previous", "current"];
 const ACCOUNTS: usize = 10;
 
 #[derive(Default)]
@@ -37,8 +39,8 @@ pub struct UpgradeWorkload {
 
 impl UpgradeWorkload {
     /// The first cluster is the one under test. Each cluster coordinates two- and three-phase transactions.
-    pub async fn start(clusters: [&MixedCluster; 3]) -> Result<UpgradeWorkload> {
-        let names = ["upgraded", "previous", "current"].map(String::from);
+    pub async fn start(clusters: [&MixedCluster; 3], from: EarlierRelease) -> Result<UpgradeWorkload> {
+        let names = NAMES.map(String::from);
         let endpoints = clusters.map(|cluster| cluster.members.endpoints());
         for cluster in clusters {
             for (name, urls) in names.iter().zip(&endpoints) {
@@ -48,7 +50,7 @@ impl UpgradeWorkload {
         let bank = Arc::new(Bank::new(endpoints.to_vec(), names.into(), ACCOUNTS, ClientTlsArgs::default()));
         tokio::time::timeout(WAIT_LIMIT, bank.open()).await.context("the first transaction did not commit")??;
         let (sender, progress) = watch::channel(PatternProgress::default());
-        let patterns = JoinSet::from_iter([run_patterns(endpoints[0].clone(), sender)]);
+        let patterns = JoinSet::from_iter([run_patterns(endpoints[0].clone(), from, sender)]);
         let keys = Load::start(endpoints[0].clone(), 1, 1);
         Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, progress })
     }
@@ -101,14 +103,22 @@ impl UpgradeWorkload {
     }
 }
 
-async fn run_patterns(endpoints: Vec<String>, progress: watch::Sender<PatternProgress>) -> Result<()> {
+async fn run_patterns(
+    endpoints: Vec<String>,
+    from: EarlierRelease,
+    progress: watch::Sender<PatternProgress>,
+) -> Result<()> {
     for (number, at) in (0..endpoints.len()).cycle().enumerate() {
         tokio::time::sleep(POLL).await;
         let Ok(writer) = channel(&endpoints[at], CALL_LIMIT).await else { continue };
         let Ok(reader) = channel(&endpoints[(at + 1) % endpoints.len()], CALL_LIMIT).await else { continue };
         let round = PatternRound { writer, reader, key: format!("{PATTERN_PREFIX}{number}") };
         let acknowledged = || progress.send_modify(|progress| progress.acknowledged.push(round.key.clone()));
-        match tokio::time::timeout(ROUND_LIMIT, round.run(acknowledged)).await {
+        let requests = async {
+            round.run(acknowledged).await?;
+            if from >= EarlierRelease::V0_3 { round.run_additions(NAMES[0]).await } else { Ok(()) }
+        };
+        match tokio::time::timeout(ROUND_LIMIT, requests).await {
             Ok(Ok(())) => progress.send_modify(|progress| progress.rounds[at] += 1),
             Ok(Err(error)) if !is_transient(&error) => return Err(error.context(format!("{} on m{at}", round.key))),
             failed => progress.send_modify(|progress| progress.last_error = format!("{failed:?}")),

@@ -7,6 +7,7 @@ mod certificates;
 mod cluster;
 mod member;
 mod ports;
+pub mod postgres;
 mod process;
 pub mod s3;
 

@@ -95,7 +95,8 @@ fn a_restored_coordinator_leaves_the_decision_to_the_administrator() {
     shop.execute(sale("fig")).unwrap();
     let backup = shop.cluster.dir().join("backup.db");
     let mut save = std::process::Command::new(quorate_testbed::program("quorate-backup"));
-    crate::postgres::output(save.args(["--endpoints", &shop.cluster.endpoints()[0], "save"]).arg(&backup)).unwrap();
+    quorate_testbed::postgres::output(save.args(["--endpoints", &shop.cluster.endpoints()[0], "save"]).arg(&backup))
+        .unwrap();
     let _lost = shop.relay.pause_at(After("PREPARE TRANSACTION"), || shop.begin(sale("apple")));
     shop.cluster.members[0].kill();
     let listed = shop.run(&["list"]).unwrap();

@@ -2,7 +2,6 @@
 #![expect(clippy::unwrap_used, reason = "test support panics on failure")]
 
 mod crashes;
-mod postgres;
 mod protocol;
 mod relay;
 mod security;

@@ -13,13 +13,13 @@ use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_client::ParticipantClient;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
+use quorate_testbed::postgres::{Postgres, output};
 use quorate_testbed::{Testbed, free_port, wait_for};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::postgres::{Postgres, output};
 use crate::relay::Relay;
 
 const SCHEMA: &str = "

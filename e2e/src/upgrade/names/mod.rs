@@ -1,24 +1,25 @@
 //! The public names of a release, one per line. Every later build must still have all of them.
 
+mod clients;
 mod proto;
 mod running;
 mod source;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::read;
+use super::{EarlierRelease, read};
 
 type PublicNames = BTreeSet<String>;
 
 #[derive(Args, Debug)]
 pub struct PublicNamesArgs {
-    /// The recorded list
-    #[arg(long)]
-    list: PathBuf,
+    /// A recorded list; repeat the flag to check several
+    #[arg(long, required = true)]
+    list: Vec<PathBuf>,
     /// Source tree of the programs
     #[arg(long)]
     source: PathBuf,
@@ -28,22 +29,34 @@ pub struct PublicNamesArgs {
     /// Empty directory for data and logs
     #[arg(long)]
     work: PathBuf,
-    /// Write the list instead of checking it
-    #[arg(long)]
-    record: bool,
+    /// Write the list instead of checking it; the programs are those of this release
+    #[arg(long, value_name = "RELEASE")]
+    record: Option<EarlierRelease>,
 }
 
 pub async fn run(args: PublicNamesArgs) -> Result<()> {
     let mut names = source::names(&args.source)?;
-    names.extend(running::command_lines(&args.programs).await?);
+    names.extend(running::command_lines(&args.programs, &running::PROGRAMS).await?);
+    names.extend(running::audit_flags(&args.programs).await?);
     names.extend(running::served(&args.programs, args.work, &source::route_candidates(&args.source)?).await?);
-    if args.record {
-        let lines: String = names.into_iter().map(|name| name + "\n").collect();
-        return Ok(std::fs::write(&args.list, lines)?);
+    if args.record != Some(EarlierRelease::V0_1) {
+        names.extend(running::command_lines(&args.programs, &running::PROGRAMS_SINCE_0_3).await?);
+        names.extend(clients::names(&args.source)?);
     }
-    let recorded = read(&args.list)?;
+    for list in &args.list {
+        if args.record.is_some() {
+            std::fs::write(list, names.iter().map(|name| format!("{name}\n")).collect::<String>())?;
+        } else {
+            check(list, &names)?;
+        }
+    }
+    Ok(())
+}
+
+fn check(list: &Path, names: &PublicNames) -> Result<()> {
+    let recorded = read(list)?;
     let missing: Vec<&str> = recorded.lines().filter(|name| !names.contains(*name)).collect();
     ensure!(missing.is_empty(), "released names are missing; restore them or add aliases:\n{}", missing.join("\n"));
-    println!("{}: all {} names are present", args.list.display(), recorded.lines().count());
+    println!("{}: all {} names are present", list.display(), recorded.lines().count());
     Ok(())
 }

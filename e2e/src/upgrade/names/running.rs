@@ -10,12 +10,13 @@ use crate::upgrade::cluster::{MixedCluster, node};
 use crate::upgrade::patterns::PatternRound;
 use crate::upgrade::{eventually, output, rolling};
 
-const PROGRAMS: [&str; 5] = ["quorate-node", "quorate-operator", "quorate-tx", "quorate-backup", "kubectl-quorate"];
+pub const PROGRAMS: [&str; 5] = ["quorate-node", "quorate-operator", "quorate-tx", "quorate-backup", "kubectl-quorate"];
+pub const PROGRAMS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
 
 /// Programs, subcommands, flags and environment variables, from `--help`.
-pub async fn command_lines(programs: &Path) -> Result<PublicNames> {
+pub async fn command_lines(programs: &Path, commands: &[&str]) -> Result<PublicNames> {
     let mut names = PublicNames::new();
-    let mut pending = Vec::from(PROGRAMS.map(String::from));
+    let mut pending = Vec::from_iter(commands.iter().map(ToString::to_string));
     while let Some(command) = pending.pop() {
         let words: Vec<&str> = command.split(' ').collect();
         let help = output(Command::new(programs.join(words[0])).args(&words[1..]).arg("--help")).await?;
@@ -31,11 +32,14 @@ pub async fn command_lines(programs: &Path) -> Result<PublicNames> {
         names.extend(variables.map(|variable| format!("variable {command} {variable}")));
         names.insert(format!("command {command}"));
     }
-    // This program has no --help. It prints its usage when it is run without arguments.
+    Ok(names)
+}
+
+/// `quorate-audit` has no `--help`. It prints its usage when it is run without arguments.
+pub async fn audit_flags(programs: &Path) -> Result<PublicNames> {
     let usage = String::from_utf8(Command::new(programs.join("quorate-audit")).output().await?.stderr)?;
     let flags = usage.split([' ', '[']).filter(|word| word.starts_with("--"));
-    names.extend(flags.map(|flag| format!("flag quorate-audit {flag}")));
-    Ok(names)
+    Ok(flags.map(|flag| format!("flag quorate-audit {flag}")).collect())
 }
 
 /// The routes among `candidates` that a leader serves, and its metrics with their types and labels.

@@ -10,7 +10,10 @@ use crate::upgrade::read;
 
 pub fn names(root: &Path) -> Result<PublicNames> {
     let mut names = PublicNames::new();
-    names.extend(files(&root.join("common/proto/proto"), "proto")?.iter().flat_map(|text| proto::declarations(text)));
+    // Some crates have moved since the releases. A directory that does not exist has no files.
+    for dir in ["node/proto/proto", "common/proto/proto"] {
+        names.extend(files(&root.join(dir), "proto")?.iter().flat_map(|text| proto::declarations(text)));
+    }
     for text in files(&root.join("crds"), "yaml")? {
         let crd: Value = serde_yaml_ng::from_str(&text)?;
         let kind = crd["spec"]["names"]["kind"].as_str().context("a CRD has no kind")?;
@@ -28,13 +31,17 @@ pub fn names(root: &Path) -> Result<PublicNames> {
         ("header", "node/src/api", "quorate-", "-"),
         ("header", "node/member/src", "quorate-", "-"),
         ("declared-metric", "node/src", "quorate_tls_", "_"),
+        ("declared-metric", "node/repository/src", "quorate_archive_", "_"),
+        ("declared-metric", "ctl/repository/src", "quorate_archive_", "_"),
         ("kubernetes-key", "operator/api/src", "quorate.dev/", "-"),
+        ("kubernetes-key", "operator/src", "quorate.dev/", "-"),
     ] {
         let matches = |text: &&String| text.strip_prefix(prefix).is_some_and(|rest| is_name(rest, punctuation));
         names.extend(literals(&root.join(dir))?.iter().filter(matches).map(|name| format!("{kind} {name}")));
     }
     // The operator declares each metric as a name followed by a help sentence.
-    for pair in literals(&root.join("operator/src/metrics.rs"))?.windows(2) {
+    let metrics = [literals(&root.join("operator/src/metrics.rs"))?, literals(&root.join("operator/src/metrics"))?];
+    for pair in metrics.concat().windows(2) {
         let is_help = pair[1].contains(' ') && pair[1].starts_with(|c: char| c.is_uppercase() || c.is_numeric());
         if is_name(&pair[0], "_") && is_help {
             names.insert(format!("declared-metric quorate_operator_{}", pair[0]));
@@ -83,13 +90,13 @@ fn literals(path: &Path) -> Result<Vec<String>> {
 }
 
 /// The contents of the files with this extension at or below `path`.
-fn files(path: &Path, extension: &str) -> Result<Vec<String>> {
+pub fn files(path: &Path, extension: &str) -> Result<Vec<String>> {
     let mut texts = Vec::new();
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {
             texts.extend(files(&entry?.path(), extension)?);
         }
-    } else if path.extension().is_some_and(|found| found == extension) {
+    } else if path.is_file() && path.extension().is_some_and(|found| found == extension) {
         texts.push(read(path)?);
     }
     Ok(texts)

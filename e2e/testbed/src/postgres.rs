@@ -1,4 +1,5 @@
 //! A private PostgreSQL server, installed with apt if it is missing.
+#![expect(clippy::unwrap_used, reason = "test support panics on failure")]
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -7,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::LazyLock;
 
-use quorate_testbed::{free_port, wait_for};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tempfile::TempDir;
+
+use crate::{free_port, wait_for};
 
 /// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65534;
@@ -42,6 +44,7 @@ fn give_to_server(path: &Path) {
     }
 }
 
+#[derive(Debug)]
 pub struct Postgres {
     pub port: u16,
     dir: TempDir,
@@ -113,6 +116,12 @@ impl Postgres {
 
     pub fn sql(&self, sql: &str) -> String {
         self.try_sql("postgres", sql).unwrap()
+    }
+
+    /// The database `postgres` as SQL statements.
+    pub fn dump(&self) -> Result<String, String> {
+        let flags = ["--inserts", "--no-owner", "-U", "admin", "-d", "postgres", "-h"];
+        output(self.command("pg_dump").args(flags).arg(self.dir.path()))
     }
 
     pub fn prepared(&self) -> usize {

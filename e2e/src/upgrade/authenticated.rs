@@ -1,0 +1,126 @@
+//! An upgrade from 0.3 with authentication enabled, and with restores and alarms while the members are mixed.
+//!
+//! These operations interrupt other clients, so they have a cluster of their own.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::{alarm_request::AlarmAction, maintenance_client::MaintenanceClient};
+use tonic::Code;
+
+use super::cluster::MixedCluster;
+use super::rolling::audit;
+use super::{CURRENT_VERSION, contents, eventually, users};
+use crate::chaos::members::Program;
+
+const USER: &str = "shop";
+const ALLOWED_KEY: &str = "shop/key";
+/// The member that is upgraded first, and the one that is upgraded last.
+const NEW: usize = 0;
+const OLD: usize = 2;
+
+pub struct AuthenticatedUpgrade<'a> {
+    cluster: MixedCluster,
+    old: &'a Program,
+    new: &'a Program,
+    /// Directory with the current tools.
+    programs: &'a Path,
+}
+
+impl<'a> AuthenticatedUpgrade<'a> {
+    /// Enables authentication under the previous release, and upgrades one member.
+    pub async fn start(dir: PathBuf, old: &'a Program, new: &'a Program, programs: &'a Path) -> Result<Self> {
+        let mut cluster = MixedCluster::launch(dir, 0, &[old; 3]).await?;
+        cluster.expect_version("0.3").await?;
+        let root = cluster.connect_as_root(OLD).await?;
+        for name in [users::ROOT, USER] {
+            users::add(&root, name, true).await?;
+        }
+        users::enable(&root).await?;
+        cluster.roll(&[NEW], new).await?;
+        Ok(AuthenticatedUpgrade { cluster, old, new, programs })
+    }
+
+    pub async fn permissions(&self) -> Result<String> {
+        for (leader, follower) in [(NEW, OLD), (OLD, NEW)] {
+            self.cluster.elect(leader).await?;
+            let (root, token) = (self.cluster.connect_as_root(follower).await?, self.login(follower).await?);
+            self.expect_everywhere(&token, ALLOWED_KEY, Code::Ok).await?;
+            self.expect_everywhere(&token, "other/key", Code::PermissionDenied).await?;
+            users::revoke(&root, USER).await?;
+            self.expect_everywhere(&token, ALLOWED_KEY, Code::PermissionDenied).await?;
+            users::grant(&root, USER).await?;
+            users::reset_password(&root, USER).await?;
+            self.expect_everywhere(&token, ALLOWED_KEY, Code::Unauthenticated).await?;
+            audit(&self.cluster, leader).await?;
+        }
+        Ok(String::new())
+    }
+
+    pub async fn restores(&self) -> Result<String> {
+        let file = self.cluster.dir.join("backup.db");
+        let saved = contents::of_cluster(&self.cluster).await?;
+        self.cluster.backup(self.programs, &["save"], &file).await?;
+        for (leader, follower) in [(NEW, OLD), (OLD, NEW)] {
+            self.cluster.elect(leader).await?;
+            users::remove(&self.cluster.connect_as_root(leader).await?, USER).await?;
+            let token = users::login(&self.cluster.connect(follower).await?, users::ROOT).await?;
+            let before = self.cluster.status(leader).await?.revision;
+            self.cluster.backup(self.programs, &["restore", "--overwrite"], &file).await?;
+            ensure!(contents::of_cluster(&self.cluster).await? == saved, "the restored keys or users differ");
+            ensure!(self.cluster.status(leader).await?.revision > before, "the restore did not raise the revision");
+            self.expect_everywhere(&token, ALLOWED_KEY, Code::Unauthenticated).await?;
+            self.expect_everywhere(&self.login(leader).await?, ALLOWED_KEY, Code::Ok).await?;
+            audit(&self.cluster, leader).await?;
+        }
+        Ok(String::new())
+    }
+
+    pub async fn corruption_alarm(&self) -> Result<String> {
+        let token = self.login(OLD).await?;
+        for (raises, disarms) in [(NEW, OLD), (OLD, NEW)] {
+            set_corruption_alarm(&self.cluster, raises, AlarmAction::Activate).await?;
+            self.expect_everywhere(&token, ALLOWED_KEY, Code::DataLoss).await?;
+            set_corruption_alarm(&self.cluster, disarms, AlarmAction::Deactivate).await?;
+            self.expect_everywhere(&token, ALLOWED_KEY, Code::Ok).await?;
+        }
+        Ok(String::new())
+    }
+
+    /// A token of the current build survives a rollback, and one of the previous release survives the whole upgrade.
+    pub async fn roll_back_and_upgrade(mut self) -> Result<String> {
+        let token = self.login(NEW).await?;
+        self.cluster.roll(&[NEW], self.old).await?;
+        self.expect_everywhere(&token, ALLOWED_KEY, Code::Ok).await?;
+        let (token, before) = (self.login(OLD).await?, contents::of_cluster(&self.cluster).await?);
+        self.cluster.roll(&[0, 1, 2], self.new).await?;
+        self.cluster.expect_version(CURRENT_VERSION).await?;
+        self.expect_everywhere(&token, ALLOWED_KEY, Code::Ok).await?;
+        ensure!(contents::of_cluster(&self.cluster).await? == before, "the upgrade changed keys or users");
+        audit(&self.cluster, OLD).await?;
+        self.cluster.members.end().await;
+        Ok(String::new())
+    }
+
+    async fn login(&self, at: usize) -> Result<String> {
+        eventually("a login", async || users::login(&self.cluster.connect(at).await?, USER).await).await
+    }
+
+    async fn expect_everywhere(&self, token: &str, key: &str, expected: Code) -> Result<()> {
+        for at in 0..3 {
+            self.cluster.catch_up(at).await?;
+            users::expect_put(&self.cluster.connect(at).await?, token, key, expected).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Raises or disarms the CORRUPT alarm of the first member, through the member `at`.
+pub async fn set_corruption_alarm(cluster: &MixedCluster, at: usize, action: AlarmAction) -> Result<()> {
+    let member_id = cluster.status(0).await?.member_id;
+    let request = pb::AlarmRequest { action: action.into(), member_id, alarm: pb::AlarmType::Corrupt.into() };
+    let alarms = MaintenanceClient::new(cluster.connect_as_root(at).await?).alarm(request).await?.into_inner().alarms;
+    ensure!(alarms.len() == 1, "{action:?} returned the alarms {alarms:?}");
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! Lists what a cluster or a backup holds, in a form that can be compared between releases.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::mvccpb::KeyValue;
+use tonic::transport::Channel;
+
+use super::cluster::{MixedCluster, node};
+use super::users;
+
+/// The slot of clusters that exist only to list a backup.
+const SCRATCH_SLOT: u16 = 3;
+
+pub async fn all_keys(channel: &Channel, revision: i64) -> Result<Vec<KeyValue>, tonic::Status> {
+    // A linearizable range would wait for the keys in doubt. Catch up by reading one other key, then read locally.
+    let mut kv = KvClient::new(channel.clone());
+    let one = pb::RangeRequest { key: "\0".into(), ..Default::default() };
+    kv.range(one.clone()).await?;
+    let range = pb::RangeRequest { range_end: "\0".into(), revision, serializable: true, ..one };
+    Ok(kv.range(range).await?.into_inner().kvs)
+}
+
+pub fn describe(kv: &KeyValue) -> String {
+    format!("{}={} lease={:x}", kv.key.escape_ascii(), kv.value.escape_ascii(), kv.lease)
+}
+
+/// What every restore preserves: keys, values and leases, and users and roles if authentication is enabled.
+pub async fn of_cluster(cluster: &MixedCluster) -> Result<Vec<String>> {
+    let root = cluster.connect_as_root(0).await?;
+    let mut lines: Vec<String> = all_keys(&root, 0).await?.iter().map(describe).collect();
+    if cluster.status(0).await?.auth_enabled {
+        lines.extend(users::describe(&root).await?);
+    }
+    Ok(lines)
+}
+
+/// Restores a backup into a running cluster with `quorate-backup restore`, and returns the contents.
+pub async fn after_restore(programs: &Path, file: &Path, dir: PathBuf) -> Result<Vec<String>> {
+    let cluster = MixedCluster::launch(dir, SCRATCH_SLOT, &[&node(programs, &[])]).await?;
+    // Release 0.1 reports ready before it has a cluster version. It accepts a setting only once it has one.
+    cluster.configure("synchronous", "").await?;
+    cluster.backup(programs, &["restore"], file).await?;
+    list_and_end(cluster).await
+}
+
+/// Starts a member with `--restore-from`, and returns the contents.
+pub async fn after_start_from(programs: &Path, file: &Path, dir: PathBuf) -> Result<Vec<String>> {
+    let program = node(programs, &[&restore_flag(file)]);
+    list_and_end(MixedCluster::launch(dir, SCRATCH_SLOT, &[&program]).await?).await
+}
+
+pub fn restore_flag(file: &Path) -> String {
+    format!("--restore-from={}", file.display())
+}
+
+async fn list_and_end(mut cluster: MixedCluster) -> Result<Vec<String>> {
+    let contents = of_cluster(&cluster).await;
+    cluster.members.end().await;
+    contents
+}

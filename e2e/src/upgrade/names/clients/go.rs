@@ -1,0 +1,82 @@
+//! The exported identifiers of a Go package, with the methods and fields of its types.
+
+use super::{PublicNames, identifiers, leading_identifier, outline};
+
+pub fn names(package: &str, sources: &str) -> PublicNames {
+    let mut found = Vec::new();
+    for path in outline(sources, "//") {
+        match path.as_slice() {
+            ["const (" | "var (", line] => found.extend(declared(line).into_iter().map(|name| vec![name])),
+            ["type (", line] => found.extend(type_declaration(line)),
+            ["type (", owner, line] => found.extend(members(owner, line)),
+            [owner, line] => {
+                found.extend(owner.strip_prefix("type ").into_iter().flat_map(|owner| members(owner, line)))
+            }
+            [line] => found.extend(top_level(line)),
+            _ => {}
+        }
+    }
+    found.retain(|parts| parts.iter().all(|part| part.starts_with(char::is_uppercase)));
+    found.iter().map(|parts| format!("go {package}.{}", parts.join("."))).collect()
+}
+
+fn top_level(line: &str) -> Vec<Vec<&str>> {
+    match line.split_once(' ') {
+        Some(("type", rest)) => type_declaration(rest),
+        Some(("const" | "var", rest)) => declared(rest).into_iter().map(|name| vec![name]).collect(),
+        Some(("func", rest)) => match rest.strip_prefix('(').and_then(|method| method.split_once(") ")) {
+            Some((receiver, name)) => {
+                let owner = identifiers(receiver.split('[').next().unwrap_or_default()).last().unwrap_or_default();
+                vec![vec![owner, leading_identifier(name)]]
+            }
+            None => vec![vec![leading_identifier(rest)]],
+        },
+        _ => Vec::new(),
+    }
+}
+
+/// The type, and its members if they are on the same line.
+fn type_declaration(text: &str) -> Vec<Vec<&str>> {
+    let body = text.split_once("{ ").and_then(|(_, body)| body.strip_suffix(" }"));
+    let members = body.into_iter().flat_map(|body| members(text, body));
+    members.chain([vec![leading_identifier(text)]]).collect()
+}
+
+fn members<'a>(owner: &'a str, line: &'a str) -> Vec<Vec<&'a str>> {
+    let code = line.split("//").next().unwrap_or_default().trim();
+    // An embedded field has the name of its type.
+    let is_embedded = !code.contains([' ', '(']);
+    let names = if is_embedded { Vec::from_iter(identifiers(code).last()) } else { declared(code) };
+    names.into_iter().map(|name| vec![leading_identifier(owner), name]).collect()
+}
+
+/// The names at the start of a line such as `A, B string`.
+fn declared(line: &str) -> Vec<&str> {
+    let count = line.split(' ').take_while(|word| word.strip_suffix(',') == Some(leading_identifier(word))).count();
+    line.split(' ').take(count + 1).map(leading_identifier).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_exported_identifiers_are_listed() {
+        let sources = "
+const (
+\tFast Mode = \"fast\"
+\tslow Mode = \"slow\"
+)
+type Pair struct{ Left, Right string }
+type Client struct {
+\tclientv3.Lease
+\tCA, Key string
+\thidden int
+}
+func (c *Client) Get(a, B int) {
+\tLocal := 1
+}
+func (c channel) Invoke() {}
+func New() {}";
+        let expected = "Client Client.CA Client.Get Client.Key Client.Lease Fast New Pair Pair.Left Pair.Right";
+        assert_eq!(super::names("p", sources), expected.split(' ').map(|name| format!("go p.{name}")).collect());
+    }
+}
