@@ -3,57 +3,88 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
-use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1};
+use crate::baseline::{Baseline, PRERELEASE, RELEASE_0_1, RELEASE_0_3};
 use crate::cmd::{self, Programs};
 use crate::kind::fresh_dir;
 use crate::suite;
 
-/// The programs of the previous release that the suites run.
-pub const PREVIOUS_PROGRAMS: [&str; 3] = ["quorate-node", "quorate-backup", "quorate-operator"];
+/// The programs of an earlier release that the upgrade suites run.
+pub const PREVIOUS_PROGRAMS: [&str; 2] = ["quorate-node", "quorate-operator"];
+const TOOLS_0_1: [&str; 4] = ["quorate-backup", "quorate-tx", "quorate-audit", "kubectl-quorate"];
+const TOOLS_SINCE_0_3: [&str; 2] = ["quoratectl", "quorate-postgres"];
 
-pub fn rolling_upgrade(programs: &Programs) -> Result<()> {
-    let previous = RELEASE_0_1.programs(&PREVIOUS_PROGRAMS)?;
-    cmd::run(driver(programs, "upgrade", programs)?.arg("--previous").arg(previous.dir))
+/// Each version that has fixtures, with the programs that record them.
+const FIXTURES: [(&Baseline, &[&[&str]]); 3] = [
+    (&PRERELEASE, &[&["quorate-node"]]),
+    (&RELEASE_0_1, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1]),
+    (&RELEASE_0_3, &[&PREVIOUS_PROGRAMS, &TOOLS_0_1, &TOOLS_SINCE_0_3]),
+];
+
+pub fn rolling_upgrade(programs: &Programs, from: &Baseline) -> Result<()> {
+    let mut names = PREVIOUS_PROGRAMS.to_vec();
+    // A member of 0.1 has no --restore-from.
+    names.extend((from.name() == RELEASE_0_1.name()).then_some("quorate-backup"));
+    let previous = from.programs(&names)?;
+    let mut command = driver(programs, "upgrade", from.name(), programs)?;
+    cmd::run(command.args(["--previous-version", from.version, "--previous"]).arg(previous.dir))
 }
 
 /// Checks the committed fixtures. This does not need git history.
 pub fn check_fixtures(programs: &Programs) -> Result<()> {
-    cmd::run(stored_data(programs, &PRERELEASE, programs)?.arg("--keys-only"))?;
-    cmd::run(&mut stored_data(programs, &RELEASE_0_1, programs)?)?;
-    cmd::run(public_names(programs, programs)?.arg("--source").arg(cmd::root()))
+    let mut names = driver(programs, "public-names", "current", programs)?;
+    for (baseline, _) in FIXTURES {
+        cmd::run(&mut stored_data(programs, baseline, programs)?)?;
+        if is_release(baseline) {
+            names.arg("--list").arg(names_file(baseline));
+        }
+    }
+    cmd::run(names.arg("--source").arg(cmd::root()))
 }
 
-pub fn record_fixtures() -> Result<()> {
+/// Regenerates the fixtures of the version that has this number or short commit.
+pub fn record_fixtures(release: &str) -> Result<()> {
+    let found = FIXTURES.into_iter().find(|(baseline, _)| [baseline.version, baseline.name()].contains(&release));
+    let known = FIXTURES.map(|(baseline, _)| baseline.version).join(", ");
+    let (baseline, names) = found.with_context(|| format!("unknown release {release:?}; choose one of {known}"))?;
     let current = cmd::build_programs(&suite::PROGRAMS)?;
-    let prerelease = PRERELEASE.programs(&["quorate-node"])?;
-    let tools = ["quorate-tx", "kubectl-quorate", "quorate-audit"];
-    let previous = RELEASE_0_1.programs(&[PREVIOUS_PROGRAMS, tools].concat())?;
-    cmd::run(stored_data(&current, &PRERELEASE, &prerelease)?.args(["--keys-only", "--record"]))?;
-    cmd::run(stored_data(&current, &RELEASE_0_1, &previous)?.arg("--record"))?;
-    cmd::run(public_names(&current, &previous)?.args(["--record", "--source"]).arg(RELEASE_0_1.source()?))
+    let previous = baseline.programs(&names.concat())?;
+    cmd::run(stored_data(&current, baseline, &previous)?.arg("--record"))?;
+    if is_release(baseline) {
+        let mut names = driver(&current, "public-names", baseline.name(), &previous)?;
+        names.args(["--record", baseline.version, "--list"]).arg(names_file(baseline));
+        cmd::run(names.arg("--source").arg(baseline.source()?))?;
+    }
+    Ok(())
+}
+
+fn is_release(baseline: &Baseline) -> bool {
+    baseline.name() != PRERELEASE.name()
 }
 
 fn fixture_dir(baseline: &Baseline) -> PathBuf {
     cmd::root().join("e2e/fixtures").join(baseline.name())
 }
 
+fn names_file(baseline: &Baseline) -> PathBuf {
+    fixture_dir(baseline).join("public-names.txt")
+}
+
 fn stored_data(current: &Programs, baseline: &Baseline, subject: &Programs) -> Result<Command> {
-    let mut command = driver(current, "fixture", subject)?;
+    let mut command = driver(current, "fixture", baseline.name(), subject)?;
     command.arg("--fixture").arg(fixture_dir(baseline));
+    if is_release(baseline) {
+        command.args(["--release", baseline.version]);
+    } else {
+        command.args(["--release", RELEASE_0_1.version, "--keys-only"]);
+    }
     Ok(command)
 }
 
-fn public_names(current: &Programs, subject: &Programs) -> Result<Command> {
-    let mut command = driver(current, "public-names", subject)?;
-    command.arg("--list").arg(fixture_dir(&RELEASE_0_1).join("public-names.txt"));
-    Ok(command)
-}
-
-/// A suite of the current test driver that runs the programs `subject`.
-fn driver(current: &Programs, suite: &str, subject: &Programs) -> Result<Command> {
-    let work = cmd::report_path(suite)?;
+/// A suite of the current test driver that runs the programs `subject`. Its logs go to the report `SUITE-LABEL`.
+fn driver(current: &Programs, suite: &str, label: &str, subject: &Programs) -> Result<Command> {
+    let work = cmd::report_path(&format!("{suite}-{label}"))?;
     fresh_dir(&work)?;
     let mut command = Command::new(current.e2e());
     command.args([suite, "--programs"]).arg(&subject.dir).arg("--work").arg(work);

@@ -64,8 +64,11 @@ enum Command {
     Generate,
     /// Builds the release files: programs, image, chart, install.yaml, krew manifest, SBOM and checksums
     Release(release::ReleaseArgs),
-    /// Regenerates e2e/fixtures by building and running earlier versions
-    Fixtures,
+    /// Regenerates the fixtures of an earlier version by building and running it
+    Fixtures {
+        /// The version, such as 0.3, or its short commit
+        release: String,
+    },
     /// Checks formatting and lints without building
     Verify,
     /// Formats the code and applies automatic lint fixes
@@ -100,7 +103,7 @@ fn main() -> anyhow::Result<()> {
         Command::Conformance(args) => conformance::conformance(&args),
         Command::Generate => chores::generate(),
         Command::Release(args) => release::release(&args),
-        Command::Fixtures => compatibility::record_fixtures(),
+        Command::Fixtures { release } => compatibility::record_fixtures(&release),
         Command::Verify => chores::verify(),
         Command::Fix => chores::fix(),
         Command::Tools(args) => tools::command::install(&args),

@@ -94,7 +94,7 @@ pub fn e2e(args: &E2eArgs) -> Result<()> {
         Which::Hosted => hosted_suite(&programs, args),
         Which::Clients => crate::clients::suite(&programs),
         Which::Fixtures => compatibility::check_fixtures(&programs),
-        Which::Upgrade => compatibility::rolling_upgrade(&programs),
+        Which::Upgrade => compatibility::rolling_upgrade(&programs, &crate::baseline::RELEASE_0_3),
         Which::Release => {
             let result = release_suite(&programs, &RELEASE_0_3, args.all);
             take_down(args);

@@ -83,14 +83,18 @@ pub static PARTS: [TestPart; 23] = {
         part("local", Fast, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
         part("fixtures", Fast, &[Build, Servers, Go], |run| compatibility::check_fixtures(&run.programs()?)),
         part("clients", Default, &[Build, Servers, Go, Python], |run| clients::suite(&run.programs()?)),
-        part("upgrade", Default, &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?)),
+        part("upgrade", Default, &[Build, History], |run| {
+            compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)
+        }),
         part("install", Default, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_3, false)
         }),
         part("kubernetes", Default, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false))
         }),
-        part("upgrade-0.1", Full, &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?)),
+        part("upgrade-0.1", Full, &[Build, History], |run| {
+            compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)
+        }),
         part("install-0.1", Full, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_1, true)
         }),
