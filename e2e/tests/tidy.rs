@@ -245,7 +245,7 @@ fn the_top_level_holds_what_the_map_names() {
 }
 
 /// Type names that may stand for several things, each with its reason.
-const SHARED_TYPE_NAMES: [(&str, &str); 15] = [
+const SHARED_TYPE_NAMES: [(&str, &str); 14] = [
     ("Cli", "the command line of each program"),
     ("Command", "its subcommands; and a command of the replicated log"),
     ("ConfigId", "the planner does not depend on the core"),

@@ -95,7 +95,7 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
 
 /// A run in a format of another release. It stays as it is, for a program that can read it.
 #[derive(Debug)]
-struct OtherFormat {
+pub(super) struct OtherFormat {
     path: PathBuf,
     version: u8,
 }
