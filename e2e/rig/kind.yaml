@@ -7,8 +7,10 @@ networking:
   ipFamily: @IP_FAMILY@
   kubeProxyMode: nftables
 kubeadmConfigPatches:
+  # kind writes kubeadm's v1beta4 for Kubernetes 1.36 and v1beta3 for earlier versions. Keep both patches equivalent.
   # Lists are replaced as a whole, so kind's own entries (runtime-config, enable-hostpath-provisioner) are repeated.
   - |
+    apiVersion: kubeadm.k8s.io/v1beta4
     kind: ClusterConfiguration
     apiServer:
       extraArgs:
@@ -20,6 +22,29 @@ kubeadmConfigPatches:
         # A lost node's pods are given up after half a minute instead of five.
         - {name: default-not-ready-toleration-seconds, value: "30"}
         - {name: default-unreachable-toleration-seconds, value: "30"}
+    controllerManager:
+      extraArgs:
+        - {name: enable-hostpath-provisioner, value: "true"}
+        # Five renewals of a node's lease (see nodeLeaseDurationSeconds) may be late before the node counts as lost.
+        - {name: node-monitor-grace-period, value: 20s}
+        - {name: node-monitor-period, value: 2s}
+  - |
+    apiVersion: kubeadm.k8s.io/v1beta3
+    kind: ClusterConfiguration
+    apiServer:
+      extraArgs:
+        audit-policy-file: /etc/kubernetes/audit/policy.yaml
+        audit-log-path: /var/log/kubernetes/audit.log
+        audit-log-maxsize: "2000"
+        default-not-ready-toleration-seconds: "30"
+        default-unreachable-toleration-seconds: "30"
+    controllerManager:
+      extraArgs:
+        node-monitor-grace-period: 20s
+        node-monitor-period: 2s
+  - |
+    kind: ClusterConfiguration
+    apiServer:
       extraVolumes:
         - name: audit-policy
           hostPath: /etc/kubernetes/audit/policy.yaml
@@ -30,12 +55,6 @@ kubeadmConfigPatches:
           hostPath: /var/log/kubernetes
           mountPath: /var/log/kubernetes
           pathType: DirectoryOrCreate
-    controllerManager:
-      extraArgs:
-        - {name: enable-hostpath-provisioner, value: "true"}
-        # Five renewals of a node's lease (see nodeLeaseDurationSeconds) may be late before the node counts as lost.
-        - {name: node-monitor-grace-period, value: 20s}
-        - {name: node-monitor-period, value: 2s}
   # Three members need three nodes: the control plane takes pods like any other.
   - |
     kind: InitConfiguration
