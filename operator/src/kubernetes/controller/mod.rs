@@ -24,7 +24,7 @@ use super::status::{Publisher, is_told};
 use crate::args::RunArgs;
 use crate::members::MemberClients;
 use crate::metrics::Metrics;
-use crate::reconcile::{Acted, PassResult};
+use crate::reconcile::{self, Acted, PassResult};
 use lease::Lease;
 
 /// Something moves: look again soon, whether or not an event comes.

@@ -295,7 +295,7 @@ mod tests {
     use quorate_plan::Intent;
 
     use super::super::objects;
-    use super::super::observe::{Objects, member_record, read};
+    use super::super::{Objects, member_record, read};
     use super::*;
 
     /// Whatever a reading asks for is still there afterwards.
