@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use super::{PublicNames, identifiers, leading_identifier, outline};
 
+/// Only the library can call a constructor that takes one of these types.
+const INTERNAL_TYPES: [&str; 2] = ["Session", "Connection"];
+
 pub fn names(module: &str, exports: &str, sources: &str) -> PublicNames {
     let list = exports.split_once("__all__ = [").and_then(|(_, rest)| rest.split(']').next());
     let exported: BTreeSet<&str> = identifiers(list.unwrap_or_default()).collect();
@@ -49,7 +52,8 @@ fn function(declaration: &str) -> Vec<String> {
     let parameters =
         arguments(declaration).into_iter().filter(|parameter| is_public(parameter) && *parameter != "self");
     let names = parameters.map(|parameter| format!("{name}({parameter})")).chain([name.to_owned()]);
-    names.filter(|_| is_public(name)).collect()
+    let is_internal = name == "__init__" && identifiers(declaration).any(|word| INTERNAL_TYPES.contains(&word));
+    names.filter(|_| is_public(name) && !is_internal).collect()
 }
 
 /// The identifier that begins each item in the first pair of parentheses.
