@@ -16,7 +16,6 @@ use quorate_api::{
 
 use super::defaults::Defaults;
 use super::inventory::ObjectGroup;
-use super::observation::Observation;
 
 /// What is to be done about one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -255,12 +254,6 @@ impl TlsIntent {
     /// How the operator speaks to members: as the stricter of the others.
     pub fn admin(&self) -> TlsMode {
         self.client.mode.max(self.peer.mode)
-    }
-
-    /// Whether clients should connect with TLS: every member accepts it and will continue to.
-    pub fn serves_clients(&self, observed: &Observation) -> bool {
-        let mut pods = observed.records.iter().filter_map(|record| record.pod.as_ref());
-        self.client.goal != TlsMode::Disabled && pods.all(|pod| pod.tls_modes.client != TlsMode::Disabled)
     }
 
     /// Some member does not speak yet what it is to speak in the end.

@@ -10,6 +10,12 @@ use crate::model::member::{Running, TlsModes};
 use crate::model::observation::Observation;
 
 impl TlsIntent {
+    /// Whether clients should connect with TLS: every member accepts it and will continue to.
+    pub fn serves_clients(&self, observed: &Observation) -> bool {
+        let mut pods = observed.records.iter().filter_map(|record| record.pod.as_ref());
+        self.client.goal != TlsMode::Disabled && pods.all(|pod| pod.tls_modes.client != TlsMode::Disabled)
+    }
+
     pub(crate) fn apply_defaults(&mut self, defaults: Defaults, observed: &Observation) {
         let records = observed.records.iter();
         // What never ran speaks nothing.
