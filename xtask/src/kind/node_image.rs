@@ -257,7 +257,7 @@ pub fn busybox(engine: &Engine) -> Result<()> {
     })
 }
 
-/// The images that kubeadm's manifests name, made of our static programs and put into archives in the overlay.
+/// The images that kubeadm's manifests name, made of the programs in `bin` and put into archives in the overlay.
 fn pod_images(engine: &Engine, bin: &Path, rootfs: &Path, overlay: &Path) -> Result<()> {
     let wanted = kubeadm_images(bin)?;
     let named = |part: &str| -> Result<&str> {
@@ -296,7 +296,7 @@ fn kubeadm_images(bin: &Path) -> Result<Vec<String>> {
     Ok(list.output()?.lines().map(str::to_owned).collect())
 }
 
-/// An image of one static program; with `nft_from`, also of nft and its libraries, which kube-proxy runs.
+/// An image of one program and its libraries; with `nft_from`, also of nft and its libraries, which kube-proxy runs.
 fn program_image(
     engine: &Engine,
     image: &str,
@@ -308,6 +308,7 @@ fn program_image(
     let tree = build_dir().join("tree");
     fresh_dir(&tree)?;
     copy(program, &tree.join("usr/local/bin").join(name))?;
+    copy_libraries(program, &tree)?;
     make_tmp(&tree)?;
     if let Some(rootfs) = nft_from {
         copy_dynamic(rootfs, "/usr/sbin/nft", &tree)?;
