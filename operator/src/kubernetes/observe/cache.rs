@@ -294,7 +294,7 @@ mod tests {
     use quorate_api::ConsistentClusterSpec;
     use quorate_plan::Intent;
 
-    use super::super::objects;
+    use crate::kubernetes::render::objects;
     use super::super::{Objects, member_record, read};
     use super::*;
 
