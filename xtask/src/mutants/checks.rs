@@ -147,6 +147,8 @@ impl CheckRunner {
                 command.args(["--seed", &seed.to_string()]).args(flags);
             }
         }
+        // Resolving a backtrace can take longer than the check itself.
+        command.env("RUST_BACKTRACE", "0");
         let mut log = tempfile::tempfile()?;
         command.env(VARIABLE, mutant).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
         let mut child = command.spawn().with_context(|| format!("cannot start `{check}`"))?;

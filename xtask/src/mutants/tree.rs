@@ -57,13 +57,19 @@ impl MutatedTree {
     pub fn build(&self, checks: &BTreeSet<&MutantCheck>) -> Result<BTreeMap<(String, String), CheckProgram>> {
         let mut command = cmd::cargo();
         command.current_dir(self.source()).stderr(Stdio::inherit());
-        command.args(["build", "--profile=test", "--locked", "--message-format=json-render-diagnostics"]);
+        command.args([
+            "build",
+            "--profile=test",
+            "--locked",
+            "--keep-going",
+            "--message-format=json-render-diagnostics",
+        ]);
         command.args(["--package", SIMULATOR, "--bin", SIMULATOR]);
-        for check in checks {
-            if let MutantCheck::Test { package, target, .. } = check {
-                command.args(["--package", package, "--test", target]);
-            }
-        }
+        let targets = checks.iter().filter_map(|check| match check {
+            MutantCheck::Test { package, target, .. } => Some(["--package", package, "--test", target]),
+            MutantCheck::Sim { .. } => None,
+        });
+        command.args(targets.collect::<BTreeSet<_>>().into_iter().flatten());
         // Third-party crates are shared with ordinary builds. Cargo caches workspace crates separately for each
         // wrapper, so a wrapper that does nothing keeps mutated and ordinary artifacts apart.
         command.env("CARGO_BUILD_BUILD_DIR", cmd::target_dir()).env("RUSTC_WORKSPACE_WRAPPER", "env");
