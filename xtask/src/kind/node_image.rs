@@ -331,7 +331,11 @@ fn copy_dynamic(rootfs: &Path, program: &str, tree: &Path) -> Result<()> {
 pub fn copy_libraries(program: &Path, tree: &Path) -> Result<()> {
     // ldd fails for a static program, and then lists no path.
     let listing = Run::new("ldd", format!("asking for the libraries of {}", program.display())).arg(program).end()?;
-    copy_listed(&listing.stdout, Path::new("/"), tree)
+    // A position-independent Go program needs the loader, but no library, and ldd lists nothing for it either.
+    let headers = Run::new("readelf", "asking for the loader").arg("--program-headers").arg(program).env("LC_ALL", "C");
+    let headers = headers.output()?;
+    let loader = headers.lines().find_map(|line| line.split_once("interpreter: ")?.1.strip_suffix(']'));
+    copy_listed(&format!("{} {}", listing.stdout, loader.unwrap_or_default()), Path::new("/"), tree)
 }
 
 fn copy_listed(listing: &str, rootfs: &Path, tree: &Path) -> Result<()> {
