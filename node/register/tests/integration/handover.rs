@@ -1,0 +1,22 @@
+//! The quorum of a handover after members were lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_raft::types::{MemberId, Time};
+use quorate_register::{Epoch, Operation, Task, Unreached};
+
+fn members(ids: &[u64]) -> BTreeSet<MemberId> {
+    ids.iter().copied().map(MemberId).collect()
+}
+
+/// A write that three of five members acknowledged may be on only one of the three survivors.
+#[test]
+fn all_survivors_must_answer_when_two_of_five_are_lost() {
+    let epoch = Epoch { number: 1, old: members(&[1, 2, 3, 4, 5]), new: members(&[1, 2, 3]), fixed: Vec::new() };
+    let task = Task::Survey { after: Bytes::new(), lost: Arc::new(members(&[4, 5])) };
+    let deadline = Time(1);
+    let outcome = Operation::begin(Arc::new(epoch), task, 0, deadline).outcome(deadline);
+    assert!(matches!(&outcome, Some(Err(Unreached::Read(count))) if count.need == 3), "{outcome:?}");
+}
