@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use tokio::sync::watch;
@@ -23,8 +24,8 @@ const ACCOUNTS: usize = 10;
 
 #[derive(Default)]
 struct PatternProgress {
-    /// Completed rounds, by the member that took the writes.
-    rounds: [u64; 3],
+    /// When the last completed round began, by the member that took the writes.
+    began: [Option<Instant>; 3],
     acknowledged: Vec<String>,
     last_error: String,
 }
@@ -50,19 +51,19 @@ impl UpgradeWorkload {
         let bank = Arc::new(Bank::new(endpoints.to_vec(), names.into(), ACCOUNTS, ClientTlsArgs::default()));
         tokio::time::timeout(WAIT_LIMIT, bank.open()).await.context("the first transaction did not commit")??;
         let (sender, progress) = watch::channel(PatternProgress::default());
-        let patterns = JoinSet::from_iter([run_patterns(endpoints[0].clone(), from, sender)]);
+        let patterns = (0..3).map(|at| run_patterns(endpoints[0].clone(), at, from, sender.clone())).collect();
         let keys = Load::start(endpoints[0].clone(), 1, 1);
         Ok(UpgradeWorkload { keys, transfers: bank.start(clusters.len()), bank, patterns, progress })
     }
 
     /// Waits until transactions commit and every pattern succeeds through every member.
     pub async fn advance(&mut self) -> Result<()> {
-        let (rounds, transfers) = (self.progress.borrow().rounds, self.bank.committed());
+        let (called, transfers) = (Some(Instant::now()), self.bank.committed());
         let advanced = eventually("every client to make progress", async || {
             let now = self.progress.borrow();
-            // The first round to complete may have begun before this call.
-            let done = now.rounds.iter().zip(rounds).all(|(now, before)| *now >= before + 2);
-            ensure!(done, "rounds went from {rounds:?} to {:?}: {}", now.rounds, now.last_error);
+            if let Some(at) = now.began.iter().position(|began| *began < called) {
+                bail!("no new round has completed through m{at}: {}", now.last_error);
+            }
             ensure!(self.bank.committed() >= transfers + 10, "transactions: {}", self.bank.describe());
             Ok(())
         });
@@ -103,13 +104,16 @@ impl UpgradeWorkload {
     }
 }
 
+/// Runs rounds that write through the member `at` and read through the next.
 async fn run_patterns(
     endpoints: Vec<String>,
+    at: usize,
     from: EarlierRelease,
     progress: watch::Sender<PatternProgress>,
 ) -> Result<()> {
-    for (number, at) in (0..endpoints.len()).cycle().enumerate() {
+    for number in (at..).step_by(endpoints.len()) {
         tokio::time::sleep(POLL).await;
+        let began = Some(Instant::now());
         let Ok(writer) = channel(&endpoints[at], CALL_LIMIT).await else { continue };
         let Ok(reader) = channel(&endpoints[(at + 1) % endpoints.len()], CALL_LIMIT).await else { continue };
         let round = PatternRound { writer, reader, key: format!("{PATTERN_PREFIX}{number}") };
@@ -119,7 +123,7 @@ async fn run_patterns(
             if from >= EarlierRelease::V0_3 { round.run_additions(NAMES[0]).await } else { Ok(()) }
         };
         match tokio::time::timeout(ROUND_LIMIT, requests).await {
-            Ok(Ok(())) => progress.send_modify(|progress| progress.rounds[at] += 1),
+            Ok(Ok(())) => progress.send_modify(|progress| progress.began[at] = began),
             Ok(Err(error)) if !is_transient(&error) => return Err(error.context(format!("{} on m{at}", round.key))),
             failed => progress.send_modify(|progress| progress.last_error = format!("{failed:?}")),
         }
