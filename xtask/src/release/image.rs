@@ -113,6 +113,7 @@ fn add_blob(layout: &Path, file: &Path, media_type: &str) -> Result<(Value, Stri
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tools::run::Run;
 
     #[test]
     fn a_repository_may_have_a_port_but_no_tag() {
@@ -122,6 +123,18 @@ mod tests {
         for bad in ["", "quorate:1", "Team/quorate", "https://example.com/q", "example.com/q/", "q@sha256:0", "a b"] {
             assert!(parse_repository(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_dynamic_program_gets_its_loader_and_libraries() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = ReleasePlatform::host().unwrap();
+        build(host, Path::new("/bin"), &["sh"], "quorate", "test", &dir.path().join("image.tar")).unwrap();
+        let tar = |args: [&str; 2]| Run::new("tar", "reading the image").args(args).dir(dir.path()).output().unwrap();
+        tar(["-xf", "image.tar"]);
+        let manifest: Value = serde_json::from_slice(&fs::read(dir.path().join("manifest.json")).unwrap()).unwrap();
+        let files = tar(["-tf", manifest[0]["Layers"][0].as_str().unwrap()]);
+        assert!(files.contains("/ld-linux") && files.contains("/libc.so"), "{files}");
     }
 
     #[test]
