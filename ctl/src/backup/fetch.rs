@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use quorate_backup::BackupFile;
 use quorate_process::note;
 use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
 use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
@@ -137,5 +138,6 @@ async fn download(
     {
         report.warnings.extend(points.stranded_writes(history, revision));
     }
-    Ok(CommandReport { found: Some(true), ..report })
+    let cluster_version = BackupFile::open(path, true).ok().and_then(|file| files::cluster_version(&file));
+    Ok(CommandReport { found: Some(true), cluster_version, ..report })
 }

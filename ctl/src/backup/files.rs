@@ -121,6 +121,11 @@ async fn destination(to: &Path, format: OutputFormat) -> Result<PathBuf> {
     directory::reserve_next(to).await
 }
 
+/// `None` for a snapshot of etcd or of release 0.1.
+pub fn cluster_version(file: &BackupFile) -> Option<String> {
+    file.extension().origin.as_ref().map(|origin| format!("{}.{}", origin.major, origin.minor))
+}
+
 fn backup_summary(path: &Path) -> Result<Value> {
     let (path, file) = open(path, false)?;
     let living = file.living().with_context(|| path.display().to_string())?;
@@ -139,6 +144,7 @@ fn backup_summary(path: &Path) -> Result<Value> {
     }
     Ok(json!({
         "path": path.display().to_string(),
+        "cluster_version": cluster_version(&file),
         "incarnation": living.source().incarnation,
         "revision": living.revision(),
         "keys": living.key_count(),

@@ -25,6 +25,7 @@ pub struct CommandReport {
     pub windows: Option<Vec<HistoryWindow>>,
     pub found: Option<bool>,
     pub empty: Option<bool>,
+    pub cluster_version: Option<String>,
     pub history: Option<HistoryId>,
     pub revision: Option<i64>,
     pub time: Option<Timestamp>,

@@ -102,7 +102,8 @@ async fn refuse_live_quorum(args: &Args, plane: &Plane, survivor: &Survivor) -> 
 fn install(args: &Args, state: SeedState, cluster_id: u64, id: MemberId) -> Result<()> {
     let overview = state.machine.overview();
     if let Some(held) = args.max_cluster_version.filter(|held| *held < overview.cluster_version()) {
-        bail!("a restore needs cluster version {}: remove --max-cluster-version {held}", overview.cluster_version());
+        let needed = overview.cluster_version();
+        bail!("a restore needs cluster version {needed}: raise --max-cluster-version from {held} to {needed}");
     }
     state.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     let info = MemberInfo {

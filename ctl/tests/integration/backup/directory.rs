@@ -109,6 +109,7 @@ async fn a_cluster_whose_keys_are_all_deleted_continues_its_revisions_and_its_da
     kv.delete_range(DeleteRangeRequest { key: "lock".into(), ..Default::default() }).await.unwrap();
     assert_eq!(shell.ok("create")["backup"]["status"], "verified");
     let fetched = shell.ok("fetch out.db");
+    assert!(env!("CARGO_PKG_VERSION").starts_with(fetched["clusterVersion"].as_str().unwrap()));
     assert_eq!(fetched["empty"], false, "the operator would found an unrelated cluster");
     assert!(fetched["warnings"].to_string().contains("no keys"), "{fetched}");
 

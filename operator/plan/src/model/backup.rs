@@ -51,6 +51,8 @@ pub struct BackupOutput {
     pub revision: i64,
     pub keys: u64,
     pub empty: bool,
+    #[serde(rename = "clusterVersion")]
+    pub cluster_version: Option<String>,
 }
 
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]

@@ -109,6 +109,8 @@ pub enum VolumeTaskState {
 #[serde(default)]
 pub struct CopyContents {
     pub cluster_id: String,
+    /// None for a backup that does not record it.
+    pub cluster_version: Option<String>,
     pub incarnation: u64,
     pub last_term: u64,
     pub last_index: u64,
@@ -129,13 +131,13 @@ pub struct CopyContents {
 
 impl CopyContents {
     pub(crate) fn of_fetch(outcome: Result<Box<BackupOutput>, BackupProblem>) -> Result<CopyContents, String> {
-        let BackupOutput { backup, history, revision, keys, warnings, empty, .. } =
+        let BackupOutput { backup, history, revision, keys, warnings, empty, cluster_version, .. } =
             *outcome.map_err(|problem| problem.to_string())?;
         if empty {
             return Err(format!("the cluster had no data at revision {revision}"));
         }
         let backup_name = backup.and_then(|backup| backup.name);
-        Ok(CopyContents { revision, keys, warnings, history, backup_name, ..CopyContents::default() })
+        Ok(CopyContents { revision, keys, warnings, history, backup_name, cluster_version, ..CopyContents::default() })
     }
 }
 

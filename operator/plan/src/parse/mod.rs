@@ -133,7 +133,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         problems.push(format!("spec.progressDeadline is {progress_deadline:?}; write a time such as 10m"));
         0
     });
-    if let Some(version) = max_cluster_version.as_ref().filter(|version| !is_cluster_version(version)) {
+    if let Some(version) = max_cluster_version.as_ref().filter(|version| parse_cluster_version(version).is_none()) {
         problems.push(format!(
             "spec.maxClusterVersion (or the annotation {}) is {version:?}; write MAJOR.MINOR, at least \"0.1\"",
             names::ANNOTATION_MAX_CLUSTER_VERSION
@@ -217,12 +217,11 @@ fn certified(identity: &ClusterIdentity, spec: &ConsistentClusterSpec) -> Option
     validate(identity.clone(), &tls).ok()
 }
 
-fn is_cluster_version(text: &str) -> bool {
-    let parsed = || {
-        let (major, minor) = text.split_once('.')?;
-        Some((major.parse::<u16>().ok()?, minor.parse::<u16>().ok()?))
-    };
-    parsed().is_some_and(|(major, minor)| (major, minor) >= (0, 1) && text == format!("{major}.{minor}"))
+/// Parses MAJOR.MINOR, from 0.1 on.
+pub(crate) fn parse_cluster_version(text: &str) -> Option<(u16, u16)> {
+    let (major, minor) = text.split_once('.')?;
+    let (major, minor) = (major.parse().ok()?, minor.parse().ok()?);
+    ((major, minor) >= (0, 1) && text == format!("{major}.{minor}")).then_some((major, minor))
 }
 
 fn check_topology(topology: &Topology, problems: &mut Vec<String>) -> Vec<FailureDomainKey> {

@@ -294,9 +294,9 @@ mod tests {
     use quorate_api::ConsistentClusterSpec;
     use quorate_plan::Intent;
 
-    use crate::kubernetes::render::objects;
     use super::super::{Objects, member_record, read};
     use super::*;
+    use crate::kubernetes::render::objects;
 
     /// Whatever a reading asks for is still there afterwards.
     #[tokio::test]

@@ -138,7 +138,7 @@ impl RebuildAttempt<'_> {
     /// Why no member may be stopped yet.
     fn obstacle(&self) -> Next {
         let Pass { cluster, view, .. } = self.pass;
-        let mut problems: Vec<String> = version_problem(cluster).into_iter().collect();
+        let mut problems: Vec<String> = version_problem(cluster, None).into_iter().collect();
         if cluster.paused {
             problems.push("spec.paused of the cluster is true; set it to false".to_owned());
         }
@@ -255,6 +255,10 @@ impl RebuildAttempt<'_> {
                 ));
             }
         };
+        let source_version = ranked[0].contents.as_ref().ok().and_then(|copy| copy.cluster_version.as_deref());
+        if let Some(problem) = version_problem(self.pass.cluster, source_version) {
+            return blocked(problem);
+        }
         let plan =
             serde_json::json!([self.request_uid, identity.token(), chosen.source, chosen.possible_loss, status.copies]);
         let hash = format!("{:016x}", names::seed(&plan.to_string()));

@@ -10,6 +10,7 @@ use crate::model::member::{Deletion, Termination, Volume, volume_ref};
 use crate::model::report::{Blocked, Decision, Waiting};
 use crate::model::step::ObjectStep;
 use crate::model::step::recovery::{RecoveryStep, VolumeTask};
+use crate::parse::parse_cluster_version;
 use crate::pass::{Next, Pass, act};
 
 impl ValidatedCluster {
@@ -23,10 +24,16 @@ impl ValidatedCluster {
     }
 }
 
-pub(super) fn version_problem(cluster: &ValidatedCluster) -> Option<String> {
-    (cluster.max_cluster_version.as_deref() == Some("0.1")).then(|| {
+/// The lowest cluster version at which a member restores.
+const RESTORE_VERSION_MIN: (u16, u16) = (0, 3);
+
+/// Reports a hold below the version that a restore needs. `source` is the cluster version of the data, if it is known.
+pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) -> Option<String> {
+    let held = parse_cluster_version(cluster.max_cluster_version.as_deref()?)?;
+    let needed @ (major, minor) = source.and_then(parse_cluster_version).unwrap_or_default().max(RESTORE_VERSION_MIN);
+    (held < needed).then(|| {
         format!(
-            "restoring needs cluster version 0.2; remove spec.maxClusterVersion and the annotation {}",
+            "restoring needs cluster version {major}.{minor}; raise spec.maxClusterVersion (or the annotation {}) to \"{major}.{minor}\"",
             names::ANNOTATION_MAX_CLUSTER_VERSION
         )
     })
@@ -37,7 +44,7 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     let failed = |why| Some(Decision::Blocked(Blocked::RestoreFailed { why }));
     let inventory = pass.view.observed.inventory.as_ref()?;
     let Some(source) = pass.cluster.seed_source() else { return delete_tasks(inventory, |_| true) };
-    if let Some(problem) = version_problem(pass.cluster) {
+    if let Some(problem) = version_problem(pass.cluster, None) {
         return failed(problem);
     }
     let task = VolumeTask::new(pass, source.clone(), Some(volume.record.clone()), &volume.uid);

@@ -134,7 +134,7 @@ impl Stage {
                 let contents = json!({
                     "last_term": number("term"), "last_index": number("index"), "revision": number("index"),
                     "voters": (["b", "c", "d"].map(full)), "path": value(rest, "path"),
-                    "cluster_id": value(rest, "cluster").unwrap_or("c1"),
+                    "cluster_id": value(rest, "cluster").unwrap_or("c1"), "cluster_version": value(rest, "version"),
                 });
                 let task = self.inventory().tasks.iter_mut().find(|task| task.uid.starts_with(&full(source)))?;
                 task.state = value(rest, "error").map_or(VolumeTaskState::Succeeded(contents.to_string()), |error| {
