@@ -62,7 +62,7 @@ enum Command {
     /// Rewrites generated files: protobuf code, CRDs, golden objects and reference pages
     #[command(alias = "crds")]
     Generate,
-    /// Builds the release files: programs, image, chart, install.yaml, krew manifest, SBOM and checksums
+    /// Builds the release files: programs, image, chart, manifests, client packages, SBOM and signed checksums
     Release(release::ReleaseArgs),
     /// Regenerates the fixtures of an earlier version by building and running it
     Fixtures {

@@ -15,8 +15,8 @@ const PYTHON_MIN: (u32, u32) = (3, 11);
 const BUILD_PROGRAMS: [(&str, &str); 6] =
     [("cc", "gcc"), ("make", "make"), ("strip", "binutils"), ("tar", "tar"), ("bash", "bash"), ("git", "git")];
 /// Programs that the tests install with apt-get if they are missing.
-const SERVER_PROGRAMS: [(&str, &str); 3] =
-    [("curl", "curl"), ("openssl", "openssl"), ("pg_createcluster", "postgresql")];
+const SERVER_PROGRAMS: [(&str, &str); 4] =
+    [("curl", "curl"), ("openssl", "openssl"), ("ssh-keygen", "openssh-client"), ("pg_createcluster", "postgresql")];
 
 /// What was found on this machine.
 #[derive(Debug, Default)]
