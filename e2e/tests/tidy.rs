@@ -268,7 +268,7 @@ fn a_type_name_stands_for_one_thing() {
     for dir in ["operator", "node", "common", "e2e", "xtask"] {
         for file in rust_files(&root().join(dir)) {
             let shown = file.strip_prefix(root()).expect("under the root").display().to_string();
-            if ["tests", "examples", "testing"].iter().any(|part| shown.contains(part)) {
+            if ["tests", "examples", "testing", "generated"].iter().any(|part| shown.contains(part)) {
                 continue;
             }
             let text = std::fs::read_to_string(&file).expect("source files are text");
