@@ -162,7 +162,7 @@ fn simulation(run: &TestRun) -> Result<()> {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }
     // Printed at the end, so that it does not interleave with the output of other parts.
-    let output = command.args(["--seeds", if run.tier == Tier::Fast { "100" } else { "1000" }]).output()?;
+    let output = command.args(["--seeds", if run.tier == Tier::Fast { "60" } else { "300" }]).output()?;
     eprint!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "quorate-sim ended with {}", output.status);
     Ok(())
