@@ -46,6 +46,7 @@ impl AuthAdministrator {
         call(self.0.auth_enable(pb::AuthEnableRequest {})).await.map(drop)
     }
 
+    #[cfg_attr(not(feature = "kubernetes"), allow(dead_code, reason = "local mode does not manage users"))]
     pub async fn catalog(&self, namespace_uid: String) -> Result<UserCatalog, Status> {
         let mut client = self.0.clone();
         let mut catalog = UserCatalog { namespace_uid, ..UserCatalog::default() };

@@ -27,7 +27,9 @@ impl BuildProfile {
         let mut command = cmd::cargo();
         command.args([subcommand, "--workspace", "--locked"]);
         match self {
-            BuildProfile::Quick => command.arg("--no-default-features").env("CARGO_INCREMENTAL", "0"),
+            BuildProfile::Quick => command
+                .args(["--no-default-features", "--jobs", &quick_jobs().to_string()])
+                .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")]),
             // Clippy lints while it compiles. A separate `cargo clippy` would analyze every crate and dependency again.
             BuildProfile::Test => command.arg("--profile=test").env("RUSTC_WORKSPACE_WRAPPER", clippy_driver()?),
             // Without `--target`, the static flag would also apply to procedural macros, which must be dynamic.
@@ -60,6 +62,12 @@ impl BuildProfile {
         eprintln!("[build] done in {} s", started.elapsed().as_secs());
         Ok(Programs { dir: cmd::target_dir().join(self.output_dir()?), is_static: self == BuildProfile::Release })
     }
+}
+
+/// With one job per core, Cargo builds the operator first and the member last, and the member compiles on one core for
+/// a minute. With more jobs, the member's dependencies finish earlier, and that minute overlaps the operator's build.
+fn quick_jobs() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).max(6)
 }
 
 pub fn clippy_driver() -> Result<PathBuf> {
