@@ -148,7 +148,7 @@ impl CheckRunner {
             }
         }
         // Resolving a backtrace can take longer than the check itself.
-        command.env("RUST_BACKTRACE", "0");
+        command.envs([("RUST_BACKTRACE", "0"), ("ALL_FAULTS", "1")]);
         let mut log = tempfile::tempfile()?;
         command.env(VARIABLE, mutant).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
         let mut child = command.spawn().with_context(|| format!("cannot start `{check}`"))?;

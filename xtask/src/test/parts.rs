@@ -72,7 +72,7 @@ const fn part(name: &'static str, tier: Tier, needs: &'static [Needs], run: fn(&
 }
 
 /// In the order in which they start.
-pub static PARTS: [TestPart; 23] = {
+pub static PARTS: [TestPart; 24] = {
     use Needs::{Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
     use Tier::{Default, Fast, Full};
     [
@@ -106,6 +106,10 @@ pub static PARTS: [TestPart; 23] = {
         }),
         part("hosted", Full, &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(false))),
         part("monitoring", Full, &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
+        part("planner-faults", Full, &[Build], |_| {
+            let mut tests = BuildProfile::Test.cargo("test")?;
+            cmd::run(tests.args(["--test", "integration", "--", "enumeration::"]).env("ALL_FAULTS", "1"))
+        }),
         part("simulation-long", Full, &[], |_| xtask(&["sim", "--seeds", "10000"])),
         part("raft-search", Full, &[], |_| {
             cmd::run(&mut Command::new(BuildProfile::Release.build(&[], &["exhaustive"])?.example("exhaustive")))

@@ -1,4 +1,4 @@
-//! Every scenario, and every scenario again with each fault around each of its steps.
+//! Every scenario, and every scenario again with a fault around each of its steps. `ALL_FAULTS=1` tries every fault at every step.
 //!
 //! Three things hold in every run: nothing that must never happen happens, the end equals the clean run's, and then no step is
 //! taken for ten minutes.
@@ -33,8 +33,8 @@ fn every_scenario_ends_well() {
 const FAILURES_MAX: usize = 30;
 
 #[test]
-fn every_fault_around_every_step_ends_as_the_clean_run() {
-    // The longest part of all tests: each processor takes the next scenario.
+fn a_fault_around_any_step_ends_as_the_clean_run() {
+    // Each processor takes the next scenario.
     let scenarios = Mutex::new(chosen().into_iter());
     let found = Mutex::new((0, Vec::new()));
     let work = || {

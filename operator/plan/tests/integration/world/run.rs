@@ -269,15 +269,19 @@ impl Runner {
     }
 }
 
-/// Runs a scenario cleanly, then with every fault around every of its steps: the number of runs, and what failed.
+/// Runs a scenario cleanly, then with faults around each of its steps. Returns the number of runs and the failures.
+///
+/// With `ALL_FAULTS` set, each step meets every fault. Otherwise it meets one, and the faults take turns.
 pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
     let clean = match run(scenario, None) {
         Ok(clean) => clean,
         Err(text) => return (1, vec![text]),
     };
+    let per_step = if std::env::var_os("ALL_FAULTS").is_some() { Fault::ALL.len() } else { 1 };
     let mut failures = Vec::new();
     for at in 0..clean.steps {
-        for fault in Fault::ALL {
+        // Many scenarios begin with the same steps, so the name varies the first fault.
+        for fault in Fault::ALL.into_iter().cycle().skip(at + scenario.name.len()).take(per_step) {
             match run(scenario, Some((at, fault))) {
                 Ok(outcome) if outcome.summary == clean.summary => {}
                 Ok(outcome) => failures.push(format!(
@@ -291,5 +295,5 @@ pub fn enumerate(scenario: &Scenario) -> (usize, Vec<String>) {
             }
         }
     }
-    (1 + clean.steps * Fault::ALL.len(), failures)
+    (1 + clean.steps * per_step, failures)
 }
