@@ -80,10 +80,11 @@ fn pages_named_in_source_exist() {
 }
 
 #[test]
-fn the_readme_lists_every_page() {
-    let readme = read(&root().join("README.md"));
-    for page in files(&root().join("docs"), &[".md"]) {
-        let name = page.strip_prefix(root()).expect("under the root").display().to_string();
-        assert!(readme.contains(&name), "README.md does not link to {name}");
+fn the_index_lists_every_page() {
+    let manual = root().join("docs");
+    let index = read(&manual.join("README.md"));
+    for page in files(&manual, &[".md"]) {
+        let name = page.strip_prefix(&manual).expect("a page of the manual").display().to_string();
+        assert!(name == "README.md" || index.contains(&format!("]({name})")), "docs/README.md does not link to {name}");
     }
 }
