@@ -1,7 +1,12 @@
 //! The ports of members.
 
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+
+/// Below the ephemeral range, so that a port stays free while its server restarts, and below the range of local mode.
+const PORT_RANGE: Range<u16> = 10_000..20_000;
+const BLOCK_SIZE: u16 = 50;
 
 #[derive(Clone, Copy, Debug)]
 pub struct MemberPorts {
@@ -23,14 +28,50 @@ impl MemberPorts {
     }
 }
 
-/// An unused loopback port. It is below the ephemeral range, so it stays free while its server restarts.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let offset = std::process::id().wrapping_mul(397).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = 10_000 + (offset % 20_000) as u16;
-        if TcpListener::bind((crate::LOOPBACK, port)).is_ok() {
-            return port;
+/// Allocates ports from blocks that it reserves, so that concurrent test programs never choose the same port.
+#[derive(Default)]
+struct PortAllocator {
+    /// A listener on the first port of a block reserves the block.
+    reservations: Vec<TcpListener>,
+    unused: Range<u16>,
+}
+
+impl PortAllocator {
+    fn allocate(&mut self) -> u16 {
+        let bind = |port| TcpListener::bind((crate::LOOPBACK, port)).ok();
+        loop {
+            if let Some(port) = self.unused.find(|&port| bind(port).is_some()) {
+                return port;
+            }
+            let mut blocks = PORT_RANGE.step_by(BLOCK_SIZE.into());
+            if let Some((first, listener)) = blocks.find_map(|first| Some((first, bind(first)?))) {
+                self.reservations.push(listener);
+                self.unused = first + 1..first + BLOCK_SIZE;
+            } else {
+                assert!(!self.reservations.is_empty(), "all ports in {PORT_RANGE:?} are in use");
+                // A long run reuses its oldest block.
+                self.reservations.remove(0);
+            }
         }
+    }
+}
+
+/// A loopback port that no other caller receives, in this process or another.
+pub fn free_port() -> u16 {
+    static ALLOCATOR: Mutex<Option<PortAllocator>> = Mutex::new(None);
+    ALLOCATOR.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_default().allocate()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn two_allocators_never_return_the_same_port() {
+        let mut allocators = [PortAllocator::default(), PortAllocator::default()];
+        let ports: BTreeSet<u16> = (0..300).map(|n| allocators[n % 2].allocate()).collect();
+        assert_eq!(ports.len(), 300);
     }
 }
