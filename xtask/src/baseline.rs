@@ -35,8 +35,8 @@ impl Baseline {
         &self.commit[..7]
     }
 
-    pub fn is_in_history(&self) -> bool {
-        let lookup = Run::new("git", "looking for a commit").dir(cmd::root()).args(["cat-file", "-e", self.commit]);
+    pub fn is_in(&self, repository: &Path) -> bool {
+        let lookup = Run::new("git", "looking for a commit").dir(repository).args(["cat-file", "-e", self.commit]);
         lookup.end().is_ok_and(|ended| ended.success())
     }
 
@@ -97,7 +97,7 @@ impl Baseline {
     fn extract(&self, repository: &Path, into: &Path) -> Result<()> {
         let git = || Run::new("git", format!("reading commit {}", self.name())).dir(repository);
         ensure!(
-            git().args(["cat-file", "-e", self.commit]).end()?.success(),
+            self.is_in(repository),
             "commit {} is not in the git history of {}, and the compatibility tests build it. \
              In a shallow clone, run `git fetch --unshallow`; in a source archive, clone the repository instead",
             self.name(),

@@ -3,13 +3,16 @@
 //! Every build selects the whole workspace and then names its targets. Cargo therefore resolves the same features each
 //! time, and compiles each dependency once for `up`, the tests and the earlier releases.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
 use crate::{cmd, tools};
+
+/// jemalloc's makefile ignores Cargo's profile and compiles with `-O3 -g3`, which takes twice as long as this.
+const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BuildProfile {
@@ -31,7 +34,10 @@ impl BuildProfile {
                 .args(["--no-default-features", "--jobs", &quick_jobs().to_string()])
                 .envs([("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")]),
             // Clippy lints while it compiles. A separate `cargo clippy` would analyze every crate and dependency again.
-            BuildProfile::Test => command.arg("--profile=test").env("RUSTC_WORKSPACE_WRAPPER", clippy_driver()?),
+            BuildProfile::Test => command
+                .arg("--profile=test")
+                .env("RUSTC_WORKSPACE_WRAPPER", clippy_driver()?)
+                .env("EXTRA_CFLAGS", JEMALLOC_TEST_FLAGS),
             // Without `--target`, the static flag would also apply to procedural macros, which must be dynamic.
             BuildProfile::Release => command
                 .args(["--release", "--target", &host_triple()?])
@@ -67,13 +73,42 @@ impl BuildProfile {
 /// With one job per core, Cargo builds the operator first and the member last, and the member compiles on one core for
 /// a minute. With more jobs, the member's dependencies finish earlier, and that minute overlaps the operator's build.
 fn quick_jobs() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).max(6)
+    cmd::processors().max(6)
 }
 
 pub fn clippy_driver() -> Result<PathBuf> {
     let sysroot = cmd::output(Command::new("rustc").args(["--print", "sysroot"]))?;
     let bundled = Some(PathBuf::from(sysroot.trim()).join("bin/clippy-driver")).filter(|path| path.exists());
     bundled.or_else(|| tools::found("clippy-driver")).context("Clippy is missing: run `rustup component add clippy`")
+}
+
+/// A program or test program that Cargo built.
+#[derive(Debug)]
+pub struct CargoExecutable {
+    pub package: String,
+    pub target: String,
+    pub is_test: bool,
+    pub path: PathBuf,
+    /// The directory of its package, where Cargo would run it.
+    pub dir: PathBuf,
+}
+
+impl CargoExecutable {
+    /// Parses one of Cargo's JSON messages, if it announces an executable.
+    pub fn parse(line: &str) -> Option<CargoExecutable> {
+        let message: serde_json::Value = serde_json::from_str(line).ok()?;
+        // A package ID is `URL#NAME@VERSION`, or `URL#VERSION` if the directory has the name of the package.
+        let (url, fragment) = message["package_id"].as_str()?.rsplit_once('#')?;
+        let package = fragment.split_once('@').map(|(name, _)| name).or_else(|| url.rsplit('/').next())?;
+        Some(CargoExecutable {
+            package: package.to_owned(),
+            target: message["target"]["name"].as_str()?.to_owned(),
+            // `profile.test` would be false for a test that has its own harness.
+            is_test: message["profile"]["test"] == true || message["target"]["kind"][0] == "test",
+            path: PathBuf::from(message["executable"].as_str()?),
+            dir: Path::new(message["manifest_path"].as_str()?).parent()?.to_path_buf(),
+        })
+    }
 }
 
 /// A directory of built programs.

@@ -1,7 +1,8 @@
-//! Running other programs, and where things are.
+//! Runs other programs, and locates the checkout and the caches.
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail};
 
@@ -31,6 +32,11 @@ pub fn report_path(name: &str) -> Result<PathBuf> {
     Ok(dir.join(name))
 }
 
+/// Runs this program again. Its path is useless for that, because the test build replaces the file.
+pub fn xtask() -> Command {
+    Command::new("/proc/self/exe")
+}
+
 /// A cargo command in the workspace root.
 pub fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
@@ -45,7 +51,7 @@ pub fn cargo() -> Command {
     command
 }
 
-/// Runs to the end, inheriting the terminal; an unsuccessful exit is an error that names the command.
+/// Runs a command with inherited output. An unsuccessful exit is an error that names the command.
 pub fn run(command: &mut Command) -> Result<()> {
     let shown = show(command);
     let status = command.status().with_context(|| format!("cannot start `{shown}`"))?;
@@ -55,7 +61,7 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
-/// Runs to the end and returns what it printed on stdout.
+/// Runs a command and returns its standard output.
 pub fn output(command: &mut Command) -> Result<String> {
     let shown = show(command);
     let output = command.output().with_context(|| format!("cannot start `{shown}`"))?;
@@ -63,6 +69,33 @@ pub fn output(command: &mut Command) -> Result<String> {
         bail!("`{shown}` ended with {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+pub fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+/// Hands out the items in order to `threads` threads, and stops after an error.
+pub fn in_parallel<T: Send, R: Send>(
+    threads: usize,
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> Result<R> + Sync,
+) -> Result<Vec<R>> {
+    let queue = Mutex::new(items.into_iter().collect::<Vec<T>>().into_iter());
+    let next = || queue.lock().ok()?.next();
+    let worker = || {
+        let results: Result<Vec<R>> = std::iter::from_fn(next).map(&work).collect();
+        while next().is_some() {}
+        results
+    };
+    std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
+        let mut results = Vec::new();
+        for worker in workers {
+            results.extend(worker.join().ok().context("a worker thread panicked")??);
+        }
+        Ok(results)
+    })
 }
 
 fn show(command: &Command) -> String {

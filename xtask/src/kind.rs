@@ -22,6 +22,8 @@ use node_image::NodeImage;
 pub use node_image::{BUSYBOX, copy, copy_libraries, fresh_dir};
 
 const NAME: &str = "quorate";
+/// Serializes changes to the cluster among xtask processes.
+const CLUSTER_LOCK: &str = "kind-cluster";
 /// The nodes in kind's naming, in the order of their zones a, b and c.
 pub const NODES: [&str; 3] = ["quorate-control-plane", "quorate-worker", "quorate-worker2"];
 /// What pods and Services have addresses of: `ipv4` unless set, `ipv6` or `dual`.
@@ -48,7 +50,7 @@ pub struct KindCluster {
 /// Brings up the cluster, or reuses the one that is up.
 pub fn up() -> Result<KindCluster> {
     let started = Instant::now();
-    let _lock = lock()?;
+    let _lock = tools::lock(CLUSTER_LOCK)?;
     let (kind, kubectl) = (tools::kind()?, tools::kubectl()?);
     let engine = Engine::ensure()?;
     let image = node_image::ensure(&engine)?;
@@ -70,21 +72,11 @@ pub fn up() -> Result<KindCluster> {
     Ok(cluster)
 }
 
-/// Does the network-bound part of [`up`] ahead of time: installs packages and unpacks the nodes' base system.
-pub fn download() -> Result<()> {
-    if node_image::is_built_here(&Engine::ensure()?)? {
-        node_image::root_file_system()?;
-    }
-    Ok(())
-}
-
-/// Does the CPU-bound part of [`up`] ahead of time.
-pub fn build_tools() -> Result<()> {
+/// Installs kind, an engine and the node image, without starting a cluster.
+pub fn prepare() -> Result<()> {
     tools::kind()?;
-    if node_image::is_built_here(&Engine::ensure()?)? {
-        node_image::programs()?;
-    }
-    Ok(())
+    let _lock = tools::lock(CLUSTER_LOCK)?;
+    node_image::ensure(&Engine::ensure()?).map(drop)
 }
 
 /// Whether a Docker engine answers, so that none has to be installed.
@@ -94,7 +86,7 @@ pub fn has_engine() -> bool {
 
 /// Removes the cluster and, if it was started here, the Docker engine. The cache stays.
 pub fn down() -> Result<()> {
-    let lock = lock()?;
+    let lock = tools::lock(CLUSTER_LOCK)?;
     // Without a state directory nothing was ever brought up here: nothing to ask an engine for.
     if let Some(engine) = state_dir().exists().then(Engine::answering).flatten() {
         let own = engine.is_own();
@@ -158,18 +150,6 @@ fn audit_dir() -> PathBuf {
 /// Says from what the running cluster was made.
 fn identity_file() -> PathBuf {
     state_dir().join("identity")
-}
-
-/// One cluster, one change at a time: a second xtask waits here.
-fn lock() -> Result<fs::File> {
-    let path = cache_dir().join("kind.lock");
-    write(&path, "")?;
-    let file = fs::File::open(&path).with_context(|| format!("cannot open {}", path.display()))?;
-    if file.try_lock().is_err() {
-        eprintln!("[kind] waiting for another xtask that is changing the cluster …");
-        file.lock().with_context(|| format!("cannot lock {}", path.display()))?;
-    }
-    Ok(file)
 }
 
 fn rig_file(name: &str) -> Result<String> {

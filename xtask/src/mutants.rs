@@ -9,10 +9,9 @@ mod table;
 mod tree;
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use clap::Args;
 
 use self::checks::{CheckRunner, MutantCheck};
@@ -40,8 +39,8 @@ pub fn mutants(args: &MutantsArgs) -> Result<()> {
     let build_seconds = started.elapsed().as_secs();
 
     eprintln!("[mutants] running {} checks with no mutant active", checks.len());
-    in_parallel(checks, |check| runner.baseline(check))?;
-    let results = in_parallel(selected, |mutant| {
+    cmd::in_parallel(cmd::processors(), checks, |check| runner.baseline(check))?;
+    let results = cmd::in_parallel(cmd::processors(), selected, |mutant| {
         let started = Instant::now();
         let (is_detected, text) = judge(&runner, mutant)?;
         println!("{:<38} {:>6.1} s  {text}", mutant.name, started.elapsed().as_secs_f64());
@@ -84,27 +83,4 @@ fn judge(runner: &CheckRunner, mutant: &Mutant) -> Result<(bool, String)> {
         }
     }
     Ok((true, parts.join("; ")))
-}
-
-/// Runs `work` on one thread per processor, and stops handing out items after an error.
-fn in_parallel<T: Send, R: Send>(
-    items: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> Result<R> + Sync,
-) -> Result<Vec<R>> {
-    let queue = Mutex::new(items.into_iter().collect::<Vec<T>>().into_iter());
-    let next = || queue.lock().ok()?.next();
-    let worker = || {
-        let results: Result<Vec<R>> = std::iter::from_fn(next).map(&work).collect();
-        while next().is_some() {}
-        results
-    };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-        let mut results = Vec::new();
-        for worker in workers {
-            results.extend(worker.join().ok().context("a worker thread panicked")??);
-        }
-        Ok(results)
-    })
 }

@@ -73,7 +73,7 @@ pub fn ensure(engine: &Engine) -> Result<NodeImage> {
 }
 
 /// Whether the node image is built on this machine, by choice or because the published one cannot be pulled.
-pub fn is_built_here(engine: &Engine) -> Result<bool> {
+fn is_built_here(engine: &Engine) -> Result<bool> {
     let choice = std::env::var(CHOICE_VARIABLE).unwrap_or_default();
     if !choice.is_empty() {
         return Ok(choice == "local");
@@ -145,7 +145,7 @@ fn files_below(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Installs the programs of the node image, and returns their directory.
-pub fn programs() -> Result<PathBuf> {
+fn programs() -> Result<PathBuf> {
     tools::kubectl()?;
     tools::node_etcd()?;
     tools::coredns()?;
@@ -196,7 +196,7 @@ pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
 }
 
 /// Debian's base system with what a node needs, in a directory of the cache.
-pub fn root_file_system() -> Result<PathBuf> {
+fn root_file_system() -> Result<PathBuf> {
     let _lock = tools::lock("rootfs")?;
     let hash = content_hash([DEBIAN_RELEASE.as_bytes(), PACKAGES.as_bytes()]);
     let dir = build_dir().join(format!("rootfs-{}", &hash[..12]));

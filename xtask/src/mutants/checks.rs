@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{Read, Seek};
-use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
@@ -12,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::edits::VARIABLE;
+use crate::build::CargoExecutable;
 use crate::cmd;
 
 /// The name of the simulator's package and of its program.
@@ -71,20 +71,14 @@ impl MutantCheck {
     }
 }
 
-pub struct CheckProgram {
-    pub path: PathBuf,
-    /// The directory of its package, where Cargo would run it.
-    pub dir: PathBuf,
-}
-
 pub struct CheckRunner {
-    programs: BTreeMap<(String, String), CheckProgram>,
+    programs: BTreeMap<(String, String), CargoExecutable>,
     /// The duration of each check that has passed with no mutant active.
     baselines: Mutex<BTreeMap<MutantCheck, Duration>>,
 }
 
 impl CheckRunner {
-    pub fn new(programs: BTreeMap<(String, String), CheckProgram>) -> CheckRunner {
+    pub fn new(programs: BTreeMap<(String, String), CargoExecutable>) -> CheckRunner {
         CheckRunner { programs, baselines: Mutex::default() }
     }
 

@@ -7,9 +7,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use super::checks::{CheckProgram, MutantCheck, SIMULATOR};
+use super::checks::{MutantCheck, SIMULATOR};
 use super::edits;
 use super::table::MutantTable;
+use crate::build::CargoExecutable;
 use crate::cmd;
 
 pub struct MutatedTree {
@@ -54,7 +55,7 @@ impl MutatedTree {
     }
 
     /// Builds the simulator and the test programs that the checks need. Returns them by package and target.
-    pub fn build(&self, checks: &BTreeSet<&MutantCheck>) -> Result<BTreeMap<(String, String), CheckProgram>> {
+    pub fn build(&self, checks: &BTreeSet<&MutantCheck>) -> Result<BTreeMap<(String, String), CargoExecutable>> {
         let mut command = cmd::cargo();
         command.current_dir(self.source()).stderr(Stdio::inherit());
         command.args([
@@ -75,19 +76,9 @@ impl MutatedTree {
         command.env("CARGO_BUILD_BUILD_DIR", cmd::target_dir()).env("RUSTC_WORKSPACE_WRAPPER", "env");
         command.env("CARGO_TARGET_DIR", self.dir.join("target"));
         let messages = cmd::output(&mut command)?;
-        Ok(messages.lines().filter_map(built_program).collect())
+        let programs = messages.lines().filter_map(CargoExecutable::parse);
+        Ok(programs.map(|program| ((program.package.clone(), program.target.clone()), program)).collect())
     }
-}
-
-/// Parses one of Cargo's JSON messages, if it announces an executable.
-fn built_program(line: &str) -> Option<((String, String), CheckProgram)> {
-    let message: serde_json::Value = serde_json::from_str(line).ok()?;
-    let path = PathBuf::from(message["executable"].as_str()?);
-    let dir = Path::new(message["manifest_path"].as_str()?).parent()?.to_path_buf();
-    // A package ID is `URL#NAME@VERSION`, or `URL#VERSION` if the directory has the name of the package.
-    let (url, fragment) = message["package_id"].as_str()?.rsplit_once('#')?;
-    let package = fragment.split_once('@').map(|(name, _)| name).or_else(|| url.rsplit('/').next())?;
-    Some(((package.to_owned(), message["target"]["name"].as_str()?.to_owned()), CheckProgram { path, dir }))
 }
 
 /// An unchanged file keeps its modification time, so Cargo does not rebuild it.

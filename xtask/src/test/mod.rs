@@ -1,16 +1,21 @@
-//! `cargo xtask test`: selects parts, runs them in order, and reports their results.
+//! `cargo xtask test`: selects parts, runs their lanes, and reports their results.
 
+mod cargo;
 mod parts;
 mod prerequisites;
 
+use std::fs::{self, File};
+use std::process::Stdio;
 use std::sync::Mutex;
 use std::time::Instant;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 
-use crate::kind;
-use parts::{Needs, PARTS, TestPart, TestRun, Tier};
+use crate::baseline::RELEASE_0_3;
+use crate::compatibility::PREVIOUS_PROGRAMS;
+use crate::{cmd, kind, suite};
+use parts::{Lane, Needs, PARTS, TestPart, TestRun, Tier};
 
 #[derive(Args, Debug)]
 pub struct TestArgs {
@@ -25,6 +30,9 @@ pub struct TestArgs {
     /// Print the names of the selected parts instead of running them
     #[arg(long)]
     list: bool,
+    /// Run the parts without setup or report, as a child of another test run
+    #[arg(long, hide = true)]
+    child: bool,
 }
 
 impl TestArgs {
@@ -98,30 +106,27 @@ pub fn test(args: &TestArgs) -> Result<()> {
         selected.iter().for_each(|part| println!("{}", part.name));
         return Ok(());
     }
+    let run = TestRun::new(args.tier());
+    if args.child {
+        return selected.iter().try_for_each(|part| (part.run)(&run));
+    }
     let mut needs: Vec<Needs> = selected.iter().flat_map(|part| part.needs).copied().collect();
     needs.sort();
     needs.dedup();
     prerequisites::check(&needs)?;
     let report = TestReport { started: Instant::now(), results: Mutex::default() };
-    let run = TestRun::new(args.tier());
-    if report.run("setup", || set_up(&run, &needs)) {
-        let (idle, timed): (Vec<&TestPart>, _) = selected.into_iter().partition(|part| part.is_background);
-        let run_all = |parts: Vec<&TestPart>| {
-            for part in parts {
-                report.run(part.name, || (part.run)(&run));
-            }
+    if report.run("setup", || set_up(&needs)) {
+        let (exclusive, concurrent): (Vec<&TestPart>, Vec<&TestPart>) =
+            selected.iter().partition(|part| part.lane == Lane::Exclusive);
+        let in_order = if concurrent.len() > 1 {
+            run_lanes(&report, &concurrent, args.tier());
+            exclusive
+        } else {
+            selected
         };
-        // Tests with real processes mostly wait. CPU-bound work fills their idle time at the lowest priority.
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                // On Linux this applies to the calling thread and its children. Without it the work only competes more.
-                let _ = rustix::process::nice(19);
-                // A part that needs one of these repeats the step and reports the error.
-                needs.iter().for_each(|need| drop(need.build_ahead()));
-                run_all(idle);
-            });
-            run_all(timed);
-        });
+        for part in in_order {
+            report.run(part.name, || (part.run)(&run));
+        }
     }
     if needs.contains(&Needs::Kind)
         && let Err(error) = kind::down()
@@ -131,13 +136,50 @@ pub fn test(args: &TestArgs) -> Result<()> {
     report.finish()
 }
 
-/// Compiles the workspace while the tools are downloaded.
-fn set_up(run: &TestRun, needs: &[Needs]) -> Result<()> {
+/// Builds the programs while the tools are installed. The tests themselves compile later, beside the first suites.
+fn set_up(needs: &[Needs]) -> Result<()> {
+    let build = || {
+        if needs.contains(&Needs::Build) {
+            cmd::build_programs(&suite::PROGRAMS)?;
+        }
+        if needs.contains(&Needs::History) {
+            RELEASE_0_3.programs(&PREVIOUS_PROGRAMS)?;
+        }
+        anyhow::Ok(())
+    };
     std::thread::scope(|scope| {
         let installed = scope.spawn(|| needs.iter().try_for_each(|need| need.install()));
-        let built = if needs.contains(&Needs::Build) { run.build() } else { Ok(()) };
-        built.and(installed.join().expect("the installer does not panic"))
+        build().and(installed.join().expect("the installer does not panic"))
     })
+}
+
+fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
+    std::thread::scope(|scope| {
+        for lane in [Lane::Kind, Lane::Processes, Lane::Background] {
+            scope.spawn(move || {
+                if lane == Lane::Background {
+                    // On Linux this applies to the calling thread and its children. A failure only adds contention.
+                    let _ = rustix::process::nice(19);
+                }
+                for part in parts.iter().filter(|part| part.lane == lane) {
+                    report.run(part.name, || run_with_log(part, tier));
+                }
+            });
+        }
+    });
+}
+
+/// Runs a part in a child process and prints its output at the end, so that the output of the lanes does not interleave.
+fn run_with_log(part: &TestPart, tier: Tier) -> Result<()> {
+    let path = cmd::report_path(&format!("{}.log", part.name))?;
+    eprintln!("output: {}", path.display());
+    let log = File::create(&path)?;
+    let mut child = cmd::xtask();
+    child.args(["test", "--child", part.name]).args((tier == Tier::Fast).then_some("--fast"));
+    let status = child.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).status()?;
+    eprint!("\n=== output of {}\n{}", part.name, String::from_utf8_lossy(&fs::read(&path)?));
+    ensure!(status.success(), "see {}", path.display());
+    Ok(())
 }
 
 #[cfg(test)]
@@ -145,7 +187,8 @@ mod tests {
     use super::*;
 
     fn names(parts: &[&str], fast: bool, full: bool) -> Result<Vec<&'static str>> {
-        let args = TestArgs { parts: parts.iter().map(|&name| name.into()).collect(), fast, full, list: false };
+        let args =
+            TestArgs { parts: parts.iter().map(|&name| name.into()).collect(), fast, full, list: false, child: false };
         Ok(args.selected()?.iter().map(|part| part.name).collect())
     }
 
@@ -166,9 +209,16 @@ mod tests {
     }
 
     #[test]
+    fn concurrent_parts_that_use_kind_share_its_lane() {
+        for part in PARTS.iter().filter(|part| part.lane != Lane::Exclusive) {
+            assert_eq!(part.needs.contains(&Needs::Kind), part.lane == Lane::Kind, "{}", part.name);
+        }
+    }
+
+    #[test]
     fn the_manual_describes_every_part() {
         let page = std::fs::read_to_string(crate::cmd::root().join("docs/internals/testing.md")).unwrap();
-        for part in &PARTS {
+        for part in PARTS {
             assert!(page.contains(&format!("| `{}` |", part.name)), "docs/internals/testing.md lacks {}", part.name);
         }
     }

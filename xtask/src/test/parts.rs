@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use crate::baseline::{RELEASE_0_1, RELEASE_0_3};
 use crate::build::{BuildProfile, Programs};
@@ -41,19 +41,22 @@ impl Needs {
                 tools::minio().and_then(|_| tools::etcdctl()).map(drop)
             }
             Needs::Python => crate::release::packages::python_tools().map(drop),
-            Needs::Kind => kind::download(),
+            Needs::Kind => kind::prepare(),
             Needs::Rustfmt | Needs::Build | Needs::Go | Needs::History | Needs::Root => Ok(()),
         }
     }
+}
 
-    /// Runs in the idle time of earlier parts.
-    pub fn build_ahead(self) -> Result<()> {
-        match self {
-            Needs::History => RELEASE_0_3.programs(&compatibility::PREVIOUS_PROGRAMS).map(drop),
-            Needs::Kind => kind::build_tools(),
-            Needs::Rustfmt | Needs::Build | Needs::Servers | Needs::Go | Needs::Python | Needs::Root => Ok(()),
-        }
-    }
+/// The parts of a lane run in order. The first three lanes run concurrently, because the first two mostly wait.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lane {
+    Kind,
+    /// Parts that start processes on this machine. Some use fixed ports.
+    Processes,
+    /// Parts that do not depend on real time. They run at the lowest CPU priority.
+    Background,
+    /// Long parts that need the whole machine. They run after the other lanes.
+    Exclusive,
 }
 
 #[derive(Debug)]
@@ -62,64 +65,67 @@ pub struct TestPart {
     /// The smallest run that includes it.
     pub tier: Tier,
     pub needs: &'static [Needs],
-    /// It does not depend on real time, so it can run beside the other parts.
-    pub is_background: bool,
-    pub run: fn(&TestRun) -> Result<()>,
+    pub lane: Lane,
+    pub run: PartBody,
 }
 
-const fn part(name: &'static str, tier: Tier, needs: &'static [Needs], run: fn(&TestRun) -> Result<()>) -> TestPart {
-    TestPart { name, tier, needs, is_background: false, run }
+type PartBody = fn(&TestRun) -> Result<()>;
+
+const fn part(name: &'static str, tier: Tier, lane: Lane, needs: &'static [Needs], run: PartBody) -> TestPart {
+    TestPart { name, tier, needs, lane, run }
 }
 
-/// In the order in which they start.
-pub static PARTS: [TestPart; 24] = {
+const fn full(name: &'static str, needs: &'static [Needs], run: PartBody) -> TestPart {
+    part(name, Tier::Full, Lane::Exclusive, needs, run)
+}
+
+/// In the order in which they start within their lanes.
+pub static PARTS: &[TestPart] = {
+    use Lane::{Background, Processes};
     use Needs::{Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
-    use Tier::{Default, Fast, Full};
-    [
-        part("format", Fast, &[Rustfmt], |_| chores::check_format()),
-        part("lints", Fast, &[Build], |_| chores::lints()),
-        part("cargo", Fast, &[Build, Servers, Go], |_| cargo_tests()),
-        TestPart { is_background: true, ..part("simulation", Fast, &[Build], simulation) },
-        part("local", Fast, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
-        part("fixtures", Fast, &[Build, Servers, Go], |run| compatibility::check_fixtures(&run.programs()?)),
-        part("clients", Default, &[Build, Servers, Go, Python], |run| clients::suite(&run.programs()?)),
-        part("upgrade", Default, &[Build, History], |run| {
+    use Tier::{Default, Fast};
+    &[
+        part("format", Fast, Background, &[Rustfmt], |_| chores::check_format()),
+        part("lints", Fast, Background, &[Build], |_| chores::lints()),
+        part("unit", Fast, Background, &[Build], |_| super::cargo::unit_tests()),
+        part("simulation", Fast, Background, &[Build], simulation),
+        part("local", Fast, Processes, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
+        part("fixtures", Fast, Processes, &[Build, Servers, Go], |run| compatibility::check_fixtures(&run.programs()?)),
+        part("upgrade", Default, Processes, &[Build, History], |run| {
             compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)
         }),
-        part("install", Default, &[Build, History, Kind, Go, Python], |run| {
+        part("clients", Default, Processes, &[Build, Servers, Go, Python], |run| clients::suite(&run.programs()?)),
+        part("integration", Fast, Processes, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
+        part("install", Default, Lane::Kind, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_3, false)
         }),
-        part("kubernetes", Default, &[Build, Kind, Servers, Go], |run| {
+        part("kubernetes", Default, Lane::Kind, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false))
         }),
-        part("upgrade-0.1", Full, &[Build, History], |run| {
-            compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)
-        }),
-        part("install-0.1", Full, &[Build, History, Kind, Go, Python], |run| {
+        full("upgrade-0.1", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)),
+        full("install-0.1", &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_1, true)
         }),
-        part("install-all", Full, &[History, Kind, Go, Python], |_| {
-            suite::release_suite(&optimized()?, &RELEASE_0_3, true)
-        }),
-        part("kubernetes-all", Full, &[Kind, Servers, Go], |_| {
+        full("install-all", &[History, Kind, Go, Python], |_| suite::release_suite(&optimized()?, &RELEASE_0_3, true)),
+        full("kubernetes-all", &[Kind, Servers, Go], |_| {
             suite::kubernetes_suite(&optimized()?, &E2eArgs::on_kind(true))
         }),
-        part("hosted", Full, &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(false))),
-        part("monitoring", Full, &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
-        part("planner-faults", Full, &[Build], |_| {
+        full("hosted", &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(false))),
+        full("monitoring", &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
+        full("planner-faults", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
             cmd::run(tests.args(["--test", "integration", "--", "enumeration::"]).env("ALL_FAULTS", "1"))
         }),
-        part("simulation-long", Full, &[], |_| xtask(&["sim", "--seeds", "10000"])),
-        part("raft-search", Full, &[], |_| {
+        full("simulation-long", &[], |_| xtask(&["sim", "--seeds", "10000"])),
+        full("raft-search", &[], |_| {
             cmd::run(&mut Command::new(BuildProfile::Release.build(&[], &["exhaustive"])?.example("exhaustive")))
         }),
-        part("mutants", Full, &[], |_| xtask(&["mutants"])),
-        part("fuzz", Full, &[], |_| xtask(&["fuzz", "--seconds", "60"])),
-        part("chaos", Full, &[Root], |_| xtask(&["chaos"])),
-        part("conformance", Full, &[Go], |_| xtask(&["conformance", "--fresh"])),
+        full("mutants", &[], |_| xtask(&["mutants"])),
+        full("fuzz", &[], |_| xtask(&["fuzz", "--seconds", "60"])),
+        full("chaos", &[Root], |_| xtask(&["chaos"])),
+        full("conformance", &[Go], |_| xtask(&["conformance", "--fresh"])),
         // Last, because its build replaces the programs of the other parts.
-        part("up", Full, &[Go], |_| {
+        full("up", &[Go], |_| {
             suite::local_suite(&BuildProfile::Quick.build(&["quorate-node", "quorate-operator", "quorate-e2e"], &[])?)
         }),
     ]
@@ -135,12 +141,7 @@ impl TestRun {
         TestRun { tier }
     }
 
-    /// Compiles every target, including those that only the full test runs.
-    pub fn build(&self) -> Result<()> {
-        cmd::run(BuildProfile::Test.cargo("build")?.arg("--all-targets"))
-    }
-
-    /// The programs of [`TestRun::build`].
+    /// The programs that the setup built.
     fn programs(&self) -> Result<Programs> {
         let built = Programs { dir: cmd::target_dir().join(BuildProfile::Test.output_dir()?), is_static: false };
         Ok(Programs::prebuilt("QUORATE_PROGRAMS")?.unwrap_or(built))
@@ -152,11 +153,7 @@ fn optimized() -> Result<Programs> {
 }
 
 fn xtask(args: &[&str]) -> Result<()> {
-    cmd::run(Command::new(std::env::current_exe()?).args(args))
-}
-
-fn cargo_tests() -> Result<()> {
-    cmd::run(BuildProfile::Test.cargo("test")?.arg("--no-fail-fast"))
+    cmd::run(cmd::xtask().args(args))
 }
 
 fn simulation(run: &TestRun) -> Result<()> {
@@ -165,9 +162,5 @@ fn simulation(run: &TestRun) -> Result<()> {
     if cmd::root().join(".git").exists() {
         command.arg("--ledger").arg(cmd::report_path("seeds.md")?);
     }
-    // Printed at the end, so that it does not interleave with the output of other parts.
-    let output = command.args(["--seeds", if run.tier == Tier::Fast { "60" } else { "300" }]).output()?;
-    eprint!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    ensure!(output.status.success(), "quorate-sim ended with {}", output.status);
-    Ok(())
+    cmd::run(command.args(["--seeds", if run.tier == Tier::Fast { "60" } else { "300" }]))
 }

@@ -53,7 +53,7 @@ impl HostFacts {
             has_clippy: build::clippy_driver().is_ok_and(|driver| cmd::output(Command::new(driver).arg("-V")).is_ok()),
             go: output("go", &["version"]).as_deref().and_then(version_in),
             python: output("python3", &["--version"]).as_deref().and_then(version_in),
-            has_history: [RELEASE_0_3, RELEASE_0_1, PRERELEASE].iter().all(|baseline| baseline.is_in_history()),
+            has_history: [RELEASE_0_3, RELEASE_0_1, PRERELEASE].iter().all(|baseline| baseline.is_in(&cmd::root())),
             is_root,
             can_install_packages: tools::found("apt-get").is_some()
                 && (is_root || output("sudo", &["-n", "true"]).is_some()),
