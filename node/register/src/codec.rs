@@ -1,4 +1,4 @@
-//! Bytes of questions, replies and records. Little-endian, lengths in front; nothing is allocated before its length is checked.
+//! Encoding of requests, replies and records: little-endian and length-prefixed. Lengths are checked before allocating.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use crate::replica::{Asked, RegisterQuestion, RegisterRecord, Reply, Stamped, Ta
 
 pub const KEY_BYTES_MAX: usize = 4 << 10;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
-/// Keys in one answer to a survey.
+/// Maximum number of keys in one reply to a key listing.
 pub const PAGE_KEYS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("the bytes end early")]
+    #[error("unexpected end of input")]
     Short,
-    #[error("a length or count is above its limit")]
+    #[error("a length or count exceeds its limit")]
     TooLarge,
-    #[error("a member is named twice")]
+    #[error("duplicate member ID")]
     Doubled,
-    #[error("kind {0} is not known")]
+    #[error("unknown message or record type {0}")]
     Kind(u8),
-    #[error("bytes follow the end")]
+    #[error("unexpected trailing bytes")]
     Trailing,
 }
 
@@ -77,7 +77,7 @@ fn get_key(input: &mut Bytes) -> Result<Bytes> {
     get_bytes(input, KEY_BYTES_MAX)
 }
 
-/// Nothing may be left.
+/// Decodes `input` with `get` and rejects trailing bytes.
 fn whole<T>(mut input: Bytes, get: impl FnOnce(&mut Bytes) -> Result<T>) -> Result<T> {
     let got = get(&mut input)?;
     if input.has_remaining() { Err(CodecError::Trailing) } else { Ok(got) }
@@ -109,7 +109,7 @@ impl Asked {
     }
 
     /// # Errors
-    /// Anything that [`Asked::encode`] would not have written.
+    /// The input is not a valid result of [`Asked::encode`].
     pub fn decode(input: Bytes) -> Result<Asked> {
         whole(input, |input| {
             let epoch = get_epoch(input)?;
@@ -148,7 +148,7 @@ impl Reply {
     }
 
     /// # Errors
-    /// Anything that [`Reply::encode`] would not have written.
+    /// The input is not a valid result of [`Reply::encode`].
     pub fn decode(input: Bytes) -> Result<Reply> {
         whole(input, |input| {
             Ok(match get_u8(input)? {
@@ -185,10 +185,10 @@ impl RegisterRecord {
         }
     }
 
-    /// Takes one record from the front.
+    /// Decodes one record from the front of `input`.
     ///
     /// # Errors
-    /// Anything that [`RegisterRecord::encode`] would not have written.
+    /// The input does not start with a valid result of [`RegisterRecord::encode`].
     pub fn decode(input: &mut Bytes) -> Result<RegisterRecord> {
         match get_u8(input)? {
             1 => Ok(RegisterRecord::Epoch(get_epoch(input)?)),
@@ -198,7 +198,7 @@ impl RegisterRecord {
     }
 }
 
-/// A question, a reply and a record of every kind, for tests and as what a fuzzer begins with.
+/// Returns one request, reply and record of each type, for tests and as fuzzing seeds.
 pub fn samples() -> (Vec<Asked>, Vec<Reply>, Vec<RegisterRecord>) {
     let key = Bytes::from_static(b"key");
     let members = [quorate_raft::types::MemberId(7)];
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_survives_its_bytes_and_no_part_of_them_is_taken_for_the_whole() {
+    fn all_types_round_trip_and_truncated_messages_are_rejected() {
         let (asked, replies, records) = samples();
         for asked in asked {
             let whole = bytes(|out| asked.encode(out));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_checked_before_anything_is_taken() {
+    fn lengths_are_checked_before_reading() {
         let mut out = BytesMut::new();
         out.put_u32_le(u32::MAX);
         assert_eq!(get_bytes(&mut out.clone().freeze(), VALUE_BYTES_MAX), Err(CodecError::TooLarge));

@@ -1,4 +1,4 @@
-//! Who holds the registers: an epoch, as one entry of the log made it.
+//! Epochs: which members store the registers. Each epoch is created by one Raft log entry.
 
 use std::collections::BTreeSet;
 
@@ -11,34 +11,34 @@ use quorate_raft::wire::CONFIG_MEMBERS_MAX;
 use crate::codec::{CodecError, get_bytes, get_u8, get_u64, put_bytes};
 use crate::quorum::{FIXED_MAX, FixedQuorum, PREFIX_BYTES_MAX};
 
-/// Epochs are ordered by their number; members compare nothing else.
+/// A placement of the registers on members. Members compare epochs only by number.
 ///
-/// The default, number 0, is before any: nobody holds anything.
+/// The default value, number 0, precedes the first epoch and has no members.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Epoch {
-    /// The index of the log entry that made it.
+    /// The index of the log entry that created this epoch.
     pub number: u64,
-    /// Who held all registers when this epoch began.
+    /// The members that stored all registers when this epoch began.
     pub old: BTreeSet<MemberId>,
-    /// Who is to hold them. The same as `old` once they do.
+    /// The members that should store the registers. Equal to `old` once the handover is complete.
     pub new: BTreeSet<MemberId>,
-    /// Quorums that a person fixed, by prefix.
+    /// Quorum sizes that an administrator configured for key prefixes.
     pub fixed: Vec<FixedQuorum>,
 }
 
 impl Epoch {
-    /// While it is, both majorities are needed.
+    /// Whether a handover is in progress. Operations then need a majority of both `old` and `new`.
     pub fn is_moving(&self) -> bool {
         self.old != self.new
     }
 
-    /// Quorums that were fixed for another number of members: majorities hold in their place.
+    /// Returns the fixed quorums that were configured for a different member count. Majorities apply instead of them.
     pub fn idle_quorums(&self) -> impl Iterator<Item = &FixedQuorum> {
         self.fixed.iter().filter(|quorum| usize::from(quorum.members) != self.new.len())
     }
 
-    /// The epoch to propose after this one, now that these vote and these quorums are fixed. None: this one is right.
-    /// Registers that are on the move go on to the newest members: the old ones hold everything until they have arrived.
+    /// Returns the epoch to propose for these voters and fixed quorums, or `None` if this epoch already matches them.
+    /// An unfinished handover is redirected to the new voters; `old` stays, because it still stores every register.
     pub fn following(&self, voters: &BTreeSet<MemberId>, fixed: &[FixedQuorum]) -> Option<Epoch> {
         if self.new == *voters && self.fixed == fixed {
             return None;
@@ -47,19 +47,19 @@ impl Epoch {
         Some(Epoch { number: 0, old: old.clone(), new: voters.clone(), fixed: fixed.to_vec() })
     }
 
-    /// The epoch to propose once every register is held by a majority of the new members.
+    /// Returns the epoch to propose once a majority of the new members stores every register.
     pub fn arrived(&self) -> Epoch {
         Epoch { number: 0, old: self.new.clone(), new: self.new.clone(), fixed: self.fixed.clone() }
     }
 
-    /// Whether the registers survive if only `left` of the members that hold them go on. Both kinds of members count: the new ones
-    /// are the old ones of the next epoch, which may begin at any moment.
+    /// Whether the registers survive if only the members in `left` remain. Both sets are checked, because `new` becomes
+    /// `old` in the next epoch, which may begin at any moment.
     pub fn outlives(&self, left: &BTreeSet<MemberId>) -> bool {
         let survives = |members: &BTreeSet<MemberId>| members.intersection(left).count() >= blocking(members.len());
         self.number == 0 || survives(&self.old) && survives(&self.new)
     }
 
-    /// Without the number: that is where the entry stands in the log.
+    /// Encodes the epoch without its number, which is the index of the log entry.
     pub fn encode(&self, out: &mut BytesMut) {
         for members in [&self.old, &self.new] {
             out.put_u8(u8::try_from(members.len()).expect("a configuration has few members"));
@@ -73,7 +73,7 @@ impl Epoch {
     }
 
     /// # Errors
-    /// Anything that [`Epoch::encode`] would not have written.
+    /// The input is not a valid result of [`Epoch::encode`].
     pub fn decode(number: u64, input: &mut Bytes) -> Result<Epoch, CodecError> {
         let (old, new) = (get_members(input)?, get_members(input)?);
         let count = usize::from(get_u8(input)?);
@@ -98,7 +98,7 @@ fn get_members(input: &mut Bytes) -> Result<BTreeSet<MemberId>, CodecError> {
     if ids.len() == count { Ok(ids) } else { Err(CodecError::Doubled) }
 }
 
-/// The voter that a change takes away: it may hold registers.
+/// Returns the voter that `change` removes or demotes. That voter may store registers.
 pub fn leaving(change: &Change) -> Option<MemberId> {
     match change {
         Change::Remove { id } | Change::Demote { id } | Change::Swap { old: id, .. } => Some(*id),
@@ -106,13 +106,13 @@ pub fn leaving(change: &Change) -> Option<MemberId> {
     }
 }
 
-/// So many of `count` members refuse an earlier epoch that no majority accepts it any more; and among so many is one of
-/// every majority.
+/// Returns the size of the smallest set that intersects every majority of `count` members. Once that many members
+/// reject an earlier epoch, no majority can accept it.
 pub fn blocking(count: usize) -> usize {
     count + 1 - majority(count)
 }
 
-/// The whole of it, with nothing behind.
+/// Decodes an epoch and rejects trailing bytes.
 pub fn decode_whole(number: u64, bytes: &[u8]) -> Result<Epoch, CodecError> {
     let mut input = Bytes::copy_from_slice(bytes);
     let epoch = Epoch::decode(number, &mut input)?;
@@ -128,39 +128,42 @@ mod tests {
     }
 
     #[test]
-    fn so_many_as_block_a_majority_meet_every_majority() {
+    fn a_blocking_set_intersects_every_majority() {
         for count in 1..=9 {
-            assert!(count - blocking(count) < majority(count), "{count}: those left are no majority");
-            assert!(blocking(count) + majority(count) > count, "{count}: both sets have a member in common");
-            assert!(count - (blocking(count) - 1) >= majority(count), "{count}: one less would not do");
+            assert!(
+                count - blocking(count) < majority(count),
+                "{count}: the remaining members must not form a majority"
+            );
+            assert!(blocking(count) + majority(count) > count, "{count}: the two sets must intersect");
+            assert!(count - (blocking(count) - 1) >= majority(count), "{count}: the blocking set must be minimal");
         }
     }
 
     #[test]
-    fn registers_follow_the_voters_and_stay_with_the_old_ones_until_they_arrived() {
+    fn epochs_follow_the_voters_and_keep_old_members_until_the_handover_ends() {
         let none = Epoch::default();
-        let first = Epoch { number: 5, ..none.following(&ids(&[1, 2, 3]), &[]).expect("the first") };
+        let first = Epoch { number: 5, ..none.following(&ids(&[1, 2, 3]), &[]).expect("the first epoch") };
         assert!(!first.is_moving() && first.following(&ids(&[1, 2, 3]), &[]).is_none());
-        let second = Epoch { number: 7, ..first.following(&ids(&[1, 2, 4]), &[]).expect("another voter") };
+        let second = Epoch { number: 7, ..first.following(&ids(&[1, 2, 4]), &[]).expect("a voter was replaced") };
         assert_eq!((&second.old, &second.new), (&ids(&[1, 2, 3]), &ids(&[1, 2, 4])));
-        let third = second.following(&ids(&[1, 4]), &[]).expect("another one less");
+        let third = second.following(&ids(&[1, 4]), &[]).expect("a voter was removed");
         assert_eq!((&third.old, &third.new), (&ids(&[1, 2, 3]), &ids(&[1, 4])));
         assert_eq!(second.arrived().old, ids(&[1, 2, 4]));
-        // Four have joined three and left again, as the registers arrived at them.
+        // Four members joined a cluster of three and are removed again just as the handover to them completes.
         let grown = Epoch { number: 8, new: ids(&[1, 2, 3, 4, 5, 6, 7]), ..first.clone() };
         assert!(!grown.outlives(&ids(&[1, 2, 3, 8])) && grown.outlives(&ids(&[1, 2, 3, 4])));
         assert!(second.outlives(&ids(&[1, 2, 4])) && !second.outlives(&ids(&[1, 4])) && none.outlives(&ids(&[])));
     }
 
     #[test]
-    fn an_epoch_survives_its_bytes_and_nothing_else_is_taken() {
+    fn epoch_round_trips_and_rejects_truncated_or_trailing_bytes() {
         let fixed = FixedQuorum { prefix: Bytes::from_static(b"a/"), members: 3, write: 3, read: 2 };
         let epoch = Epoch { number: 9, old: ids(&[1, 2]), new: ids(&[2, 3, 4]), fixed: vec![fixed] };
         let mut out = BytesMut::new();
         epoch.encode(&mut out);
         assert_eq!(decode_whole(9, &out), Ok(epoch));
         for end in 0..out.len() {
-            assert!(decode_whole(9, &out[..end]).is_err(), "cut at {end}");
+            assert!(decode_whole(9, &out[..end]).is_err(), "truncated at {end}");
         }
         out.put_u8(0);
         assert_eq!(decode_whole(9, &out), Err(CodecError::Trailing));

@@ -1,15 +1,15 @@
-//! The file of a replica: records in the order in which they came, in batches with checksums.
+//! A replica's file: an append-only sequence of records in checksummed batches.
 //!
 //! ```text
-//! block of 64 bytes      magic, format, salt, cluster, member, checksum
-//! batch, any number      mark (salt and place), length, checksum, records, zeros up to the next multiple of 8
-//! zeros                  set aside, so that a write inside changes no metadata
+//! header, 64 bytes       magic, format, salt, cluster, member, checksum
+//! batch, any number      mark (from salt and offset), length, checksum, records, padding to a multiple of 8
+//! zeros                  preallocated, so that an append changes no file metadata
 //! ```
 //!
-//! A batch that is not whole at the end counts as never flushed, so that nobody was told of it: it is cut off. (Should the medium
-//! lose exactly the last batch, that cannot be told apart, here as in the log.) With a whole one behind it, it is damage, and the
-//! member must not answer for registers any more. The mark depends on a secret salt and on the place, so
-//! nothing that a client stores can look like a batch.
+//! An incomplete batch at the end is treated as never flushed, and therefore never acknowledged, and is discarded. As
+//! in the Raft log, this cannot be distinguished from the disk losing exactly the last batch. An invalid batch followed
+//! by a valid one is corruption, and the member must stop serving registers. The mark depends on a secret salt and on
+//! the offset, so client data cannot be mistaken for a batch.
 
 use std::io;
 
@@ -20,7 +20,7 @@ use crate::codec::CodecError;
 use crate::replica::RegisterRecord;
 
 const NAME: &str = "registers";
-/// Becomes the file once it is whole.
+/// The temporary name of a file that is being written. It is renamed to `NAME` when complete.
 const NEW_NAME: &str = "registers.new";
 const MAGIC: u64 = u64::from_le_bytes(*b"QREGSTRS");
 const FORMAT: u32 = 1;
@@ -28,38 +28,38 @@ const HEAD_BYTES: usize = 64;
 const HEAD_CRC_AT: usize = HEAD_BYTES - 4;
 const BATCH_HEAD_BYTES: usize = 16;
 const ALIGN_BYTES: u64 = 8;
-/// Of a file that is written anew, a batch ends after the record that makes it this long.
+/// When the file is rewritten, a batch ends with the record that reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// Far above what is asked at one time.
+/// Upper bound on the batch size that is accepted when reading. Real batches are much smaller.
 const BATCH_BYTES_MAX: usize = 64 << 20;
-/// Zeros written ahead.
+/// How much space is preallocated with zeros.
 const AHEAD_BYTES: u64 = 64 << 10;
-/// Read at one time when something is looked for.
+/// The read size when scanning for valid batches after the last one.
 const SCAN_BYTES: usize = 1 << 20;
-/// Left on the volume for the log and for small records of our own.
+/// Free space reserved on the volume for the Raft log and for epoch records.
 const ROOM_BYTES_MIN: u64 = 32 << 20;
 
-/// Whose registers they are.
+/// The member that owns a register file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegisterOwner {
     pub cluster_id: u64,
     pub member_id: u64,
-    /// Drawn for this start.
+    /// A random number, chosen at each start.
     pub salt: u64,
 }
 
-/// Why a member must not answer for registers.
+/// An error after which a member must not serve registers.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
-    #[error("its registers are gone, and it may have promised to hold some: replace this member under a new id")]
+    #[error("the register file is missing and may have held acknowledged writes: replace this member under a new id")]
     Missing,
-    #[error("the file of its registers is damaged at byte {at}: replace this member under a new id")]
+    #[error("the register file is damaged at byte {at}: replace this member under a new id")]
     Damaged { at: u64 },
-    #[error("the file of its registers belongs to member {member_id:x} of cluster {cluster_id:x}")]
+    #[error("the register file belongs to member {member_id:x} of cluster {cluster_id:x}")]
     Foreign { cluster_id: u64, member_id: u64 },
-    #[error("the file of its registers: {0}")]
+    #[error("cannot access the register file: {0}")]
     Io(#[from] io::Error),
-    #[error("an earlier write of its registers failed: start this member again")]
+    #[error("an earlier write to the register file failed: restart this member")]
     Failed,
 }
 
@@ -70,9 +70,9 @@ pub struct RegisterFile<D: Disk> {
     file: FileId,
     salt: u64,
     end: u64,
-    /// Bytes of the file, zeros included.
+    /// The file size, including preallocated zeros.
     allocated: u64,
-    /// Something stands behind the end that is neither a batch nor zeros.
+    /// Whether a torn write left nonzero bytes after the last valid batch.
     is_torn: bool,
 }
 
@@ -91,10 +91,10 @@ fn head(owner: RegisterOwner, salt: u64) -> [u8; HEAD_BYTES] {
     [salt, owner.cluster_id, owner.member_id].into_iter().for_each(|word| out.put_u64_le(word));
     out.resize(HEAD_CRC_AT, 0);
     out.put_u32_le(crc32c::crc32c(&out));
-    out[..].try_into().expect("it has this length")
+    out[..].try_into().expect("the header has a fixed length")
 }
 
-/// The salt of a file that belongs to this member.
+/// Validates the header and its owner, and returns the salt.
 fn read_head(head: &[u8; HEAD_BYTES], owner: RegisterOwner) -> Result<u64, RegisterError> {
     let mut fields = &head[..];
     let (magic, format) = (fields.get_u64_le(), fields.get_u32_le());
@@ -109,13 +109,13 @@ fn read_head(head: &[u8; HEAD_BYTES], owner: RegisterOwner) -> Result<u64, Regis
     Ok(salt)
 }
 
-/// One batch of these records, to stand at `at`.
+/// Encodes `records` as one batch for the file offset `at`.
 fn batch(records: impl Iterator<Item = RegisterRecord>, salt: u64, at: u64) -> BytesMut {
     let mut out = BytesMut::zeroed(BATCH_HEAD_BYTES);
     records.for_each(|record| record.encode(&mut out));
     let mark = mark(salt, at);
     let crc = checksum(mark, &out[BATCH_HEAD_BYTES..]);
-    let len = u32::try_from(out.len() - BATCH_HEAD_BYTES).expect("a batch is short");
+    let len = u32::try_from(out.len() - BATCH_HEAD_BYTES).expect("a batch is smaller than 4 GiB");
     out[..8].copy_from_slice(&mark.to_le_bytes());
     out[8..12].copy_from_slice(&len.to_le_bytes());
     out[12..BATCH_HEAD_BYTES].copy_from_slice(&crc.to_le_bytes());
@@ -124,7 +124,8 @@ fn batch(records: impl Iterator<Item = RegisterRecord>, salt: u64, at: u64) -> B
 }
 
 impl<D: Disk> RegisterFile<D> {
-    /// Gives every record there is. `is_new`: this member cannot have promised anything yet, so a file that is missing is made.
+    /// Opens the file and passes each record to `take`. A missing file is created only if `is_new`, which means that
+    /// this member cannot have acknowledged anything yet.
     pub(crate) fn open(
         mut disk: D,
         owner: RegisterOwner,
@@ -153,7 +154,7 @@ impl<D: Disk> RegisterFile<D> {
         take: &mut dyn FnMut(RegisterRecord),
     ) -> Result<RegisterFile<D>, RegisterError> {
         let file = disk.open(NAME)?;
-        // What a process that died had not flushed is in the page cache, and may never reach the medium.
+        // Writes that a crashed process did not flush may be in the page cache without ever reaching the disk.
         disk.sync_and_forget(file)?;
         let allocated = disk.len_bytes(file)?;
         let mut block = [0; HEAD_BYTES];
@@ -170,7 +171,7 @@ impl<D: Disk> RegisterFile<D> {
     fn read(&mut self, take: &mut dyn FnMut(RegisterRecord)) -> Result<(), RegisterError> {
         while let Some((mut body, end)) = self.batch_at(self.end)? {
             while body.has_remaining() {
-                // Its checksum was right: another release wrote it, or a fault of ours.
+                // The checksum matched, so a decoding error means a different release's format or a bug.
                 let record = RegisterRecord::decode(&mut body);
                 take(record.map_err(|_: CodecError| RegisterError::Damaged { at: self.end })?);
             }
@@ -179,7 +180,7 @@ impl<D: Disk> RegisterFile<D> {
         self.look_behind_end()
     }
 
-    /// The batch that begins at `at`, and where the next one would.
+    /// Returns the batch at offset `at` and the offset of the next one, or `None` if there is no valid batch.
     fn batch_at(&mut self, at: u64) -> Result<Option<(Bytes, u64)>, RegisterError> {
         let body_at = at + BATCH_HEAD_BYTES as u64;
         if body_at > self.allocated {
@@ -198,7 +199,7 @@ impl<D: Disk> RegisterFile<D> {
         Ok((checksum(found, &body) == crc).then(|| (Bytes::from(body), next)))
     }
 
-    /// Whatever follows the last whole batch is no batch.
+    /// Scans the bytes after the last valid batch. Nonzero bytes are a torn write; another valid batch means corruption.
     fn look_behind_end(&mut self) -> Result<(), RegisterError> {
         let mut at = self.end;
         let left = usize::try_from(self.allocated.saturating_sub(at)).unwrap_or(usize::MAX);
@@ -226,13 +227,13 @@ impl<D: Disk> RegisterFile<D> {
         self.end
     }
 
-    /// Whether the volume has more room than has to be left.
+    /// Whether the volume has at least the reserved free space.
     pub(crate) fn has_room(&mut self) -> Result<bool, RegisterError> {
         Ok(self.disk.free_bytes()? >= ROOM_BYTES_MIN)
     }
 
-    /// Not durable before [`RegisterFile::flush`], which comes before the next append: of two batches that were under way
-    /// together, the second could be whole and the first not.
+    /// Appends a batch, which is durable after [`RegisterFile::flush`]. The caller must flush before the next append:
+    /// otherwise a crash could keep the second batch and tear the first, which would look like corruption.
     pub(crate) fn append(&mut self, records: &[RegisterRecord]) -> Result<(), RegisterError> {
         let bytes = batch(records.iter().cloned(), self.salt, self.end);
         let end = self.end + bytes.len() as u64;
@@ -250,7 +251,7 @@ impl<D: Disk> RegisterFile<D> {
         Ok(self.disk.datasync(self.file)?)
     }
 
-    /// Writes a file of these records alone in place of this one. Where there is no room for both, the old one stays.
+    /// Replaces the file with one that contains only `records`. Keeps the old file if there is no space for both.
     pub(crate) fn rewrite(&mut self, records: impl Iterator<Item = RegisterRecord>) -> Result<(), RegisterError> {
         let salt = mark(self.owner.salt, self.salt);
         let (file, end) = match write_new(&mut self.disk, self.owner, salt, records) {
@@ -269,7 +270,7 @@ impl<D: Disk> RegisterFile<D> {
     }
 }
 
-/// A whole file under its temporary name, durable but for the name.
+/// Writes and syncs a complete file under the temporary name. The directory entry is not synced.
 fn write_new(
     disk: &mut impl Disk,
     owner: RegisterOwner,
@@ -284,7 +285,7 @@ fn write_new(
     let mut end = HEAD_BYTES as u64;
     let mut records = records.peekable();
     while records.peek().is_some() {
-        // As much as a batch holds at one time: all registers twice in memory would be too much.
+        // Encode one batch at a time, to avoid a second copy of all registers in memory.
         let mut bytes = 0;
         let some = std::iter::from_fn(|| {
             let record = records.next_if(|_| bytes < BATCH_BYTES)?;
@@ -302,7 +303,7 @@ fn write_new(
     Ok((file, end))
 }
 
-/// From here on the new file counts.
+/// Atomically and durably replaces the current file with the temporary one.
 fn install(disk: &mut impl Disk) -> Result<(), RegisterError> {
     disk.rename(NEW_NAME, NAME)?;
     Ok(disk.sync_dir()?)

@@ -1,4 +1,4 @@
-//! How registers come to their new members: every key that the old ones know of is carried over, whoever wrote it and when.
+//! Handover: copies every register that the old members store to the new members.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use quorate_raft::types::MemberId;
 
 use crate::operation::{Done, Task};
 
-/// The tasks of one handover, all in the same epoch. If one of them ends with an error, all begins anew.
+/// Schedules the tasks of one handover, all in the same epoch. If a task fails, the handover must start over.
 #[derive(Clone, Debug)]
 pub struct Handover {
-    /// Where the survey goes on; `None` once it is over.
+    /// The key after which the listing continues, or `None` once all keys are listed.
     after: Option<Bytes>,
     is_surveying: bool,
     keys: VecDeque<Bytes>,
@@ -20,14 +20,14 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// `lost`: members of which a person said that they and their disks are gone for good. They are not waited for. What was on them
-    /// alone is lost; what the others hold is brought over.
+    /// Starts a handover. It does not wait for the members in `lost`, which an administrator has declared permanently
+    /// lost with their disks. Values that only those members stored are lost.
     pub fn begin(lost: BTreeSet<MemberId>) -> Handover {
         let (after, lost) = (Some(Bytes::new()), Arc::new(lost));
         Handover { after, is_surveying: false, keys: VecDeque::new(), under_way: 0, lost }
     }
 
-    /// The next thing to begin. None: wait for one that is under way, or it is over.
+    /// Returns the next task to start, or `None` if the handover is complete or must wait for a running task.
     pub fn next_task(&mut self) -> Option<Task> {
         if let Some(key) = self.keys.pop_front() {
             self.under_way += 1;
@@ -50,7 +50,7 @@ impl Handover {
         }
     }
 
-    /// A majority of the new members holds every register.
+    /// Whether a majority of the new members stores every register.
     pub fn is_over(&self) -> bool {
         self.after.is_none() && self.keys.is_empty() && self.under_way == 0
     }

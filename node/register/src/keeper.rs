@@ -1,4 +1,4 @@
-//! A replica with its disk: a reply leaves only when what it says is durable.
+//! A replica together with its file. Replies are returned only after the state that they report is durable.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +8,24 @@ use quorate_log::Disk;
 use crate::file::{RegisterError, RegisterFile, RegisterOwner};
 use crate::replica::{Asked, Replica, Reply};
 
-/// Of a file beside what it holds: below this it is never written anew.
+/// The file is rewritten once it exceeds twice the size of the live data by this much.
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub struct Keeper<D: Disk> {
     replica: Replica,
     file: RegisterFile<D>,
-    /// What the registers may take.
+    /// The quota for all registers.
     bytes_max: u64,
-    /// After an error nothing is certain any more: this member stays silent until it starts anew.
+    /// Set after a disk error, when the file's contents are unknown. The member then serves no registers until it restarts.
     has_failed: bool,
 }
 
 impl<D: Disk> Keeper<D> {
-    /// Reads what this member has promised and holds. `is_new`: it cannot have promised anything yet.
+    /// Loads the member's epoch and registers. `is_new` means that the member cannot have acknowledged anything yet.
     ///
     /// # Errors
-    /// [`RegisterError`]: then this member must not answer for registers. It may have promised something.
+    /// After any [`RegisterError`] the member must not serve registers, because it may have lost acknowledged state.
     pub fn open(disk: D, owner: RegisterOwner, bytes_max: u64, is_new: bool) -> Result<Keeper<D>, RegisterError> {
         let mut replica = Replica::default();
         let mut file = RegisterFile::open(disk, owner, is_new, &mut |record| replica.restore(record))?;
@@ -39,10 +39,10 @@ impl<D: Disk> Keeper<D> {
         &self.replica
     }
 
-    /// Answers questions in order, with one flush for all of them.
+    /// Handles the requests in order, with one flush for all of them.
     ///
     /// # Errors
-    /// Nothing of this may be answered, nor anything after it.
+    /// A disk operation failed, now or earlier. The member must not reply to these or any later requests.
     pub fn answer(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
         if self.has_failed {
             return Err(RegisterError::Failed);
@@ -53,7 +53,7 @@ impl<D: Disk> Keeper<D> {
     }
 
     fn answer_durably(&mut self, asked: &[Asked]) -> Result<Vec<Reply>, RegisterError> {
-        // Without room on the volume nothing grows. An epoch is small, and fits into what is left there.
+        // On a full volume, reject writes that add data. Epoch records are small and fit in the reserved space.
         let has_room = self.file.has_room()?;
         if has_room && self.file.len_bytes() > 2 * self.replica.size_bytes() + REWRITE_BYTES_MIN {
             self.file.rewrite(self.replica.records())?;
@@ -73,10 +73,10 @@ impl<D: Disk> Keeper<D> {
     }
 }
 
-/// The newest value of each register on a member's disk. Changes nothing.
+/// Reads the latest value of each register from a member's disk, without modifying the file.
 ///
 /// # Errors
-/// The file is missing, damaged or another member's.
+/// The file is missing, is damaged, or belongs to another member.
 pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> Result<BTreeMap<Bytes, Bytes>, RegisterError> {
     let mut replica = Replica::default();
     RegisterFile::load(disk, owner, &mut |record| replica.restore(record))?;

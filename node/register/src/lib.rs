@@ -1,75 +1,84 @@
-//! Atomic registers that need no leader: one value by key, read and written by quorums of members.
+//! Leaderless atomic registers: one value per key, read and written through quorums of members.
 //!
-//! Everything here is pure but for the disk, which is an argument. A [`Replica`] is what one member holds, [`Keeper`] the same with
-//! its disk, [`Operation`] one call as its coordinator sees it, and [`Epoch`] who holds the registers.
+//! The crate does no I/O except through a disk that is passed in. A [`Replica`] is one member's state, and a [`Keeper`]
+//! persists it. An [`Operation`] is the coordinator's state for one call. An [`Epoch`] says which members store the
+//! registers.
 //!
-//! # A write and a read
+//! # Reads and writes
 //!
-//! A write asks for the highest [`Tag`], then has its value held under a higher one. A read asks for the newest value, and has it
-//! held by a majority before it answers, unless one holds it already. Every member makes durable what it holds before it says so.
-//! (Attiya, Bar-Noy, Dolev, "Sharing Memory Robustly in Message-Passing Systems", JACM 1995.)
+//! A write queries a majority for the highest [`Tag`], then stores its value under a higher tag. A read queries for the
+//! latest value and, unless a majority already has it, writes it back to a majority before returning. Each member
+//! flushes before it replies. This is the ABD algorithm (Attiya, Bar-Noy, Dolev, "Sharing Memory Robustly in
+//! Message-Passing Systems", JACM 1995).
 //!
-//! - *Why a read writes*: a write came only as far as A. One read asks A and B and answers the new value; the next one asks B and C
-//!   and would answer the old one again.
-//! - *Why tags have no clock*: a writer whose clock is behind would be told that its value is held, and nobody would ever see it.
-//! - *Why a tag has a nonce*: two writers that found the same counter take the same next one. Without it, members would hold
-//!   different values under one tag.
-//! - *Why a failed write is unknown*: what one member holds is there, and the next read may find it and make it last.
+//! - *Reads write back.* Suppose a write has reached only A. A read from A and B returns the new value. Without the
+//!   write-back, a later read from B and C would return the old one.
+//! - *Tags do not use clocks.* A write from a member with a slow clock would be acknowledged but never become visible.
+//! - *Tags include a nonce.* Two writers that see the same counter choose the same next counter. Without the nonce,
+//!   members could store different values under one tag.
+//! - *A failed write has an unknown outcome.* If even one member stored it, a later read may find it and write it back.
 //!
 //! # Epochs
 //!
-//! Members come and go. An [`Epoch`] is a committed entry of the Raft log that says who held the registers until then (`old`) and who
-//! is to hold them (`new`); its number is the entry's index. An entry names the epoch that it follows and is void if another one came
-//! between, so epochs form one sequence. Only this needs a leader: calls go on in the newest epoch that is known, while Raft has none.
+//! An [`Epoch`] is a committed Raft log entry that lists the members that stored the registers so far (`old`) and those
+//! that should store them (`new`). Its number is the entry's index. Each entry names its predecessor and is ignored if
+//! another epoch was committed in between, so epochs form a single sequence. Only epoch changes need a leader. Without
+//! one, calls continue in the latest known epoch.
 //!
 //! ```text
-//!  old = new = {1 2 3}  ──  voters change  ──►  old {1 2 3}, new {1 2 4}  ──  every register has arrived  ──►  old = new = {1 2 4}
+//!  old = new = {1 2 3}  ──  voters change  ──►  old {1 2 3}, new {1 2 4}  ──  the handover has completed  ──►  old = new = {1 2 4}
 //! ```
 //!
-//! 1. Each question carries its epoch. A member notes the highest one durably before it answers, and refuses earlier ones. Whoever is
-//!    refused learns of the later epoch and asks again in it.
-//! 2. While `old` and `new` differ, a call needs majorities of both.
-//! 3. To bring the registers over, a [`Handover`] works in this epoch: so many of `old` tell their keys that no majority of `old` is
-//!    left that would answer in an earlier epoch ([`epoch::blocking`]); for each key the newest value among so many is then held by a
-//!    majority of `new`. Then the next epoch is proposed, with `old` = `new`.
+//! 1. Every request carries its epoch. A member persists the highest epoch that it has seen before replying, and
+//!    rejects requests from earlier epochs. The rejection includes the later epoch, and the coordinator retries in it.
+//! 2. While `old` and `new` differ, a call needs a majority of each.
+//! 3. A [`Handover`] copies the registers in that epoch. It lists the keys on a blocking set of `old`
+//!    ([`epoch::blocking`]), which leaves no majority of `old` that accepts an earlier epoch. For each key, it reads
+//!    the latest value from a blocking set and stores it on a majority of `new`. Then the next epoch is proposed, with
+//!    `old` = `new`.
 //!
-//! Why that is enough. Epochs that have `old` in common see each other's writes by majorities of `old`, in both directions. Take a
-//! write that ends in one of these and a handover in a later one: a majority of `old` held the write, so one member did that also
-//! answered the handover. Either it held the write before it answered, and the write is carried over; or it answered first, has
-//! refused the write's epoch since, and the write cannot have ended. A call that begins in an earlier epoch after the handover finds
-//! no majority of `old`, so it cannot answer something outdated either. What is written in the handover's own epoch is held by a
-//! majority of `new` anyway.
+//! These rules are sufficient. Epochs with the same `old` see each other's writes, because majorities of `old`
+//! intersect. Consider a write that completes in one of them and a handover in a later one. A majority of `old` stored
+//! the write, so some member both stored it and replied to the handover. If it stored the write first, the handover
+//! copies it. If it replied first, it has rejected the write's epoch since, so the write cannot have completed. A call
+//! that starts in an earlier epoch after the handover cannot reach a majority of `old`, so it cannot return stale data.
+//! A write in the handover's own epoch is stored on a majority of `new` by rule 2.
 //!
-//! The counter-examples that the rules answer:
+//! The rules prevent these failures:
 //!
-//! - *The new members are asked alone while they are empty*: they answer that nobody ever wrote the register (rule 2).
-//! - *Member 3 is cut off, replaced, and back*: with 2, which has heard of nothing, it is a majority of {1 2 3}, answers a read from
-//!   before the replacement, and takes writes that nobody finds (rules 1 and 3: 1 or 2 has refused).
-//! - *A write is under way while registers move*: 1 holds it, then 1 and 2 tell what they hold, then 3 takes it as well. That is a
-//!   majority. It is carried over, because 1 is in both; were one answer enough, it could be that of 2 (rule 3).
-//! - *A configuration that was skipped*: a member was down for three changes. It asks in the epoch it knows, and is refused by one
-//!   member of every majority. It cannot conclude anything from configurations it has not seen, so epochs are not made of those alone.
-//! - *A write that goes on in a later epoch takes a second tag*: a value written between the two would be seen between two times of the
-//!   same write.
+//! - *Only the new members are queried while they are still empty.* They would report that the register was never
+//!   written (rule 2).
+//! - *Member 3 is partitioned, is replaced, and returns.* Together with member 2, which missed the change, it is a
+//!   majority of {1 2 3}. It would serve stale reads and accept writes that are never seen. By rules 1 and 3, member 1
+//!   or 2 rejects it.
+//! - *A write races with the handover.* Member 1 stores it, members 1 and 2 reply to the handover, and then member 3
+//!   stores it, which completes a majority. The write is copied because member 1 is in both sets. If one reply were
+//!   enough, it could be member 2's (rule 3).
+//! - *A member skips configurations.* After being down for three changes, it sends requests in its old epoch, and at
+//!   least one member of every majority rejects them. It cannot reason about configurations that it never saw, so
+//!   epochs are not derived from configurations alone.
+//! - *A write that is retried in a later epoch picks a second tag.* It would take effect twice, before and after any
+//!   value written in between. A write therefore keeps its tag.
 //!
-//! If a majority of `old` is gone for good, a person says so, and the handover waits for the others alone. It asks *all* of them: a write
-//! that a majority held may be on only one of those that are left.
+//! If a majority of `old` is permanently lost, an administrator declares that, and the handover waits only for the
+//! survivors. It needs *all* of them, because an acknowledged write may remain on only one.
 //!
-//! A member that is no voter any more but holds registers (`old`) must go on until they have arrived: [`Epoch::outlives`] says
-//! whether a change of the voters leaves enough of them.
+//! A member in `old` that is no longer a voter must keep running until the handover ends. [`Epoch::outlives`] checks
+//! whether a membership change leaves enough such members.
 //!
 //! # Quorums
 //!
-//! Majorities, or more where a person fixed it for a prefix: see [`quorum`]. They are in the epoch, so a member knows them without a
-//! leader.
+//! Quorums are majorities, unless an administrator configures larger ones for a prefix; see [`quorum`]. These settings
+//! are part of the epoch, so members know them without a leader.
 //!
 //! # A lost disk
 //!
-//! A replica that lost what it promised would break all of the above if it answered as if it were new. So its file is made only by
-//! a member that cannot have promised anything yet, and one without its file stays silent: [`Keeper::open`]. A new id is a new member.
+//! A replica that lost its state would break these guarantees if it replied as an empty one. Its file is therefore
+//! created only by a member that cannot have acknowledged anything yet, and a member whose file is missing serves no
+//! registers; see [`Keeper::open`]. A member with a new ID counts as new.
 //!
-//! What is not here: compare-and-set. Registers cannot do it. Two quorums that both find the expected value would both succeed;
-//! deciding between them takes consensus, and that is what transactions are for.
+//! Registers cannot support compare-and-set: two quorums could both find the expected value and both succeed. Choosing
+//! between them requires consensus, so use a transaction instead.
 
 mod codec;
 pub mod epoch;

@@ -1,4 +1,4 @@
-//! One call as its coordinator sees it. Any member can be one; it holds nothing that others need.
+//! The coordinator's state machine for one call. Any member can coordinate, and no other member depends on this state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::epoch::{Epoch, blocking};
 use crate::quorum::quorums_of;
 use crate::replica::{Asked, RegisterQuestion, Reply, Stamped, Tag};
 
-/// Members that have not answered are asked again after this, and each time after twice as long.
+/// The initial delay before a request is resent to members that have not replied. It doubles after each attempt.
 const RESEND_US: u64 = 200_000;
 
-/// What is to be done.
+/// The work that an [`Operation`] performs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Task {
     Read {
@@ -24,13 +24,13 @@ pub enum Task {
         key: Bytes,
         value: Bytes,
     },
-    /// Which registers the old members hold behind this key.
+    /// Lists the keys greater than `after` that the old members store.
     Survey {
         after: Bytes,
-        /// Old members that are not waited for.
+        /// Old members that were declared lost and need not reply.
         lost: Arc<BTreeSet<MemberId>>,
     },
-    /// Brings one register to the new members.
+    /// Copies one register to the new members.
     Carry {
         key: Bytes,
         lost: Arc<BTreeSet<MemberId>>,
@@ -39,7 +39,7 @@ pub enum Task {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// A register that nobody wrote has the zero tag.
+    /// A register that was never written has the zero tag.
     Read {
         stamped: Stamped,
         held_by: Vec<MemberId>,
@@ -48,7 +48,7 @@ pub enum Done {
         tag: Tag,
         held_by: Vec<MemberId>,
     },
-    /// `next`: go on behind this key. None: that was all.
+    /// One page of keys. The listing continues after `next`, and is complete if that is `None`.
     Surveyed {
         keys: Vec<Bytes>,
         next: Option<Bytes>,
@@ -61,26 +61,26 @@ pub enum Done {
 pub enum Unreached {
     #[error("read quorum not reached: {0}")]
     Read(Count),
-    /// Not one member was asked to hold it.
+    /// The write failed before its value was sent to any member.
     #[error("write quorum not reached: {0}; nothing was written")]
     NotWritten(Count),
     #[error(
         "write quorum not reached: {0}; whether it is written is unknown: it may take effect at any later time, even after a read has missed it"
     )]
     Unknown(Count),
-    /// Registers moved on meanwhile: whoever brings them to their new members begins anew.
+    /// The epoch changed during a handover, which must start over.
     #[error("the registers have moved on to epoch {0}")]
     Moved(u64),
 }
 
-/// How many of the members that were needed have answered.
+/// Progress toward a quorum.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Count {
     pub have: usize,
     pub need: usize,
-    /// Who has not.
+    /// Members that have not replied.
     pub missing: Vec<MemberId>,
-    /// Who has no room.
+    /// Members that rejected the write for lack of space.
     pub full: Vec<MemberId>,
 }
 
@@ -99,13 +99,13 @@ impl std::fmt::Display for Count {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
-    /// Looks for the newest tag.
+    /// Querying for the highest tag.
     Asking,
-    /// Has it held by enough members.
+    /// Storing the value on a quorum.
     Storing(Stamped),
 }
 
-/// What one member is asked, and in which round: replies to an earlier one say nothing.
+/// A request to one member. Replies to earlier rounds are ignored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ask {
     pub to: MemberId,
@@ -116,17 +116,17 @@ pub struct Ask {
 #[derive(Clone, Debug)]
 pub struct Operation {
     task: Task,
-    /// Drawn for this call alone.
+    /// A random number that makes the tag of this write unique.
     nonce: u64,
     epoch: Arc<Epoch>,
     phase: Phase,
     round: u64,
-    /// Who has answered this round, with the tag that is durable there.
+    /// The members that replied in this round, each with the tag that it has stored durably.
     heard: BTreeMap<MemberId, Tag>,
     full: BTreeSet<MemberId>,
     newest: Stamped,
     pages: BTreeMap<MemberId, (Vec<Bytes>, bool)>,
-    /// Of a handover: who is asked for what is to be brought over, and how many of them must answer.
+    /// For a handover task, the members to read from and how many of them must reply.
     holders: (BTreeSet<MemberId>, usize),
     has_moved: bool,
     ask_at: Time,
@@ -134,11 +134,12 @@ pub struct Operation {
     ends_at: Time,
 }
 
-/// So many must answer that none of an earlier epoch's majorities is left. Where too many are lost for that, all others must: a write
-/// that a majority held may be on one of them only.
+/// Returns the members that a handover task reads from and how many must reply: enough to intersect every majority of
+/// an earlier epoch. If too many are lost for that, all survivors must reply, because an acknowledged write may remain
+/// on only one.
 fn holders(epoch: &Epoch, task: &Task) -> (BTreeSet<MemberId>, usize) {
     let (Task::Survey { lost, .. } | Task::Carry { lost, .. }) = task else { return (BTreeSet::new(), 0) };
-    // Some of it may have arrived already.
+    // If all old members are lost, read from the new ones, which may already have some registers.
     let known = if epoch.old.is_subset(lost) { &epoch.new } else { &epoch.old };
     let left: BTreeSet<MemberId> = known.difference(lost).copied().collect();
     let need = blocking(known.len()).min(left.len());
@@ -165,17 +166,17 @@ impl Operation {
         }
     }
 
-    /// The epoch it was carried out in, once it is over.
+    /// The current epoch. Once the operation has ended, this is the epoch in which it ran.
     pub fn epoch(&self) -> &Arc<Epoch> {
         &self.epoch
     }
 
-    /// When it is to be looked at again without a reply.
+    /// The time of the next resend or of the deadline, whichever comes first.
     pub fn wakes_at(&self) -> Time {
         self.ask_at.min(self.ends_at)
     }
 
-    /// Whom to ask now.
+    /// Returns the requests that are due at `now`.
     pub fn asks(&mut self, now: Time) -> Vec<Ask> {
         if now < self.ask_at {
             return Vec::new();
@@ -201,7 +202,7 @@ impl Operation {
         }
     }
 
-    /// Groups of members, with the number needed of each.
+    /// Returns the member sets that the current phase needs, each with its quorum size.
     fn quorums(&self) -> Vec<(&BTreeSet<MemberId>, usize)> {
         let Epoch { old, new, fixed, .. } = &*self.epoch;
         let least = majority(new.len());
@@ -212,14 +213,14 @@ impl Operation {
             }
             (Task::Carry { .. }, Phase::Storing(_)) => return vec![(new, least)],
             (Task::Read { key }, Phase::Asking) => quorums_of(fixed, key, new.len()).1,
-            // A majority that holds it is enough for every later read, whatever was fixed.
+            // A majority intersects every later read quorum, regardless of the configured sizes.
             (Task::Read { .. }, Phase::Storing(_)) | (Task::Write { .. }, Phase::Asking) => least,
             (Task::Write { key, .. }, Phase::Storing(_)) => quorums_of(fixed, key, new.len()).0,
         };
         vec![(new, of_new), (old, majority(old.len()))]
     }
 
-    /// The group that lacks most.
+    /// Returns the progress of the member set that is furthest from its quorum.
     fn count(&self) -> Count {
         let count = |(members, need): (&BTreeSet<MemberId>, usize)| Count {
             have: members.iter().filter(|id| self.heard.contains_key(id)).count(),
@@ -232,16 +233,16 @@ impl Operation {
             full: members.iter().filter(|id| self.full.contains(id)).copied().collect(),
         };
         let counts = self.quorums().into_iter().map(count);
-        counts.max_by_key(|count| count.need.saturating_sub(count.have)).expect("there is a group")
+        counts.max_by_key(|count| count.need.saturating_sub(count.have)).expect("there is at least one quorum")
     }
 
     fn is_reached(&self) -> bool {
         let Count { have, need, .. } = self.count();
-        // Nobody holds registers before the first epoch.
+        // No member stores registers before the first epoch.
         have >= need && self.epoch.number > 0
     }
 
-    /// Takes a reply, of whichever round it says it is.
+    /// Handles a reply to the request of `round`.
     pub fn hear(&mut self, from: MemberId, round: u64, reply: Reply) {
         if let Reply::Refused { epoch } = reply {
             if epoch.number > self.epoch.number {
@@ -269,7 +270,7 @@ impl Operation {
                 self.full.insert(from);
                 return;
             }
-            // No answer to what was asked.
+            // The reply does not match the current phase.
             (Reply::Refused { .. } | Reply::Holds(_) | Reply::Done, _) => return,
         };
         self.heard.insert(from, tag);
@@ -278,8 +279,8 @@ impl Operation {
         }
     }
 
-    /// A later epoch holds: what was heard in an earlier one counts no more. The tag of a write stays, or it would happen
-    /// twice.
+    /// Switches to a later epoch and discards the replies from the earlier one. A write keeps its tag; otherwise it
+    /// could take effect twice.
     fn enter(&mut self, epoch: Arc<Epoch>) {
         self.has_moved |= matches!(self.task, Task::Survey { .. } | Task::Carry { .. });
         self.epoch = epoch;
@@ -298,7 +299,7 @@ impl Operation {
         (self.ask_at, self.pause_us) = (Time(0), RESEND_US);
     }
 
-    /// The newest tag is known.
+    /// Starts the store phase, once a quorum has reported its tags.
     fn store(&mut self) {
         let found = std::mem::take(&mut self.newest);
         let stamped = match &self.task {
@@ -313,7 +314,7 @@ impl Operation {
         self.begin_round(holders);
     }
 
-    /// How it ended, if it has.
+    /// Returns the result, or `None` while the operation is still running.
     pub fn outcome(&self, now: Time) -> Option<Result<Done, Unreached>> {
         if self.has_moved {
             return Some(Err(Unreached::Moved(self.epoch.number)));
@@ -343,7 +344,7 @@ impl Operation {
         })
     }
 
-    /// All keys up to where the shortest page ends.
+    /// Merges the pages up to the lowest last key among the incomplete listings, so that no key is skipped.
     fn surveyed(&self) -> Done {
         let ends = self.pages.values().filter(|(_, is_last)| !is_last).filter_map(|(keys, _)| keys.last());
         let next = ends.min().cloned();

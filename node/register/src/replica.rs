@@ -1,4 +1,4 @@
-//! One member's registers: a question in, a reply out, and what must be durable before the reply leaves.
+//! One member's registers. Each request yields a reply and the records that must be durable before the reply is sent.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,13 +9,13 @@ use bytes::Bytes;
 use crate::codec::{KEY_BYTES_MAX, PAGE_KEYS_MAX};
 use crate::epoch::Epoch;
 
-/// What a register costs besides its key and value: an estimate.
+/// Estimated bytes per register in addition to its key and value.
 const OVERHEAD_BYTES: u64 = 160;
 
-/// Orders the values of one register. The zero tag is before every write.
+/// Orders the values of one register. The zero tag precedes every write.
 ///
-/// No clock has a part in it: a writer takes a counter above all it found, and a number drawn for this one write makes two
-/// writers that found the same differ.
+/// Tags do not use clocks. A writer picks a counter above the highest that it found, and a random nonce breaks ties
+/// between concurrent writers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Tag {
     pub counter: u64,
@@ -29,24 +29,24 @@ pub struct Stamped {
     pub value: Bytes,
 }
 
-/// What one member asks another, or itself.
+/// A request from a coordinator to a replica, which may be on the same member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterQuestion {
-    /// Only to know of the epoch.
+    /// Only announces the request's epoch.
     Epoch,
-    /// The highest tag; the value stays where it is.
+    /// Reads the register's tag without its value.
     Tag {
         key: Bytes,
     },
     Value {
         key: Bytes,
     },
-    /// Hold this unless you hold something newer.
+    /// Stores the value unless the replica has the same or a higher tag.
     Store {
         key: Bytes,
         stamped: Stamped,
     },
-    /// The keys behind this one, ascending.
+    /// Lists the keys greater than `after`, in ascending order.
     Keys {
         after: Bytes,
     },
@@ -59,7 +59,7 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// What it holds in memory, roughly.
+    /// The approximate size in memory.
     pub fn size_bytes(&self) -> usize {
         match &self.question {
             RegisterQuestion::Epoch => 0,
@@ -73,15 +73,15 @@ impl Asked {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// This member has promised a later epoch.
+    /// The replica has already accepted a later epoch.
     Refused {
         epoch: Arc<Epoch>,
     },
-    /// Durable here. The value is empty if only the tag was asked for.
+    /// The durably stored tag and value. The value is empty if only the tag was requested.
     Holds(Stamped),
-    /// This, or something newer, is durable here.
+    /// The value, or a newer one, is stored durably.
     Done,
-    /// There is no room for it.
+    /// The value exceeds the quota or the free disk space.
     Full,
     Keys {
         keys: Vec<Bytes>,
@@ -90,7 +90,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// What it holds in memory, roughly.
+    /// The approximate size in memory.
     pub fn size_bytes(&self) -> usize {
         match self {
             Reply::Refused { .. } | Reply::Done | Reply::Full => 0,
@@ -100,10 +100,10 @@ impl Reply {
     }
 }
 
-/// What a replica keeps on disk.
+/// A record in a replica's file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterRecord {
-    /// Questions of earlier epochs are refused from here on.
+    /// From this record on, requests from earlier epochs are rejected.
     Epoch(Arc<Epoch>),
     Stored {
         key: Bytes,
@@ -121,13 +121,13 @@ pub struct Replica {
 }
 
 impl Stamped {
-    /// Whether this value in its place takes no more room. A register that nobody wrote has no place yet.
+    /// Whether replacing this value with `value` needs no additional space. Always false for a register that was never written.
     pub fn has_room_for(&self, value: &[u8]) -> bool {
         self.tag != Tag::default() && value.len() <= self.value.len()
     }
 }
 
-/// What a register takes of the room there is.
+/// Returns the bytes that a register counts against the quota.
 pub fn register_bytes(key: &[u8], value: &[u8]) -> u64 {
     key.len() as u64 + value.len() as u64 + OVERHEAD_BYTES
 }
@@ -137,7 +137,7 @@ impl Replica {
         &self.epoch
     }
 
-    /// What the registers take in memory, and about as much on disk.
+    /// The estimated size of all registers in memory. Their size on disk is similar.
     pub fn size_bytes(&self) -> u64 {
         self.bytes
     }
@@ -150,8 +150,8 @@ impl Replica {
         self.registers.is_empty()
     }
 
-    /// Answers. The reply may leave once all of `records` is durable, and everything that was given out before.
-    /// `bytes_max` bounds what the registers may take; what makes them smaller is always taken.
+    /// Handles a request. The reply may be sent once `records` and all earlier records are durable.
+    /// `bytes_max` is the quota; a write that does not grow its register is always accepted.
     pub fn take(&mut self, asked: &Asked, bytes_max: u64, records: &mut Vec<RegisterRecord>) -> Reply {
         let epoch = &asked.epoch;
         if epoch.number < self.epoch.number {
@@ -183,7 +183,7 @@ impl Replica {
         if after > before && self.bytes - before + after > bytes_max {
             return Reply::Full;
         }
-        // Copies: a slice would keep the whole message in memory.
+        // Copy the bytes, because a slice would keep the whole message in memory.
         let key = Bytes::copy_from_slice(key);
         let stamped = Stamped { tag: stamped.tag, value: Bytes::copy_from_slice(&stamped.value) };
         records.push(RegisterRecord::Stored { key: key.clone(), stamped: stamped.clone() });
@@ -205,7 +205,7 @@ impl Replica {
         Reply::Keys { keys, is_last }
     }
 
-    /// Takes what was read from disk.
+    /// Applies a record that was read from disk.
     pub(crate) fn restore(&mut self, record: RegisterRecord) {
         match record {
             RegisterRecord::Epoch(epoch) if epoch.number > self.epoch.number => self.epoch = epoch,
@@ -221,7 +221,7 @@ impl Replica {
         self.registers.into_iter().map(|(key, stamped)| (key, stamped.value)).collect()
     }
 
-    /// Everything, as it has to be on disk.
+    /// Returns the records that reproduce the current state.
     pub(crate) fn records(&self) -> impl Iterator<Item = RegisterRecord> {
         let stored = self.registers.iter();
         std::iter::once(RegisterRecord::Epoch(self.epoch.clone()))
@@ -229,8 +229,10 @@ impl Replica {
     }
 }
 
+/// Validates a key from a client.
+///
 /// # Errors
-/// What is wrong with a key that a client gave, with the remedy.
+/// The key is empty or too long.
 pub fn check_key(key: &[u8]) -> Result<(), String> {
     match key.len() {
         0 => Err("key is empty: name a register".to_owned()),
@@ -258,18 +260,18 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_stays_and_an_earlier_epoch_is_refused() {
+    fn keeps_the_highest_tag_and_rejects_earlier_epochs() {
         let mut replica = Replica::default();
         assert_eq!(take(&mut replica, &asked(2, store("k", 5, "new")), 1 << 20), (Reply::Done, 2));
         assert_eq!(take(&mut replica, &asked(2, store("k", 4, "old")), 1 << 20), (Reply::Done, 0));
         let (held, _) = take(&mut replica, &asked(2, RegisterQuestion::Value { key: "k".into() }), 0);
         assert_eq!(held, Reply::Holds(Stamped { tag: Tag { counter: 5, nonce: 1 }, value: "new".into() }));
         let (refused, _) = take(&mut replica, &asked(1, RegisterQuestion::Value { key: "k".into() }), 0);
-        assert!(matches!(refused, Reply::Refused { epoch } if epoch.number == 2), "it promised epoch 2");
+        assert!(matches!(refused, Reply::Refused { epoch } if epoch.number == 2), "the replica has accepted epoch 2");
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_and_what_shrinks_is_taken() {
+    fn a_full_replica_rejects_growth_but_accepts_smaller_values() {
         let mut replica = Replica::default();
         let room = register_bytes(b"k", b"1234");
         assert_eq!(take(&mut replica, &asked(1, store("k", 1, "1234")), room).0, Reply::Done);
@@ -279,17 +281,17 @@ mod tests {
         assert_eq!(replica.size_bytes(), room - 4);
         let held = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: "1234".into() };
         assert!(held.has_room_for(b"") && held.has_room_for(b"4321") && !held.has_room_for(b"12345"));
-        assert!(!Stamped::default().has_room_for(b""), "a new key takes room that it never gives back");
+        assert!(!Stamped::default().has_room_for(b""), "a new key needs space even for an empty value");
     }
 
     #[test]
-    fn a_survey_goes_on_behind_the_last_key() {
+    fn key_listing_continues_after_the_last_key() {
         let mut replica = Replica::default();
         for number in 0..=PAGE_KEYS_MAX {
             let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: Bytes::new() };
             replica.restore(RegisterRecord::Stored { key: format!("{number:05}").into(), stamped });
         }
-        let Reply::Keys { keys, is_last: false } = replica.keys(&Bytes::new()) else { panic!("there are more") };
+        let Reply::Keys { keys, is_last: false } = replica.keys(&Bytes::new()) else { panic!("expected another page") };
         let last = keys.last().expect("a full page");
         assert_eq!(replica.keys(last), Reply::Keys { keys: vec![format!("{PAGE_KEYS_MAX:05}").into()], is_last: true });
     }

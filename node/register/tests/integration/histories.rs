@@ -1,6 +1,6 @@
-//! Registers under every fault there is: each seed is a history, and an order must explain it.
+//! Randomized fault injection: each seed produces a history of register calls that must be linearizable.
 //!
-//! `REGISTER_SEED=7` runs one seed only, `REGISTER_SEEDS=100000` more of them.
+//! Set `REGISTER_SEED=7` to run a single seed, or `REGISTER_SEEDS=100000` to run more seeds.
 
 use crate::world::World;
 use quorate_audit::registers;
@@ -46,7 +46,7 @@ fn every_history_is_linearizable() {
     }
     println!("{count} seeds: {all:?}, registers moved {moved} times, {fixed} writes by fixed quorums");
     if count >= SEEDS {
-        // A run in which little happened proves little.
+        // Check that the runs did enough work to be meaningful.
         let per_seed = |number: usize| number as u64 / count;
         assert!(per_seed(all.writes) > 10 && per_seed(all.reads) > 10 && per_seed(moved) > 0, "{all:?} {moved}");
         assert!(per_seed(fixed) > 0, "{fixed}");

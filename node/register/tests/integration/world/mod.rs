@@ -1,6 +1,6 @@
-//! Members, clients and a network in one thread, from a seed: everything that can go wrong does, in any order.
+//! A seeded, single-threaded simulation of members, clients and a network, with faults in random order.
 //!
-//! The log of epochs stands for Raft: entries are committed in one sequence, and members learn of them late or never.
+//! A list of epochs models Raft: entries commit in one sequence, and members learn of them late or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use quorate_register::{
 const KEYS: [&str; 2] = ["a", "b"];
 const CALLS_MAX: usize = 6;
 const CALL_US: u64 = 2_000_000;
-/// In calm weather the first one succeeds, and there may be two moves to make.
+/// Handover attempts after faults stop. Without faults each attempt succeeds, but two epoch changes may be pending.
 const HANDOVERS_MAX: usize = 3;
 const SKEW_US: u64 = 3_000_000;
 
 struct Machine {
     disk: FaultyDisk,
-    /// None while it is down.
+    /// `None` while the member is down.
     keeper: Option<Keeper<FaultyDisk>>,
-    /// The newest one its process knows.
+    /// The latest epoch that the member's process knows.
     epoch: Arc<Epoch>,
     skew_us: u64,
-    /// Only members of the same group hear each other.
+    /// The network partition. Only members of the same group can communicate.
     group: u64,
-    /// It was no voter any more, and its disk was thrown away.
+    /// Whether the member was removed and its disk discarded.
     is_gone: bool,
 }
 
@@ -42,7 +42,7 @@ enum Packet {
 
 enum Purpose {
     Client,
-    /// The number of the handover.
+    /// A task of the handover with this number.
     Handover(u64),
 }
 
@@ -52,7 +52,7 @@ struct Call {
     purpose: Purpose,
 }
 
-/// What clients saw.
+/// The history that clients observed.
 #[derive(Default)]
 pub struct Seen {
     order: u64,
@@ -68,7 +68,7 @@ impl Seen {
 
     fn ended(&mut self, id: u64, outcome: Result<Done, Unreached>) {
         self.order += 1;
-        let call = self.calls.iter_mut().rev().find(|call| call.id == id).expect("it was begun");
+        let call = self.calls.iter_mut().rev().find(|call| call.id == id).expect("the call was recorded");
         let pair = |tag: Tag| -> RegisterTag { (tag.counter, tag.nonce) };
         call.returned = self.order;
         call.end = match outcome {
@@ -89,9 +89,9 @@ pub struct World {
     now: Time,
     members: BTreeMap<MemberId, Machine>,
     voters: BTreeSet<MemberId>,
-    /// As a person fixed them.
+    /// The fixed quorums that the administrator configured.
     fixed: Vec<FixedQuorum>,
-    /// Of whose disks a person said that they are gone for good.
+    /// Members that the administrator declared permanently lost.
     lost: BTreeSet<MemberId>,
     log: Vec<Arc<Epoch>>,
     net: Vec<Packet>,
@@ -100,17 +100,17 @@ pub struct World {
     numbers: u64,
     pub seen: Seen,
     pub moves: usize,
-    /// Writes that needed more than a majority.
+    /// The number of writes that a fixed quorum applied to.
     pub fixed_writes: usize,
-    /// A write that was acknowledged by fewer members than a person asked for.
+    /// Describes a write that was acknowledged with fewer members than its fixed quorum.
     too_few: Option<String>,
-    /// Nothing goes wrong any more.
+    /// Whether fault injection has stopped.
     is_calm: bool,
 }
 
 fn open(disk: &FaultyDisk, id: MemberId, salt: u64, is_new: bool) -> Option<Keeper<FaultyDisk>> {
     let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
-    Some(Keeper::open(disk.clone(), owner, 1 << 20, is_new).expect("whatever a crash leaves can be opened"))
+    Some(Keeper::open(disk.clone(), owner, 1 << 20, is_new).expect("the file opens after any crash"))
 }
 
 impl World {
@@ -155,7 +155,7 @@ impl World {
         self.voters.insert(id);
     }
 
-    /// Commits an entry behind the epoch that it follows.
+    /// Commits `epoch` if the last committed epoch is still `follows`.
     fn commit(&mut self, follows: u64, epoch: Epoch) {
         if self.log.last().map_or(0, |last| last.number) == follows {
             self.log.push(Arc::new(Epoch { number: follows + 1 + self.rng.below(3), ..epoch }));
@@ -186,7 +186,7 @@ impl World {
         self.now.after(self.members[&at].skew_us)
     }
 
-    /// One thing happens.
+    /// Performs one random event.
     pub fn step(&mut self) {
         match self.rng.below(1_000) {
             0..780 => self.deliver(),
@@ -208,16 +208,16 @@ impl World {
         calls.into_iter().for_each(|call| self.go_on(call));
     }
 
-    /// Sends what a call has to ask, and takes its end.
+    /// Sends a call's pending requests, and handles its result if it has ended.
     fn go_on(&mut self, number: u64) {
         let Some(call) = self.calls.get(&number) else { return };
         let (at, now) = (call.at, self.clock(call.at));
-        let call = self.calls.get_mut(&number).expect("it was just there");
+        let call = self.calls.get_mut(&number).expect("the call exists");
         let asks = call.operation.asks(now);
         let outcome = call.operation.outcome(now);
         self.net.extend(asks.into_iter().map(|ask| Packet::Ask { call: number, from: at, ask }));
         if let Some(outcome) = outcome {
-            let call = self.calls.remove(&number).expect("it was just there");
+            let call = self.calls.remove(&number).expect("the call exists");
             self.know(at, call.operation.epoch());
             self.check_fixed(number, call.operation.epoch(), &outcome);
             match call.purpose {
@@ -227,7 +227,7 @@ impl World {
         }
     }
 
-    /// A write is held by as many members as a person asked for.
+    /// Checks that a completed write reached its fixed write quorum.
     fn check_fixed(&mut self, number: u64, epoch: &Epoch, outcome: &Result<Done, Unreached>) {
         let Ok(Done::Written { held_by, .. }) = outcome else { return };
         let Some(call) = self.seen.calls.iter().find(|call| call.id == number) else { return };
@@ -242,7 +242,7 @@ impl World {
     }
 
     fn know(&mut self, at: MemberId, epoch: &Arc<Epoch>) {
-        let machine = self.members.get_mut(&at).expect("members stay");
+        let machine = self.members.get_mut(&at).expect("the member exists");
         if epoch.number > machine.epoch.number {
             machine.epoch = epoch.clone();
         }
@@ -257,7 +257,7 @@ impl World {
         number
     }
 
-    /// A client asks any member, also one that was removed and does not know.
+    /// Starts a client call on a random running member, which may have been removed without knowing it.
     fn begin_call(&mut self) {
         let up = self.up();
         let Some(at) = self.any(&up).filter(|_| self.calls.len() < CALLS_MAX) else { return };
@@ -307,7 +307,7 @@ impl World {
         let group = self.members[&from].group;
         let Some(machine) = self.members.get_mut(&to).filter(|machine| machine.group == group) else { return };
         let Some(keeper) = &mut machine.keeper else { return };
-        // Sometimes the machine dies in the middle of a write or a flush.
+        // Sometimes crash the machine during a write or flush.
         if !self.is_calm && self.rng.chance(5) {
             machine.disk.crash_at(machine.disk.op_count() + 1 + self.rng.below(3));
         }
@@ -321,7 +321,7 @@ impl World {
     }
 
     fn take_down(&mut self, id: MemberId, survival: Survival) {
-        let machine = self.members.get_mut(&id).expect("members stay");
+        let machine = self.members.get_mut(&id).expect("the member exists");
         machine.keeper = None;
         machine.epoch = Arc::default();
         machine.disk.power_loss(survival);
@@ -344,7 +344,7 @@ impl World {
         }
     }
 
-    /// Those that may come back.
+    /// Returns the members that are down but can restart.
     fn down(&self) -> Vec<MemberId> {
         let down = self.members.iter().filter(|(_, machine)| machine.keeper.is_none() && !machine.is_gone);
         down.map(|(id, _)| *id).collect()
@@ -352,13 +352,13 @@ impl World {
 
     fn start(&mut self, id: MemberId) {
         let salt = self.rng.next_u64();
-        let machine = self.members.get_mut(&id).expect("members stay");
+        let machine = self.members.get_mut(&id).expect("the member exists");
         machine.keeper = open(&machine.disk, id, salt, false);
-        // Without a leader it knows no more than its disk.
+        // Until it learns more from the log, a restarted member knows only the epoch on its disk.
         machine.epoch = machine.keeper.as_ref().map(|keeper| keeper.replica().epoch().clone()).unwrap_or_default();
     }
 
-    /// A member applies the log up to somewhere.
+    /// Lets a random member apply the log up to a random entry.
     fn learn(&mut self) {
         let up = self.up();
         let Some(at) = self.any(&up) else { return };
@@ -385,7 +385,7 @@ impl World {
         self.voters = left;
         if let Some(id) = leaves.filter(|_| self.rng.chance(500)) {
             self.take_down(id, Survival::Nothing);
-            self.members.get_mut(&id).expect("members stay").is_gone = true;
+            self.members.get_mut(&id).expect("the member exists").is_gone = true;
             if self.rng.chance(500) {
                 self.lost.insert(id);
             }
@@ -396,7 +396,7 @@ impl World {
         self.follow();
     }
 
-    /// A person fixes other quorums, or none; at times for a number of members that do not vote yet.
+    /// Changes or clears the fixed quorum, sometimes for one more voter than the cluster has.
     fn fix_quorum(&mut self) {
         self.fixed.clear();
         let members = self.voters.len() as u64 + u64::from(self.rng.chance(200));
@@ -404,7 +404,7 @@ impl World {
             let least = members / 2 + 1;
             let [write, read] = [0, 1].map(|_| least + self.rng.below(members - least + 1));
             let text = format!("N={members} W={write} R={read}");
-            self.fixed.push(FixedQuorum::parse(KEYS[0], &text).expect("these are quorums"));
+            self.fixed.push(FixedQuorum::parse(KEYS[0], &text).expect("the quorum sizes are valid"));
         }
         self.follow();
     }
@@ -439,7 +439,8 @@ impl World {
         self.begin_tasks(number);
     }
 
-    /// All machines lose power once more. Then whoever has a disk is up, and hears everybody; then each register is read once more. An error: it cannot be read.
+    /// Cuts power to all machines, restarts those that still have a disk, heals the network and reads each register.
+    /// Fails if a register cannot be read or an earlier write missed its fixed quorum.
     pub fn heal(&mut self) -> Result<(), String> {
         self.up().into_iter().for_each(|id| self.take_down(id, Survival::Subset));
         self.is_calm = true;
@@ -452,7 +453,7 @@ impl World {
             self.settle();
         }
         for key in KEYS {
-            let (at, number) = (*self.voters.first().expect("somebody votes"), self.numbers + 1);
+            let (at, number) = (*self.voters.first().expect("there is a voter"), self.numbers + 1);
             self.know(at, &self.newest());
             self.seen.began(number, key, None);
             let task = Task::Read { key: Bytes::from_static(key.as_bytes()) };
@@ -467,8 +468,8 @@ impl World {
         lost.map_or(Ok(()), |call| Err(format!("register {} cannot be read any more: {:?}", call.key, self.newest())))
     }
 
-    /// One voter is replaced, and as many as the new ones can spare die with it before the registers have arrived: most of those that hold
-    /// them are gone for good, and a person says so. An error: something that the others hold is lost.
+    /// Replaces one voter and, before the handover, permanently loses a majority of the old members. The administrator
+    /// declares them lost. Fails if a value that a survivor stored is missing afterwards.
     pub fn outlive_loss(&mut self) -> Result<(), String> {
         let voters: Vec<MemberId> = self.voters.iter().copied().collect();
         self.voters.remove(&voters[0]);
@@ -478,7 +479,7 @@ impl World {
         let (lost, left) = voters.split_at(1 + (voters.len() - 1) / 2);
         for id in lost {
             self.take_down(*id, Survival::Nothing);
-            self.members.get_mut(id).expect("members stay").is_gone = true;
+            self.members.get_mut(id).expect("the member exists").is_gone = true;
         }
         self.lost.extend(lost);
         let newest = self.newest();
@@ -487,7 +488,7 @@ impl World {
             self.hand_over();
             self.settle();
         }
-        let (at, newest) = (*self.voters.last().expect("it has just joined"), self.newest());
+        let (at, newest) = (*self.voters.last().expect("a voter was just added"), self.newest());
         for (key, held) in KEYS.into_iter().zip(held) {
             let number = self.numbers + 1;
             self.seen.began(number, key, None);
@@ -500,18 +501,19 @@ impl World {
             };
             if found < (held.counter, held.nonce) {
                 return Err(format!(
-                    "{left:?} held {held:?} of register {key}, and {found:?} is left of it: {newest:?}"
+                    "{left:?} stored {held:?} for register {key}, but the read returned {found:?}: {newest:?}"
                 ));
             }
         }
         Ok(())
     }
 
-    /// The tag of what one member holds.
+    /// Returns the tag that member `id` stores for `key`.
     fn held(&mut self, id: MemberId, epoch: &Arc<Epoch>, key: &'static str) -> Tag {
-        let keeper = self.members.get_mut(&id).and_then(|machine| machine.keeper.as_mut()).expect("it is up");
+        let keeper =
+            self.members.get_mut(&id).and_then(|machine| machine.keeper.as_mut()).expect("the member is running");
         let asked = Asked { epoch: epoch.clone(), question: RegisterQuestion::Value { key: key.into() } };
-        let replies = keeper.answer(&[asked]).expect("nothing goes wrong any more");
+        let replies = keeper.answer(&[asked]).expect("fault injection has stopped");
         let [Reply::Holds(Stamped { tag, .. })] = &replies[..] else { panic!("{replies:?}") };
         *tag
     }
