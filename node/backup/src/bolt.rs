@@ -1,19 +1,19 @@
-//! The format of a bbolt database, as far as one is written in a single pass or read.
+//! The subset of the bbolt file format needed to write a database in one pass and to read one.
 //!
-//! A file is a row of pages of equal size. Pages 0 and 1 say where the tree begins, and which page is the first that
-//! is not used. A tree has leaf pages, which hold entries, and branch pages, which hold the first key of each page below.
-//! The entries of the outermost tree are buckets, each with a tree of its own. A page that holds more than fits goes on
-//! into those behind it. Numbers are little-endian.
+//! A file is a sequence of equal-sized pages. Meta pages 0 and 1 hold the root page and the number of pages in use. In
+//! each B+ tree, leaf pages hold entries and branch pages hold the first key of each child. The entries of the root
+//! tree are buckets, each with its own tree. A page whose contents do not fit continues in overflow pages. Integers are
+//! little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Size of a page that is written.
+/// The page size of the files that this crate writes.
 pub const PAGE_BYTES: usize = 4096;
-/// Number of the page, kind, number of elements, number of further pages.
+/// A page header holds the page number, the page type, the element count and the overflow page count.
 pub const PAGE_HEADER_BYTES: usize = 16;
-/// One element: where its key is and how long, and its value's length or the page below.
+/// An element holds a key's offset and length, and either the value's length or the child page number.
 pub const ELEMENT_BYTES: usize = 16;
-/// Where a bucket's tree begins, and a counter that nobody uses here.
+/// A bucket header holds the root page number and a sequence counter, which is unused here.
 pub const BUCKET_BYTES: usize = 16;
 
 pub const BRANCH: u16 = 1;
@@ -21,24 +21,24 @@ pub const LEAF: u16 = 2;
 pub const META: u16 = 4;
 const FREE_LIST: u16 = 16;
 
-/// Marks an element of the outermost tree as a bucket.
+/// Marks an element of the root tree as a bucket.
 pub const IS_BUCKET: u32 = 1;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// Without the checksum at its end.
+/// The size of the meta fields, excluding the trailing checksum.
 const META_BYTES: usize = 56;
 
-/// Both meta pages and the list of free pages, which is empty.
+/// The first data page. It follows the two meta pages and the empty freelist.
 const FIRST_FREE_PAGE: u64 = 3;
-/// Most pages below one branch page: it fits one page if the keys are revisions, and overflows if they are longer.
+/// Maximum number of children of a branch page. They fit in one page if the keys are revisions; longer keys overflow.
 const CHILDREN_MAX: usize = (PAGE_BYTES - PAGE_HEADER_BYTES) / (ELEMENT_BYTES + 18);
 
-/// What a bucket holds, ascending by key. It is asked twice for each entry: for its size first, and when it is written.
+/// A bucket's entries in ascending key order. Each entry is visited twice: to plan the layout, and to write it.
 pub trait BucketEntries: Send + Sync + std::fmt::Debug {
     fn len(&self) -> usize;
 
-    /// Bytes of the key and of the value.
+    /// Returns the lengths of the key and the value of entry `at`.
     fn lengths(&self, at: usize) -> (usize, usize);
 
     fn put_key(&self, at: usize, out: &mut BytesMut);
@@ -52,14 +52,14 @@ pub struct Bucket {
     pub entries: Box<dyn BucketEntries>,
 }
 
-/// A database that is not written yet: where each page will be, but not what is on it.
+/// The page layout of a database. Page contents are generated on demand.
 #[derive(Debug)]
 pub struct Database {
     buckets: Vec<Bucket>,
     pages: Vec<PagePlan>,
-    /// The first page of each bucket's tree; 0 for one that is empty.
+    /// The root page of each bucket, or 0 for an empty bucket.
     roots: Vec<u64>,
-    /// Pages that are written, and those they go on into.
+    /// The total number of pages, including overflow pages.
     page_count: u64,
 }
 
@@ -67,15 +67,15 @@ pub struct Database {
 struct PagePlan {
     number: u64,
     bucket: usize,
-    /// The first entry on or below it.
+    /// The index of the first entry in this page's subtree.
     entry: usize,
-    /// The first page below it, as a place among all; `None` on a leaf.
+    /// The index in `Database::pages` of the first child, or `None` for a leaf.
     below: Option<usize>,
     elements: usize,
 }
 
 impl Database {
-    /// Buckets ascend by name, and there are few.
+    /// Plans the layout. The buckets must be sorted by name and few enough to be listed on one page.
     pub fn new(buckets: Vec<Bucket>) -> Database {
         let mut database = Database { buckets, pages: Vec::new(), roots: Vec::new(), page_count: FIRST_FREE_PAGE };
         for bucket in 0..database.buckets.len() {
@@ -89,7 +89,7 @@ impl Database {
             }
             database.roots.push(level.last().map_or(0, |root| database.pages[root].number));
         }
-        // The outermost tree.
+        // One more page for the root tree.
         database.page_count += 1;
         database
     }
@@ -116,7 +116,7 @@ impl Database {
         }
     }
 
-    /// Children are spread evenly: bbolt wants at least two on each page.
+    /// Spreads the children evenly, because bbolt requires at least two per branch page.
     fn plan_branches(&mut self, bucket: usize, children: std::ops::Range<usize>) {
         let page_count = children.len().div_ceil(CHILDREN_MAX);
         for page in 0..page_count {
@@ -138,7 +138,7 @@ impl Database {
         self.page_count += bytes.div_ceil(PAGE_BYTES) as u64;
     }
 
-    /// The file from its beginning, in pieces of whole pages.
+    /// Generates the file from start to end, in chunks of whole pages.
     pub fn pieces(&self) -> impl Iterator<Item = Bytes> {
         let head = [meta_page(0, self.page_count), meta_page(1, self.page_count), head_page(2, FREE_LIST)];
         let pages = self.pages.iter().map(|page| match page.below {
@@ -180,7 +180,7 @@ impl Database {
         out.freeze()
     }
 
-    /// The last page. An empty bucket has its tree, an empty leaf, in place of a page number.
+    /// Returns the last page, which holds the root tree. An empty bucket is stored inline as an empty leaf.
     fn outermost(&self) -> Bytes {
         let mut leaf = LeafPage::new(self.page_count - 1, self.buckets.len());
         for (bucket, root) in self.buckets.iter().zip(&self.roots) {
@@ -211,14 +211,14 @@ impl LeafPage {
     }
 
     fn put(&mut self, flags: u32, key: usize, value: usize, write: impl FnOnce(&mut BytesMut)) {
-        // From the beginning of the element.
+        // The offset is relative to the start of the element.
         let position = self.count * ELEMENT_BYTES - self.elements.len() + self.data.len();
         for number in [flags, to_u32(position), to_u32(key), to_u32(value)] {
             self.elements.put_u32_le(number);
         }
         let before = self.data.len();
         write(&mut self.data);
-        debug_assert_eq!(self.data.len() - before, key + value, "an entry is as long as it said");
+        debug_assert_eq!(self.data.len() - before, key + value, "the entry's length must match `lengths`");
     }
 
     fn finish(self) -> Bytes {
@@ -236,7 +236,7 @@ impl LeafPage {
 fn put_header(out: &mut BytesMut, number: u64, kind: u16, count: usize, further_pages: usize) {
     out.put_u64_le(number);
     out.put_u16_le(kind);
-    out.put_u16_le(u16::try_from(count).expect("a page of this size holds few elements"));
+    out.put_u16_le(u16::try_from(count).expect("a page has fewer than 65536 elements"));
     out.put_u32_le(to_u32(further_pages));
 }
 
@@ -247,7 +247,7 @@ fn head_page(number: u64, kind: u16) -> Bytes {
     out.freeze()
 }
 
-/// The one with the higher transaction counts, whose number is that of its page.
+/// Returns meta page `number`, which also serves as its transaction ID. Readers use the page with the higher ID.
 fn meta_page(number: u64, page_count: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(PAGE_BYTES);
     put_header(&mut out, number, META, 0, 0);
@@ -255,7 +255,7 @@ fn meta_page(number: u64, page_count: u64) -> Bytes {
     out.put_u32_le(VERSION);
     out.put_u32_le(to_u32(PAGE_BYTES));
     out.put_u32_le(0);
-    // The outermost tree and its counter, the list of free pages, the first page that is not used, the transaction.
+    // Root page, root sequence counter, freelist page, page count and transaction ID.
     for field in [page_count - 1, 0, 2, page_count, number] {
         out.put_u64_le(field);
     }
@@ -271,10 +271,10 @@ fn checksum(bytes: &[u8]) -> u64 {
 }
 
 fn to_u32(number: usize) -> u32 {
-    u32::try_from(number).expect("entries have less than 4 GiB")
+    u32::try_from(number).expect("an entry is smaller than 4 GiB")
 }
 
-/// What a meta page says.
+/// The fields of a meta page.
 #[derive(Clone, Copy, Debug)]
 pub struct MetaPage {
     pub page_bytes: u32,
@@ -284,7 +284,7 @@ pub struct MetaPage {
 }
 
 impl MetaPage {
-    /// `None` unless this is a meta page that was written whole.
+    /// Returns `None` unless the checksum, magic number and version are valid.
     pub fn parse(page: &[u8]) -> Option<MetaPage> {
         let fields = page.get(PAGE_HEADER_BYTES..PAGE_HEADER_BYTES + META_BYTES + 8)?;
         let (mut meta, mut stored) = fields.split_at(META_BYTES);
@@ -298,7 +298,7 @@ impl MetaPage {
         Some(MetaPage { page_bytes, root, page_count: meta.get_u64_le(), transaction: meta.get_u64_le() })
     }
 
-    /// The newer of two that may be damaged.
+    /// Returns the valid meta page with the higher transaction ID.
     pub fn newer(one: Option<MetaPage>, other: Option<MetaPage>) -> Option<MetaPage> {
         one.into_iter().chain(other).max_by_key(|meta| meta.transaction)
     }

@@ -8,7 +8,8 @@ use crate::extension::BackupOrigin;
 use crate::file::{BackupError, BackupFile};
 use crate::key_hash::KeyHash;
 
-/// What a backup has. Clusters whose backups have the same checksum have the same keys and values, whatever their revisions.
+/// A summary of a backup. The checksum covers only keys and values, so it can be compared between clusters whose
+/// revisions differ.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Contents {
     pub keys: usize,
@@ -26,10 +27,10 @@ pub struct Contents {
 }
 
 impl Contents {
-    /// Reads all of a file.
+    /// Reads the whole file and summarizes it.
     ///
     /// # Errors
-    /// What reading it meets.
+    /// The file is damaged or cannot be read.
     pub fn of(file: &BackupFile) -> Result<Contents, BackupError> {
         let living = file.living()?;
         let (mut checksum, mut key_hash) = (0, KeyHash::default());
@@ -41,7 +42,7 @@ impl Contents {
             pair.update(&version.key);
             pair.update(&version.value);
             let begin = pair.finish().as_ref().first_chunk().copied().expect("a digest has 32 bytes");
-            // In whatever order they come.
+            // XOR makes the checksum independent of the key order.
             checksum ^= u64::from_le_bytes(begin);
         }
         let (keys, revision, versions) = (living.key_count(), living.revision(), living.version_count());

@@ -20,15 +20,13 @@ const ETCD_STORAGE_MAX: (u64, u64) = (3, 7);
 
 #[derive(thiserror::Error, Debug)]
 pub enum BackupError {
-    #[error("it cannot be read")]
+    #[error("cannot read the file")]
     Io(#[from] std::io::Error),
     #[error("it is no snapshot of etcd nor a backup of Quorate: {0}")]
     OtherFile(&'static str),
     #[error("it is truncated or corrupt: copy it again, or use another backup")]
     Changed,
-    #[error(
-        "it has no checksum, as files copied from a data directory have none; if it is one, --skip-hash-check takes it"
-    )]
+    #[error("the file has no checksum: if it was copied from an etcd data directory, pass --skip-hash-check")]
     NoChecksum,
     #[error("a newer release wrote it ({0}): restore it with a newer release of Quorate")]
     Newer(String),
@@ -42,7 +40,7 @@ pub struct SavedVersion {
     pub key: Bytes,
     /// Empty for a deletion.
     pub value: Bytes,
-    /// The revision that made it, and its place among the changes of that revision.
+    /// The revision and sub-revision at which this version was written.
     pub made_at: (i64, i64),
     pub create_revision: i64,
     pub version: i64,
@@ -54,23 +52,23 @@ pub struct SavedVersion {
 #[derive(Debug)]
 pub struct BackupFile {
     pages: Pages,
-    /// Where the versions begin.
+    /// The root of the bucket that holds the key versions.
     keys: Root,
     compact_revision: i64,
-    /// Seconds to live by id.
+    /// TTLs in seconds, by lease ID.
     leases: BTreeMap<i64, i64>,
     term: u64,
     extension: BackupExtension,
     auth: AuthImage,
-    /// What a restore cannot carry over.
+    /// Warnings about data that the file does not contain.
     omitted: Vec<String>,
 }
 
-/// What a restored cluster will have.
+/// The live keys of a backup, that is, the state that a restore produces.
 #[derive(Debug)]
 pub struct Living<'a> {
     file: &'a BackupFile,
-    /// When each key was last written, and the lease it belongs to.
+    /// For each key, the (revision, sub-revision) of its latest version, and its lease ID.
     newest: HashMap<Bytes, ((i64, i64), i64)>,
     revision: i64,
     version_count: u64,
@@ -81,17 +79,17 @@ impl Living<'_> {
         self.newest.len()
     }
 
-    /// The newest in the file.
+    /// The latest revision in the file.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// How many versions the file has of these keys and of deleted ones.
+    /// The number of versions in the file, including old versions and deletions.
     pub fn version_count(&self) -> u64 {
         self.version_count
     }
 
-    /// The leases that these keys belong to, and their times to live in seconds.
+    /// The TTL in seconds of each lease that a live key is attached to.
     pub fn leases(&self) -> BTreeMap<i64, i64> {
         let used = self.newest.values().map(|(_, lease)| lease);
         used.filter_map(|lease| Some((*lease, *self.file.leases.get(lease)?))).collect()
@@ -134,7 +132,7 @@ impl Living<'_> {
         })
     }
 
-    /// In the order in which they were last written. Reads the file again.
+    /// Returns the latest version of each live key, in revision order. Reads the file again.
     pub fn versions(&self) -> impl Iterator<Item = Result<SavedVersion, BackupError>> {
         self.file.versions().filter(|version| {
             let Ok(version) = version else { return true };
@@ -145,10 +143,10 @@ impl Living<'_> {
 }
 
 impl BackupFile {
-    /// Reads the whole file once, for its checksum.
+    /// Opens a backup. Unless `skip_checksum` is set, this reads the whole file to verify its checksum.
     ///
     /// # Errors
-    /// All of [`BackupError`].
+    /// The file cannot be read, is not a backup, is damaged, or was written by a newer release.
     pub fn open(path: &Path, skip_checksum: bool) -> Result<BackupFile, BackupError> {
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
@@ -163,7 +161,7 @@ impl BackupFile {
         let pages = Pages::open(source, bytes, skip_checksum)?;
         let keys = pages
             .bucket(KEYS)?
-            .ok_or(BackupError::OtherFile("it has no keys, so another program wrote this database"))?;
+            .ok_or(BackupError::OtherFile("the database has no `key` bucket, so another program wrote it"))?;
         let (mut compact_revision, mut term) = (0, 0);
         for TreeEntry { key, value, .. } in pages.entries_of(META)? {
             match std::str::from_utf8(&key) {
@@ -219,30 +217,31 @@ impl BackupFile {
         [self.omitted.clone(), self.extension.warnings()].concat()
     }
 
-    /// Without the checksum at its end.
+    /// The size of the database, excluding the trailing checksum.
     pub fn size_bytes(&self) -> u64 {
         self.pages.size_bytes()
     }
 
-    /// Every version in the order in which they were made.
+    /// Returns all versions in revision order.
     pub fn versions(&self) -> impl Iterator<Item = Result<SavedVersion, BackupError>> {
         self.pages.entries(self.keys.clone()).map(|entry| {
             let TreeEntry { page, key, value, .. } = entry?;
             let damaged = |what| BackupError::Damaged { page, what };
-            let (revision, place, is_deletion) = parse_revision(&key).ok_or(damaged("a key that is no revision"))?;
-            let stored = mvccpb::KeyValue::decode(value).map_err(|_| damaged("a value that is no version of a key"))?;
+            let (revision, place, is_deletion) =
+                parse_revision(&key).ok_or(damaged("a key is not a valid revision"))?;
+            let stored = mvccpb::KeyValue::decode(value).map_err(|_| damaged("a key version cannot be decoded"))?;
             let mvccpb::KeyValue { key, value, lease, create_revision, version, .. } = stored;
             Ok(SavedVersion { key, value, made_at: (revision, place), create_revision, version, lease, is_deletion })
         })
     }
 
-    /// The keys that are there at the newest revision. Reads the file once and holds all keys in memory, not their values.
+    /// Finds the keys that exist at the latest revision. Reads the file once and keeps the keys, but not the values, in memory.
     ///
     /// # Errors
-    /// What reading it meets.
+    /// The file is damaged or cannot be read.
     pub fn living(&self) -> Result<Living<'_>, BackupError> {
         let (mut newest, mut version_count) = (HashMap::new(), 0);
-        // Of an empty store.
+        // An empty store is at revision 1.
         let mut revision = self.compact_revision.max(1);
         for version in self.versions() {
             let SavedVersion { key, made_at, lease, is_deletion, .. } = version?;
@@ -250,7 +249,7 @@ impl BackupFile {
             if is_deletion {
                 newest.remove(&key);
             } else {
-                // The slice would keep all of its page.
+                // Copy the key, because a slice would keep its whole page in memory.
                 newest.insert(Bytes::copy_from_slice(&key), (made_at, lease));
             }
         }
@@ -266,7 +265,7 @@ fn check_storage_version(version: &str) -> Result<(), BackupError> {
     }
 }
 
-/// What becomes of the leases in a backup, if it has any.
+/// Returns the warning about restored leases, or `None` if there are none.
 pub fn lease_warning(leases: usize) -> Option<String> {
     (leases > 0).then(|| {
         format!(

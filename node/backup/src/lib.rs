@@ -1,8 +1,9 @@
-//! Backups: the state of one moment in one file, in the format of etcd's snapshots.
+//! Backups: a point-in-time copy of the state in one file, in etcd's snapshot format.
 //!
-//! The file is a bbolt database followed by the SHA-256 of its bytes. It has etcd's buckets for versions, leases and the
-//! compact revision, and a [`BackupExtension`] with its origin, settings, registers and transactions. [`Backup`] produces
-//! it page by page, so a member needs no disk space for it. [`BackupFile`] reads one and trusts nothing in it.
+//! The file is a bbolt database followed by its SHA-256. It has etcd's buckets for key versions, leases and the
+//! compacted revision, and a [`BackupExtension`] with the origin, settings, registers and transactions. [`Backup`]
+//! generates the file page by page, so a member needs no disk space for it. [`BackupFile`] reads one and treats it as
+//! untrusted input.
 
 mod bolt;
 mod contents;
@@ -23,10 +24,10 @@ pub use partial::write;
 pub use records::{Backup, STORAGE_VERSION, stored};
 pub use users::{permission_from_wire, permission_to_wire};
 
-/// The fuzzing entry point: whatever the reader accepts must install as a state that survives a checkpoint.
+/// The fuzzing entry point. Any file that is accepted and restored must yield a state that can be checkpointed and reloaded.
 ///
 /// # Panics
-/// If it does not.
+/// If the restored state cannot be reloaded.
 #[doc(hidden)]
 pub fn fuzz(bytes: &[u8]) {
     use quorate_state::{Machine, RestorePlan};

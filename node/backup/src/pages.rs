@@ -1,4 +1,4 @@
-//! Reads the pages and trees of a bbolt database. Every number in the file is checked before it is followed.
+//! Reads the pages and trees of a bbolt database. Every page number, offset and length is validated before use.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -10,13 +10,13 @@ use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use crate::bolt::{BRANCH, BUCKET_BYTES, ELEMENT_BYTES, IS_BUCKET, LEAF, MetaPage, PAGE_HEADER_BYTES};
 use crate::file::BackupError;
 
-/// A database alone is a multiple of this long, so what is beyond is a checksum.
+/// A database's size is a multiple of this, so a remainder of 32 bytes indicates an appended checksum.
 const SECTOR_BYTES: u64 = 512;
-/// bbolt's pages are as large as those of the machine that wrote them.
+/// The accepted page sizes. bbolt uses the memory page size of the machine that wrote the file.
 const PAGE_BYTES: std::ops::RangeInclusive<u32> = 1024..=16 << 20;
-/// A tree of this height holds more than any disk.
+/// Maximum tree height. A valid tree this tall would not fit on any disk.
 const HEIGHT_MAX: usize = 24;
-/// How a file begins that was compressed afterwards.
+/// The magic number of a gzip file.
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 const CHECKSUM_READ_BYTES: usize = 1 << 20;
 
@@ -45,7 +45,7 @@ pub struct Pages {
     meta: MetaPage,
 }
 
-/// A tree on pages of its own, or a small one within its bucket's entry.
+/// The root of a bucket's tree: a page number, or a small tree stored inline in the bucket's entry.
 #[derive(Clone, Debug)]
 pub enum Root {
     Page(u64),
@@ -89,7 +89,7 @@ impl Pages {
         self.bucket(name)?.into_iter().flat_map(|root| self.entries(root)).collect()
     }
 
-    /// The entries of a tree, ascending.
+    /// Returns a tree's entries in ascending key order.
     pub fn entries(&self, root: Root) -> TreeWalk<'_> {
         TreeWalk { pages: self, next: Some(root), open: Vec::new(), opened: 0, before: None }
     }
@@ -98,16 +98,16 @@ impl Pages {
         let damaged = |what| BackupError::Damaged { page: number, what };
         let size = u64::from(self.meta.page_bytes);
         if number >= self.meta.page_count {
-            return Err(damaged("there is no such page"));
+            return Err(damaged("the page number is out of range"));
         }
         let mut head = [0; PAGE_HEADER_BYTES];
         self.file.fill(&mut head, number * size)?;
         let further = u64::from((&head[12..]).get_u32_le());
         if (&head[..]).get_u64_le() != number {
-            return Err(damaged("it says it is another"));
+            return Err(damaged("its header has a different page number"));
         }
         if further >= self.meta.page_count - number {
-            return Err(damaged("it goes on beyond the end"));
+            return Err(damaged("it extends past the end of the database"));
         }
         let bytes =
             usize::try_from((1 + further) * size).map_err(|_| damaged("it is larger than this machine's memory"))?;
@@ -126,7 +126,7 @@ fn root_of(page: u64, mut bucket: Bytes) -> Result<Root, BackupError> {
     Ok(if root == 0 { Root::Inline(bucket) } else { Root::Page(root) })
 }
 
-/// The second page tells when the first one was damaged; where it is follows from the size of pages, so each is tried.
+/// Returns the newer valid meta page. The second one's offset is the page size, so if the first is damaged, every size is tried.
 fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
     let at = |position: u64| {
         let mut page = [0; 256];
@@ -139,11 +139,11 @@ fn read_meta(file: &dyn PageSource) -> Result<MetaPage, BackupError> {
     };
     let mut begin = [0; 2];
     if file.fill(&mut begin, 0).is_ok() && begin == GZIP {
-        return Err(BackupError::OtherFile("it is compressed: unpack it first, by gunzip"));
+        return Err(BackupError::OtherFile("the file is compressed: decompress it with gunzip first"));
     }
     let meta = MetaPage::newer(first, second);
     meta.filter(|meta| PAGE_BYTES.contains(&meta.page_bytes))
-        .ok_or(BackupError::OtherFile("it does not begin like a bbolt database"))
+        .ok_or(BackupError::OtherFile("the file has no valid bbolt header"))
 }
 
 fn check(file: &dyn PageSource, bytes: u64) -> Result<(), BackupError> {
@@ -167,15 +167,15 @@ pub struct TreeEntry {
     pub value: Bytes,
 }
 
-/// A page whose elements lie within it.
+/// A page whose element table has been checked to fit within it.
 struct ReadPage {
     number: u64,
     is_leaf: bool,
     bytes: Bytes,
     count: usize,
-    /// The element that comes next.
+    /// The index of the next element.
     next: usize,
-    /// How long the entries so far are. Those that overlap are longer together than their page.
+    /// The total size of the entries read so far. If it exceeds the page size, entries overlap.
     taken_bytes: usize,
 }
 
@@ -186,7 +186,7 @@ impl ReadPage {
         let is_leaf = match head.get_u16_le() {
             LEAF => true,
             BRANCH => false,
-            _ => return Err(damaged("it is no part of a tree")),
+            _ => return Err(damaged("it is neither a branch nor a leaf page")),
         };
         let count = usize::from(head.get_u16_le());
         if bytes.len() < PAGE_HEADER_BYTES + count * ELEMENT_BYTES {
@@ -195,13 +195,14 @@ impl ReadPage {
         Ok(ReadPage { number, is_leaf, bytes, count, next: 0, taken_bytes: 0 })
     }
 
-    /// The bytes at a place that counts from the beginning of the current element.
+    /// Returns `length` bytes at offset `position + skipped` from the start of the current element.
     fn slice(&self, position: u32, skipped: u32, length: u32) -> Result<Bytes, BackupError> {
         let element = PAGE_HEADER_BYTES + self.next * ELEMENT_BYTES;
         let from = element as u64 + u64::from(position) + u64::from(skipped);
         let to = from + u64::from(length);
         let range = usize::try_from(from).ok().zip(usize::try_from(to).ok()).filter(|(_, to)| *to <= self.bytes.len());
-        let (from, to) = range.ok_or(BackupError::Damaged { page: self.number, what: "an entry ends beyond it" })?;
+        let (from, to) = range
+            .ok_or(BackupError::Damaged { page: self.number, what: "an entry extends past the end of the page" })?;
         Ok(self.bytes.slice(from..to))
     }
 
@@ -222,14 +223,14 @@ impl ReadPage {
     }
 }
 
-/// Goes through a tree from its first entry to the last.
+/// An in-order iterator over a tree's entries.
 pub struct TreeWalk<'a> {
     pages: &'a Pages,
-    /// What is opened next.
+    /// The page to open next.
     next: Option<Root>,
-    /// The pages from the root down to where it is.
+    /// The path from the root to the current page.
     open: Vec<ReadPage>,
-    /// How many pages so far. A tree that leads back into itself has more than there are.
+    /// The number of pages visited. If it exceeds the file's page count, the tree has a cycle.
     opened: u64,
     before: Option<Bytes>,
 }
@@ -244,7 +245,10 @@ impl TreeWalk<'_> {
                 };
                 self.opened += page.bytes.len().div_ceil(self.pages.meta.page_bytes as usize) as u64;
                 if self.open.len() >= HEIGHT_MAX || self.opened > self.pages.meta.page_count {
-                    return Err(BackupError::Damaged { page: page.number, what: "the tree never ends" });
+                    return Err(BackupError::Damaged {
+                        page: page.number,
+                        what: "the tree has a cycle or is too deep",
+                    });
                 }
                 self.open.push(page);
             }
@@ -259,7 +263,10 @@ impl TreeWalk<'_> {
                     return Err(BackupError::Damaged { page: page.number, what: "its entries overlap" });
                 }
                 if self.before.as_ref().is_some_and(|before| *before >= entry.key) {
-                    return Err(BackupError::Damaged { page: page.number, what: "its keys do not ascend" });
+                    return Err(BackupError::Damaged {
+                        page: page.number,
+                        what: "its keys are not in ascending order",
+                    });
                 }
                 self.before = Some(entry.key.clone());
                 return Ok(Some(entry));
@@ -277,7 +284,7 @@ impl Iterator for TreeWalk<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let step = self.step();
         if step.is_err() {
-            // Nothing after a damage is worth more than it.
+            // End the iteration at the first error.
             (self.next, self.open) = (None, Vec::new());
         }
         step.transpose()

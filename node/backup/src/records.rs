@@ -1,4 +1,4 @@
-//! What etcd keeps in which bucket, and a view as such buckets.
+//! etcd's bucket layout, and the conversion of a state view to it.
 
 use std::sync::Arc;
 
@@ -16,22 +16,22 @@ use crate::users;
 pub const KEYS: &str = "key";
 pub const META: &str = "meta";
 pub const LEASES: &str = "lease";
-/// etcd fills these itself.
+/// Buckets that are written empty, because etcd populates them on restore.
 const EMPTY_BETWEEN: [&str; 2] = ["members", "members_removed"];
 
 pub const COMPACTED: &str = "finishedCompactRev";
 pub const COMPACTING: &str = "scheduledCompactRev";
 
-/// Two numbers and what is between them.
+/// A revision key is a revision, a separator and a sub-revision.
 pub const REVISION_BYTES: usize = 17;
 const BETWEEN: u8 = b'_';
-/// At the end of a deletion's key.
+/// The suffix of a tombstone's revision key.
 const DELETED: u8 = b't';
 
-/// The layout that is written: etcd 3.6 and later read it, and 3.5 does too.
+/// The storage version that is written. etcd 3.5 and later can read it.
 pub const STORAGE_VERSION: &str = "3.6.0";
 
-/// All of a view as one file, which is made while it is sent.
+/// A backup of a view, generated as it is streamed.
 #[derive(Debug)]
 pub struct Backup {
     database: Database,
@@ -60,12 +60,12 @@ impl Backup {
         Backup { database: Database::new(buckets) }
     }
 
-    /// Without the checksum at its end.
+    /// The size of the database, excluding the trailing checksum.
     pub fn size_bytes(&self) -> u64 {
         self.database.size_bytes()
     }
 
-    /// The whole file, in pieces of at most `bytes`. The last one is the checksum, and stands alone.
+    /// Generates the file in chunks of at most `bytes`, followed by the checksum as a separate chunk.
     pub fn pieces(&self, bytes: usize) -> impl Iterator<Item = Bytes> {
         let mut checksum = Some(Context::new(&SHA256));
         let (mut pages, mut rest) = (self.database.pieces(), Bytes::new());
@@ -89,13 +89,13 @@ impl Backup {
     }
 }
 
-/// Ascending: capitals come before small letters.
+/// Returns the entries of the `meta` bucket, sorted bytewise.
 fn meta(view: &View) -> Few {
     let compacted = view.compact_revision();
     let mut entries = vec![("consistent_index", view.applied_index().to_be_bytes().to_vec())];
     if compacted > 0 {
         let compacted = revision_key(compacted, 0, false).to_vec();
-        // What a compaction has not forgotten yet, who reads the file forgets.
+        // A pending compaction is recorded only as scheduled, so that the reader finishes it.
         if !view.compaction_pending() {
             entries.push((COMPACTED, compacted.clone()));
         }
@@ -106,7 +106,7 @@ fn meta(view: &View) -> Few {
     Few(entries.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
 }
 
-/// The key of a version in the file: its revision, so that versions lie in the order in which they were made.
+/// Returns the bucket key of a version. Keys sort in revision order.
 fn revision_key(revision: i64, sub_revision: u32, is_deletion: bool) -> BytesMut {
     let mut key = BytesMut::with_capacity(REVISION_BYTES + 1);
     key.put_i64(revision);
@@ -118,7 +118,7 @@ fn revision_key(revision: i64, sub_revision: u32, is_deletion: bool) -> BytesMut
     key
 }
 
-/// Revision, place in it, and whether it is a deletion. `None` if this is no such key.
+/// Parses a revision key into (revision, sub-revision, is tombstone). Returns `None` if it is malformed.
 pub fn parse_revision(key: &[u8]) -> Option<(i64, i64, bool)> {
     let (revision, mark) = key.split_at_checked(REVISION_BYTES)?;
     let is_deletion = match mark {
@@ -131,7 +131,7 @@ pub fn parse_revision(key: &[u8]) -> Option<(i64, i64, bool)> {
     Some((number(&revision[..8])?, number(&revision[9..])?, is_deletion))
 }
 
-/// As etcd writes it. The time that remains is unknown to the log, so a lease begins anew.
+/// A lease in etcd's format. The remaining TTL is not saved, so a restored lease starts with its full TTL.
 #[derive(Clone, PartialEq, Message)]
 pub struct SavedLease {
     #[prost(int64, tag = "1")]
@@ -142,7 +142,7 @@ pub struct SavedLease {
     pub remaining_ttl: i64,
 }
 
-/// Entries that are there already.
+/// The entries of a small bucket, already encoded in memory.
 #[derive(Default, Debug)]
 struct Few(Vec<(Vec<u8>, Bytes)>);
 
@@ -164,7 +164,7 @@ impl BucketEntries for Few {
     }
 }
 
-/// Versions in the order in which they were made. They are encoded when they are written, never all at once.
+/// Key versions in revision order. Each is encoded only when it is written, which bounds memory use.
 #[derive(Debug)]
 struct Versions(Vec<Arc<KeyValue>>);
 

@@ -1,4 +1,4 @@
-//! What is written is what is read, and a file that was damaged is refused and never followed for ever.
+//! Backups round-trip, and damaged files are rejected without hanging the reader.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::io::Write;
@@ -22,7 +22,7 @@ enum Change {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    // Values of all sizes around that of a page, and now and then far beyond.
+    // Mostly small values, some close to the page size, and a few that span many pages.
     let value_bytes = prop_oneof![8 => 0..200_usize, 2 => 3_900..4_200_usize, 1 => 0..40_000_usize];
     let put = (any::<u8>(), value_bytes, 0..3_i64);
     prop_oneof![
@@ -87,7 +87,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..Default::default() })]
 
     #[test]
-    fn what_is_read_is_what_was_written(changes in prop::collection::vec(change(), 0..600)) {
+    fn a_backup_round_trips(changes in prop::collection::vec(change(), 0..600)) {
         let view = view_after(&changes);
         let file = file(&written(&view));
         let kept = view.versions();
@@ -129,7 +129,7 @@ proptest! {
         }
         let changed = file(&damaged);
         prop_assert_eq!(versions(changed.path(), false).is_err(), damaged != whole);
-        // Without its checksum, what is found may be wrong, but it comes to an end.
+        // With the checksum skipped, the reader may return wrong data but must terminate.
         quorate_backup::fuzz(&damaged);
         let short = file(&whole[..cut.index(whole.len())]);
         prop_assert!(versions(short.path(), false).is_err());
@@ -137,10 +137,10 @@ proptest! {
 }
 
 #[test]
-fn other_files_are_told_from_backups() {
+fn files_that_are_not_backups_are_rejected() {
     let refused = |bytes: &[u8]| versions(file(bytes).path(), false).unwrap_err().to_string();
     assert!(refused(b"apiVersion: v1\n").contains("no snapshot of etcd"));
-    assert!(refused(&[0; 8_192 + CHECKSUM_BYTES]).contains("does not begin like"));
+    assert!(refused(&[0; 8_192 + CHECKSUM_BYTES]).contains("no valid bbolt header"));
     let whole = written(&view_after(&[]));
     assert!(refused(&whole[..whole.len() - CHECKSUM_BYTES]).contains("--skip-hash-check"));
     assert_eq!(versions(file(&whole).path(), false).unwrap(), []);
