@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Further digits of a fraction are worth less than a nanosecond in every unit.
+/// Fractional digits beyond this are ignored. They amount to less than a nanosecond in every unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
 /// A text that is not a duration, is negative, or exceeds 584 years.

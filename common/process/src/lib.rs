@@ -1,5 +1,4 @@
-//! What every program here settles with the machine around it before anything else: whom its files belong to, how many it may
-//! open, and where its log goes.
+//! Process setup shared by all programs: file permissions, resource limits and logging.
 
 mod log;
 
@@ -12,13 +11,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, umask};
 
 const MACOS_OPEN_MAX: u64 = 10_240;
 
-/// Files of this process are readable by its user alone, whatever it was started under. Limits that it may raise by itself are
-/// raised: service managers and shells keep the one on open files at 1024 for the sake of old programs.
+/// Sets the umask so that new files are private to the user, and raises the soft limits on open files and file size to
+/// the hard limits. Service managers and shells commonly leave the open-file limit at 1024 for compatibility.
 pub fn prepare() {
     umask(Mode::RWXG | Mode::RWXO);
     for resource in [Resource::Nofile, Resource::Fsize] {
         let limit = getrlimit(resource);
-        // Without the right to do so it goes on under the limit it has.
+        // If this is not permitted, continue with the current limit.
         let _ = setrlimit(resource, Rlimit { current: limit.maximum, maximum: limit.maximum });
     }
     // macOS starts at 256 open files, and may refuse its own unlimited maximum.
@@ -37,15 +36,15 @@ pub fn lower_thread_priority() {
     }
 }
 
-/// How many files and connections this process may have open. None: as many as the machine.
+/// The limit on open files and connections, or `None` if there is no limit.
 pub fn open_files_max() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Writes to standard output, for commands whose output is what they are for.
+/// Writes a command's result to standard output.
 ///
 /// # Errors
-/// It cannot be written, as on a full disk. A reader that has seen enough, such as `head`, ends the command well instead.
+/// The write failed, for example on a full disk. If the reader closed the pipe, as `head` does, the process exits with status 0.
 pub fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -55,7 +54,7 @@ pub fn print(text: &str) -> io::Result<()> {
     }
 }
 
-/// Writes a line to standard error that is of no use without a reader.
+/// Writes a line to standard error and ignores write errors.
 pub fn note(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

@@ -1,5 +1,5 @@
-//! The log on its way to whoever reads it. Who says something never waits: a thread writes, and what it cannot get rid of in
-//! time is lost and counted. So a reader that goes away, a full disk or a pipe that nobody empties costs lines and nothing else.
+//! Non-blocking logging. Callers queue lines for a writer thread, and lines that do not fit in the queue are dropped
+//! and counted. A closed reader, a full disk or a blocked pipe therefore loses log lines but never stalls the process.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs::File;
@@ -13,35 +13,35 @@ use std::time::Duration;
 
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Lines that may wait, and their bytes.
+/// Limits on the number and total size of queued lines.
 const LINES_MAX: usize = 8192;
 const BYTES_MAX: usize = 4 << 20;
-/// How long the end of a process waits for its last lines.
+/// How long an exiting process waits for queued lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(1);
-/// Between two looks at a reader that takes nothing at the moment, where writing does not wait by itself.
+/// The delay before retrying a write to a full non-blocking stream.
 const FULL_PAUSE: Duration = Duration::from_millis(10);
 
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// Lines that nobody will ever read, since this process began.
+/// The number of log lines dropped since the process started.
 pub fn lost_lines() -> u64 {
     LOST.load(Ordering::Relaxed)
 }
 
 enum LogItem {
     Line(Vec<u8>),
-    /// Everything before is written once this is answered.
+    /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Takes the lines of a log. Cheap to clone.
+/// A handle for queuing log lines. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Log {
     items: SyncSender<LogItem>,
     waiting_bytes: Arc<AtomicUsize>,
 }
 
-/// The log of this process, on standard error. Panics are told there as well: by themselves they would wait for its reader.
+/// Creates the process's log on standard error and routes panics through it, because the default panic hook could block.
 pub fn log() -> Log {
     let log = Log::on(io::stderr());
     let of_panics = log.clone();
@@ -50,7 +50,7 @@ pub fn log() -> Log {
 }
 
 impl Log {
-    /// On a standard stream. Not through the handle of the standard library, whose lock would be held while nobody reads.
+    /// Logs to a standard stream. Duplicates the descriptor, because a blocked write would hold the standard library's lock.
     pub fn on(stream: impl AsFd) -> Log {
         match stream.as_fd().try_clone_to_owned() {
             Ok(stream) => Log::to(File::from(stream)),
@@ -58,22 +58,22 @@ impl Log {
         }
     }
 
-    /// A log that `out` gets, from a thread of its own.
+    /// Logs to `out` from a dedicated thread.
     pub fn to(out: impl Write + Send + 'static) -> Log {
         let (items, taken) = sync_channel(LINES_MAX);
         let log = Log { items, waiting_bytes: Arc::default() };
         let waiting_bytes = log.waiting_bytes.clone();
         let thread = std::thread::Builder::new().name("log-lines".to_owned());
-        // Without the thread every line counts as lost.
+        // If the thread cannot start, every line is counted as dropped.
         let _ = thread.spawn(move || Pen { out, waiting_bytes, told: lost_lines(), has_reader: true }.write(&taken));
         log
     }
 
-    /// Waits until everything said so far is written, or for as long as is worth it.
+    /// Waits until the queued lines are written, for at most `LAST_LINES`.
     pub fn finish(&self) {
         let (done, is_done) = sync_channel(1);
         if self.items.try_send(LogItem::Flush(done)).is_ok() {
-            // Late or never: the end does not depend on a reader.
+            // A blocked reader must not prevent the process from exiting.
             let _ = is_done.recv_timeout(LAST_LINES);
         }
     }
@@ -87,7 +87,7 @@ impl Log {
         }
     }
 
-    /// Why a program ends, which is said even where the log is to be silent.
+    /// Logs the reason for exiting, even if the log level disables errors.
     pub fn last_word(&self, program: &str, why: &str) {
         if tracing::enabled!(tracing::Level::ERROR) {
             tracing::error!("{why}");
@@ -96,12 +96,12 @@ impl Log {
         }
     }
 
-    /// A line as it is, whatever the log's level and format.
+    /// Writes a line verbatim, regardless of the log level and format.
     pub fn say(&self, line: &str) {
         self.write_text(&format!("{line}\n"));
     }
 
-    /// Text as it is, without an end of its own.
+    /// Writes text verbatim, without appending a newline.
     pub fn write_text(&self, text: &str) {
         self.take(text.as_bytes());
     }
@@ -112,7 +112,7 @@ impl Log {
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
         let what = panic.to_string().replace('\n', " ");
         self.last_word("panic", &format!("thread {:?} {what}{trace}", thread.name().unwrap_or("unnamed")));
-        // What follows may be the end of the process.
+        // The process may abort next.
         self.finish();
     }
 }
@@ -134,13 +134,13 @@ impl<'a> MakeWriter<'a> for Log {
     }
 }
 
-/// The only one that waits for a reader.
+/// The state of the writer thread, the only thread that blocks on the output.
 struct Pen<W> {
     out: W,
     waiting_bytes: Arc<AtomicUsize>,
-    /// Lost lines that were told of.
+    /// The number of dropped lines that have already been reported.
     told: u64,
-    /// The last line was written.
+    /// Whether the last write succeeded.
     has_reader: bool,
 }
 
@@ -162,17 +162,17 @@ impl<W: Write> Pen<W> {
                     LOST.fetch_add(u64::from(!self.has_reader), Ordering::Relaxed);
                     self.waiting_bytes.fetch_sub(line.len(), Ordering::Relaxed);
                 }
-                // Who asked may have gone on.
+                // The caller may have stopped waiting.
                 LogItem::Flush(done) => drop(done.try_send(())),
             }
         }
     }
 
-    /// In the log itself, as soon as somebody reads it again.
+    /// Logs the number of newly dropped lines, once writes succeed again.
     fn tell_of_lost(&mut self) {
         let lost = lost_lines();
         if self.has_reader && lost > self.told {
-            tracing::warn!("{} lines of this log are lost: nobody took them in time", lost - self.told);
+            tracing::warn!("dropped {} log lines: the output was blocked or full", lost - self.told);
             self.told = lost;
         }
     }
@@ -197,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    /// A reader that takes a line whenever it is told how, and says what it took.
+    /// An output whose writes block until the test supplies their result, and which passes written lines to the test.
     struct Reader {
         answers: Receiver<io::Result<()>>,
         taken: Sender<String>,
@@ -215,25 +215,25 @@ mod tests {
     }
 
     #[test]
-    fn who_says_something_waits_for_no_reader_and_what_is_lost_is_counted_and_told() {
+    fn logging_never_blocks_and_dropped_lines_are_reported() {
         let (answer, answers) = std::sync::mpsc::channel();
         let (sender, taken) = std::sync::mpsc::channel();
         let log = Log::to(Reader { answers, taken: sender });
         let subscriber = tracing_subscriber::fmt().with_writer(log.clone()).finish();
-        tracing::subscriber::set_global_default(subscriber).expect("the only test with one");
-        // Nobody reads. Were one of these to wait, the test would not end.
+        tracing::subscriber::set_global_default(subscriber).expect("no other test sets a subscriber");
+        // The output is blocked, so the test would hang if logging waited for it.
         for n in 0..2 * LINES_MAX {
             tracing::info!("line {n}");
         }
-        assert!(lost_lines() >= LINES_MAX as u64 - 1, "{} are lost", lost_lines());
+        assert!(lost_lines() >= LINES_MAX as u64 - 1, "only {} lines were dropped", lost_lines());
         log.finish();
-        // The first reader fails, the next one takes what is left, and hears of the rest.
-        answer.send(Err(ErrorKind::StorageFull.into())).expect("the log lives");
+        // The first write fails. The remaining lines are written, followed by the count of dropped lines.
+        answer.send(Err(ErrorKind::StorageFull.into())).expect("the writer thread is running");
         for _ in 0..LINES_MAX + 1 {
-            answer.send(Ok(())).expect("the log lives");
+            answer.send(Ok(())).expect("the writer thread is running");
         }
-        let lines: Vec<String> = taken.iter().take_while(|line| !line.contains("are lost")).collect();
-        assert!(lines.len() >= LINES_MAX - 1, "{} lines came", lines.len());
+        let lines: Vec<String> = taken.iter().take_while(|line| !line.contains("dropped")).collect();
+        assert!(lines.len() >= LINES_MAX - 1, "only {} lines were written", lines.len());
         assert!(lines[0].contains("line 1"), "{}", lines[0]);
     }
 }
