@@ -1,9 +1,8 @@
-//! Acknowledged writes, kept by the writer itself, against what is there at the end.
+//! Checks a writer's own record of acknowledged writes against the final state of the store.
 //!
-//! A writer appends one line per acknowledged put and flushes it to disk before it goes on: its file is the promise it
-//! was given. Each writer has a file and keys of its own, and writes one after the other. A last line without a line
-//! break was cut by a crash of the writer and is skipped; it was not flushed, so nothing was promised on it. A writer that
-//! starts again takes a new file, so that no line follows a cut one.
+//! A writer appends one line per acknowledged put and flushes it to disk before the next put. Each writer has its own
+//! file and keys, and writes sequentially. A last line without a newline was torn by a crash of the writer and is
+//! skipped. A restarted writer uses a new file, so that no line follows a torn one.
 
 use std::collections::BTreeMap;
 
@@ -21,17 +20,19 @@ pub struct Ack {
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AckProblem {
-    #[error("line {line} of the acknowledgements is none: {problem}")]
+    #[error("line {line} of the acknowledgements is malformed: {problem}")]
     Malformed { line: usize, problem: String },
     #[error("{ack:?} was acknowledged, but the key is gone: a lost write")]
     Lost { ack: Ack },
-    #[error("{ack:?} was acknowledged, but the key stands at older revision {mod_revision}: a lost write")]
+    #[error("{ack:?} was acknowledged, but the key is at the older revision {mod_revision}: a lost write")]
     RolledBack { ack: Ack, mod_revision: i64 },
     #[error("{ack:?} was acknowledged, but the key holds {value:?} at that revision")]
     OtherValue { ack: Ack, value: String },
-    #[error("{ack:?} was acknowledged, but the key, written once, stands at revision {mod_revision}: written twice")]
+    #[error(
+        "{ack:?} was acknowledged, but the key is at the later revision {mod_revision}: a single put was written twice"
+    )]
     WrittenAgain { ack: Ack, mod_revision: i64 },
-    #[error("{ack:?} was acknowledged after revision {before}: revisions went back")]
+    #[error("{ack:?} was acknowledged after revision {before}: the revision did not increase")]
     RevisionWentBack { ack: Ack, before: i64 },
 }
 
@@ -47,20 +48,19 @@ impl Ack {
 /// Parses a writer's file.
 ///
 /// # Errors
-/// [`AckProblem::Malformed`] for anything but a cut last line.
+/// [`AckProblem::Malformed`] for any invalid line except a torn last one.
 pub fn parse(text: &str) -> Result<Vec<Ack>, AckProblem> {
     let whole = text.rfind('\n').map_or("", |end| &text[..end]);
     let malformed = |at: usize, e: &serde_json::Error| AckProblem::Malformed { line: at + 1, problem: e.to_string() };
     whole.lines().enumerate().map(|(at, line)| serde_json::from_str(line).map_err(|e| malformed(at, &e))).collect()
 }
 
-/// Compares one writer's acknowledgements with everything that is stored at the end.
+/// Compares one writer's acknowledgements with the final keys. Returns the number of keys checked.
 ///
-/// A key may stand at a higher revision than the last acknowledged one: a later put of the same writer whose outcome it
-/// never learned.
+/// A key may have a higher revision than the last acknowledged one, from a later put whose outcome the writer never learned.
 ///
 /// # Errors
-/// Every broken promise.
+/// All violations that were found.
 pub fn check(acks: &[Ack], stored: &[Kv]) -> Result<usize, Vec<AckProblem>> {
     let stored: BTreeMap<&str, &Kv> = stored.iter().map(|kv| (kv.key.as_str(), kv)).collect();
     let mut problems = Vec::new();
@@ -74,11 +74,11 @@ pub fn check(acks: &[Ack], stored: &[Kv]) -> Result<usize, Vec<AckProblem>> {
     if problems.is_empty() { Ok(newest.len()) } else { Err(problems) }
 }
 
-/// As [`check`], for a writer that never uses a key twice: each must stand exactly as acknowledged. Sharper, because a
-/// write that was executed twice shows.
+/// Like [`check`], for a writer that writes each key once. Each key must have exactly its acknowledged revision, which
+/// also detects a write that was executed twice.
 ///
 /// # Errors
-/// Every broken promise.
+/// All violations that were found.
 pub fn check_written_once(acks: &[Ack], stored: &[Kv]) -> Result<usize, Vec<AckProblem>> {
     let mut problems = check(acks, stored).err().unwrap_or_default();
     let stored: BTreeMap<&str, &Kv> = stored.iter().map(|kv| (kv.key.as_str(), kv)).collect();

@@ -1,8 +1,8 @@
-//! Writes behind a lock: once the next holder has written, nobody writes for an earlier one.
+//! Checks fencing tokens: once a new lock holder has written, no earlier holder may write.
 
 use crate::history::KeyChange;
 
-/// A former holder's write came through.
+/// A write by a former lock holder that was not rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the holder with token {token} wrote {key} at revision {revision}, after the one with token {newer}")]
 pub struct LateHolder {
@@ -12,11 +12,11 @@ pub struct LateHolder {
     pub newer: i64,
 }
 
-/// Checks the changes of `key`, in order. Each value begins with its writer's fencing token and a space; others count as written by nobody.
-/// Gives how many writes were judged.
+/// Checks the changes of `key` in order. Each value starts with its writer's fencing token and a space; other values
+/// are skipped. Returns the number of writes checked.
 ///
 /// # Errors
-/// The first write that came too late.
+/// The first write with a stale token.
 pub fn check(changes: &[KeyChange], key: &str) -> Result<usize, LateHolder> {
     let (mut newer, mut judged) = (0, 0);
     for change in changes.iter().filter(|change| change.key == key) {
@@ -36,7 +36,7 @@ mod tests {
     use crate::history::Kv;
 
     #[test]
-    fn a_write_of_a_former_holder_is_found() {
+    fn a_write_with_a_stale_token_is_detected() {
         let put = |revision: i64, key: &str, value: &str| {
             let (key, value) = (key.to_owned(), value.to_owned());
             let kv = Kv { key: key.clone(), value, create_revision: 1, mod_revision: revision, version: 1 };

@@ -1,14 +1,14 @@
-//! What clients did and saw.
+//! The history format: the calls that clients made and the responses that they received.
 //!
-//! A history is recorded as lines, one JSON value each, in any order except that a call's `invoke` comes before its
-//! end and a `watch` before its `watched`. `order` numbers come from one counter shared by all clients of the
-//! recording: a call that returned with 7 was over before a call invoked with 8 began.
+//! A history has one JSON value per line. Lines may be in any order, except that a call's `invoke` precedes its result
+//! and a `watch` precedes its `watched` lines. All clients draw `order` from one shared counter, so a call that
+//! returned at 7 ended before a call that was invoked at 8 began.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Something asked of the store. Also an operation inside a transaction.
+/// A request to the store, or an operation inside a transaction.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Call {
@@ -32,7 +32,7 @@ pub enum Call {
         /// 0 is no limit.
         #[serde(default)]
         limit: usize,
-        /// Answered from one member's state: right at its revision, but that may be old.
+        /// Served from one member's local state: correct for its revision, but possibly stale.
         #[serde(default)]
         serializable: bool,
     },
@@ -78,7 +78,7 @@ pub struct Kv {
     pub version: i64,
 }
 
-/// What the store answered. `revision` is that of the response header.
+/// The store's response. `revision` comes from the response header.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
@@ -98,7 +98,7 @@ impl Answer {
         }
     }
 
-    /// Whether it tells of a change.
+    /// Whether the response reports a change to the store.
     pub fn wrote(&self) -> bool {
         match self {
             Answer::Put { .. } => true,
@@ -109,7 +109,7 @@ impl Answer {
     }
 }
 
-/// One change of one key: a put with what it made, or a delete.
+/// One change to one key: a put with the resulting key-value pair, or a delete.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct KeyChange {
     pub revision: i64,
@@ -135,14 +135,14 @@ pub enum Outcome {
         returned: u64,
         answer: Answer,
     },
-    /// Surely not executed.
+    /// Definitely not executed.
     Refused,
-    /// May have been executed, may still be; also a call whose end nobody recorded.
+    /// May have been executed or may still be. Also used for a call without a recorded result.
     Unknown,
 }
 
 impl Operation {
-    /// When it was surely over.
+    /// The `order` at which the call returned, if it did.
     pub fn returned(&self) -> Option<u64> {
         match &self.outcome {
             Outcome::Returned { returned, .. } => Some(*returned),
@@ -151,14 +151,14 @@ impl Operation {
     }
 }
 
-/// What one watcher asked for and received.
+/// One watcher's request and the responses that it received.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct WatchLog {
     pub id: u64,
     pub key: String,
     #[serde(default)]
     pub range_end: String,
-    /// First revision it must see. For "from now": the revision of the created answer plus one.
+    /// The first revision that the watcher must see. For a watch "from now", the revision of the creation response plus one.
     pub start_revision: i64,
     #[serde(default)]
     pub no_put: bool,
@@ -179,7 +179,7 @@ pub struct Batch {
     pub fragment: bool,
 }
 
-/// State before the first call; an empty store at revision 1 if nothing is said.
+/// The state before the first call. The default is an empty store at revision 1.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Start {
     pub revision: i64,
@@ -221,7 +221,7 @@ pub enum Line {
     },
     /// One change of the full history, from a watch of everything that began before the first call.
     Change(KeyChange),
-    /// The revision read after the last call; the full history reaches it.
+    /// The revision that was read after the last call. The recorded changes must extend to it.
     Final {
         revision: i64,
     },
@@ -240,16 +240,16 @@ impl Line {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct History {
     pub start: Start,
-    /// By time of invocation.
+    /// Sorted by invocation order.
     pub operations: Vec<Operation>,
     /// Every change after `start`, in order of revision.
     pub changes: Vec<KeyChange>,
-    /// Without it, unknown outcomes cannot be settled and nothing passes.
+    /// Required to resolve unknown outcomes. A history without it fails the check.
     pub final_revision: Option<i64>,
     pub watches: Vec<WatchLog>,
 }
 
-/// A recording that is none.
+/// A malformed line in a history.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("line {line}: {problem}")]
 pub struct HistoryError {
@@ -261,7 +261,7 @@ impl History {
     /// Parses a recording. Empty lines are skipped.
     ///
     /// # Errors
-    /// The first line that is not JSON of the right form, or speaks of a call or watch that was not begun.
+    /// The first line that is malformed or refers to a call or watch that has not started.
     pub fn parse(text: &str) -> Result<History, HistoryError> {
         let mut history = History::default();
         let mut calls = BTreeMap::new();
@@ -291,13 +291,13 @@ impl History {
         self.changes.sort_by_key(|change| change.revision);
     }
 
-    /// `calls` maps ids to places in `operations`.
+    /// `calls` maps call IDs to indexes in `operations`.
     fn add(&mut self, line: Line, calls: &mut BTreeMap<u64, usize>) -> Result<(), &'static str> {
         match line {
             Line::Start(start) => self.start = start,
             Line::Invoke { id, client, order, call } => {
                 if calls.insert(id, self.operations.len()).is_some() {
-                    return Err("this id was invoked before");
+                    return Err("a call with this id was already invoked");
                 }
                 let outcome = Outcome::Unknown;
                 self.operations.push(Operation { id, client, call, invoked: order, outcome });
@@ -305,7 +305,7 @@ impl History {
             Line::Return { id, order, answer } => {
                 let operation = self.invoked(calls, id)?;
                 if order <= operation.invoked {
-                    return Err("a call returns after it is invoked");
+                    return Err("the order of a return must be greater than that of its invoke");
                 }
                 operation.outcome = Outcome::Returned { returned: order, answer };
             }
@@ -325,7 +325,7 @@ impl History {
     fn invoked(&mut self, calls: &BTreeMap<u64, usize>, id: u64) -> Result<&mut Operation, &'static str> {
         let operation = calls.get(&id).and_then(|at| self.operations.get_mut(*at)).ok_or("no call has this id")?;
         if matches!(operation.outcome, Outcome::Returned { .. }) {
-            return Err("this call returned before");
+            return Err("this call has already returned");
         }
         Ok(operation)
     }

@@ -1,17 +1,16 @@
-//! The auditor: judges what clients saw, without looking inside the system that served them.
+//! Black-box consistency checkers for the histories that clients record.
 //!
-//! - [`history`]: what was asked and answered, with the order of calls and returns; one JSON value per line.
-//! - [`model`]: what the store must do, one call at a time, written apart from the machine it judges.
-//! - [`strict`]: strict serializability in near-linear time, using the revisions in the answers.
-//! - [`search`]: the same for small histories by exhaustive search, using nothing but the answers. The two check each
-//!   other.
-//! - [`registers`]: linearizability of registers, which have tags in place of revisions.
-//! - [`watch_rules`]: what a watch promises, one function per promise.
-//! - [`fences`]: nobody writes for a former holder of a lock.
-//! - [`acks`]: every acknowledged write is still there at the end.
+//! - [`history`]: requests and responses with their real-time order, one JSON value per line.
+//! - [`model`]: a sequential reference model of the store, written independently of the real state machine.
+//! - [`strict`]: checks strict serializability in near-linear time, using the revisions in the responses.
+//! - [`search`]: checks small histories by exhaustive search, using only the responses. It cross-checks [`strict`].
+//! - [`registers`]: checks linearizability of registers, which have tags instead of revisions.
+//! - [`watch_rules`]: checks the watch guarantees, with one function for each.
+//! - [`fences`]: checks that a former lock holder cannot write.
+//! - [`acks`]: checks that every acknowledged write is in the final state.
 //!
-//! A history that cannot be judged is a violation too: "unknown" never passes. This crate must not know the node, the
-//! machine, files or sockets; the binary reads files.
+//! A history that cannot be checked never passes. The library must not depend on the node or its state machine, and
+//! does no I/O; only the binary reads files.
 
 pub mod acks;
 pub mod fences;

@@ -1,6 +1,6 @@
-//! `quorate-audit FILE` judges a recorded history, with `--fenced KEY` also whether a former holder of a lock wrote to that key;
-//! `quorate-audit --acks ACKS STORED` judges a writer's file against the final keys (one JSON key a line). Exits with 0 if all promises
-//! hold, 1 if one is broken, 2 if it cannot judge.
+//! `quorate-audit FILE` checks a recorded history. With `--fenced KEY`, it also checks that no former lock holder wrote
+//! to that key. `quorate-audit --acks ACKS STORED` checks a writer's acknowledgements against the final keys (one JSON
+//! object per line). The exit code is 0 if all checks pass, 1 on a violation, and 2 if the input cannot be checked.
 
 use std::process::ExitCode;
 

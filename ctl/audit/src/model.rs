@@ -1,4 +1,4 @@
-//! What the store must do. One version per key, no history, no cleverness: the thing other code is compared with.
+//! The reference model of the store. It is deliberately simple: one version per key and no history.
 
 use std::collections::BTreeMap;
 
@@ -11,11 +11,11 @@ pub struct Model {
     kvs: BTreeMap<String, Kv>,
 }
 
-/// What a call would do now.
+/// The response and the changes that a call would produce.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Evaluated {
     pub answer: Answer,
-    /// In order; all of the next revision.
+    /// The changes in order, all at the next revision.
     pub changes: Vec<KeyChange>,
 }
 
@@ -28,14 +28,14 @@ impl Model {
         self.revision
     }
 
-    /// Evaluates a call without taking it. A revision inside a range is ignored: the caller keeps older models.
+    /// Evaluates a call without applying it. A range's `revision` is ignored; for historical reads the caller keeps older models.
     pub fn evaluate(&self, call: &Call) -> Evaluated {
         let mut draft = Draft { model: self, kvs: BTreeMap::new(), changes: Vec::new() };
         let answer = draft.run(call);
         Evaluated { answer, changes: draft.changes }
     }
 
-    /// Takes the changes of one call.
+    /// Applies the changes of one call.
     pub fn commit(&mut self, changes: &[KeyChange]) {
         for change in changes {
             self.revision = change.revision;
@@ -47,7 +47,7 @@ impl Model {
     }
 }
 
-/// A call in the making: the model and what the call changed so far.
+/// A call being evaluated: the model, and the call's changes so far.
 struct Draft<'a> {
     model: &'a Model,
     kvs: BTreeMap<String, Option<Kv>>,
@@ -124,7 +124,7 @@ impl Draft<'_> {
         self.kvs.insert(key.to_owned(), kv);
     }
 
-    /// Against the state before the call, also inside a nested transaction.
+    /// Evaluates a comparison against the state before the call, even inside a nested transaction.
     fn holds(&self, compare: &KeyCompare) -> bool {
         let kv = self.model.kvs.get(&compare.key);
         let ordering = match &compare.target {
@@ -146,5 +146,5 @@ impl Draft<'_> {
 }
 
 fn as_i64(count: usize) -> i64 {
-    i64::try_from(count).expect("a count of things in memory fits an i64")
+    i64::try_from(count).expect("the count fits in an i64")
 }

@@ -1,14 +1,14 @@
-//! Linearizability of registers: the tags in the answers give the order of the writes, and time must agree with it.
+//! Checks linearizability of registers. Tags define the order of writes, which must agree with real time.
 //!
-//! Each register is judged by itself, as a store of one key whose revisions are the places of its tags; see [`crate::strict`].
-//! Every write needs a value of its own.
+//! Each register is checked separately with [`crate::strict`], as a one-key store whose revisions are the ranks of its
+//! tags. Every write must have a unique value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::{Answer, Call, History, KeyChange, Kv, Operation, Outcome, Start};
 use crate::strict::{self, Covered, Violation};
 
-/// Counter and nonce: what orders the writes of one register.
+/// The (counter, nonce) pair that orders the writes of one register.
 pub type RegisterTag = (u64, u64);
 
 /// One call, with `invoked` and `returned` from a counter that all clients share.
@@ -16,7 +16,7 @@ pub type RegisterTag = (u64, u64);
 pub struct RegisterCall {
     pub id: u64,
     pub key: String,
-    /// None: it reads.
+    /// The value to write, or `None` for a read.
     pub value: Option<String>,
     pub invoked: u64,
     pub returned: u64,
@@ -26,14 +26,14 @@ pub struct RegisterCall {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RegisterEnd {
     Wrote(RegisterTag),
-    /// None: nobody had written it.
+    /// The tag and value read, or `None` if the register had never been written.
     Read(Option<(RegisterTag, String)>),
-    /// Surely not written.
+    /// Definitely not written.
     Refused,
     Unknown,
 }
 
-/// A register whose calls no order explains.
+/// A register whose history is not linearizable.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("register {key}: {violation}")]
 pub struct Misordered {
@@ -42,7 +42,7 @@ pub struct Misordered {
 }
 
 /// # Errors
-/// The first register whose calls no order explains.
+/// The first register whose history is not linearizable.
 pub fn check(calls: &[RegisterCall]) -> Result<Covered, Misordered> {
     let keys: BTreeSet<&String> = calls.iter().map(|call| &call.key).collect();
     let mut all = Covered::default();
@@ -59,7 +59,7 @@ pub fn check(calls: &[RegisterCall]) -> Result<Covered, Misordered> {
     Ok(all)
 }
 
-/// Every tag that anybody saw, with what it makes of the key.
+/// Maps each observed tag to the equivalent key version.
 fn versions(key: &str, calls: &[&RegisterCall]) -> BTreeMap<RegisterTag, Kv> {
     let mut values = BTreeMap::<RegisterTag, String>::new();
     for call in calls {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_take_effect_and_an_old_value_may_not_come_back() {
+    fn an_unknown_write_may_take_effect_but_reads_may_not_go_back() {
         let (first, second) = ((1, 7), (2, 3));
         let mut calls = vec![
             call(1, Some("a"), (1, 2), RegisterEnd::Wrote(first)),
@@ -149,11 +149,11 @@ mod tests {
         let misordered = check(&calls).expect_err("b was read before");
         assert_eq!(*misordered.violation, Violation::RealTime { earlier: 3, later: 4 });
         calls[3].end = RegisterEnd::Read(None);
-        assert!(check(&calls).is_err(), "it was written");
+        assert!(check(&calls).is_err(), "the register has been written");
         calls[3].end = read(second, "c");
-        assert!(check(&calls).is_err(), "nobody wrote c");
+        assert!(check(&calls).is_err(), "c was never written");
         calls[3].end = read(second, "b");
         calls[1].end = RegisterEnd::Refused;
-        assert!(check(&calls).is_err(), "it was said that b is not written");
+        assert!(check(&calls).is_err(), "the write of b was reported as refused");
     }
 }

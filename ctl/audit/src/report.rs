@@ -35,7 +35,7 @@ pub fn check_history(reader: FileReader, path: &str, fenced_key: Option<&str>) -
     Ok(format!("{covered:?}\n{events} watch events\n{fenced}exhaustive search: {second}"))
 }
 
-/// A history that lacks something accuses nobody.
+/// Classifies a failed check. An incomplete history is not evidence of a violation.
 fn failed(violation: &Violation) -> CheckFailure {
     match violation {
         Violation::NoFinal | Violation::NotJudgeable { .. } => CheckFailure::CannotJudge(violation.to_string()),
@@ -43,7 +43,7 @@ fn failed(violation: &Violation) -> CheckFailure {
     }
 }
 
-/// Of a history that has passed the strict check. A search that did not come to its end accuses nobody.
+/// Interprets the exhaustive search for a history that passed the strict check. An unfinished search is not a violation.
 fn second_opinion(verdict: &Verdict) -> Result<String, CheckFailure> {
     match verdict {
         Verdict::Linearizable => Ok(verdict.to_string()),
@@ -69,14 +69,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_history_that_cannot_be_judged_accuses_nobody() {
+    fn an_incomplete_history_is_not_reported_as_a_violation() {
         assert!(matches!(failed(&Violation::NoFinal), CheckFailure::CannotJudge(_)));
         assert!(matches!(failed(&Violation::NotJudgeable { id: 1 }), CheckFailure::CannotJudge(_)));
         assert!(matches!(failed(&Violation::Gap { revision: 2 }), CheckFailure::Broken(_)));
     }
 
     #[test]
-    fn a_search_that_gave_up_accuses_nobody() {
+    fn an_unfinished_search_is_not_reported_as_a_violation() {
         assert!(second_opinion(&Verdict::GaveUp).is_ok_and(|report| report.starts_with("undecided")));
         assert!(second_opinion(&Verdict::Impossible { explained: 1, returned: 2 }).is_err());
     }

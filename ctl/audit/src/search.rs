@@ -1,7 +1,7 @@
-//! Linearizability of small histories by exhaustive search: is there any order that explains every answer?
+//! Checks linearizability of small histories by searching for an order of calls that explains every response.
 //!
-//! Knows nothing of what revisions mean for the order, so it shares no reasoning with [`crate::strict`]. Exponential;
-//! states already tried are remembered. Source: Wing and Gong, "Testing and Verifying Concurrent Objects", JPDC 1993;
+//! The search does not use revisions to order calls, so it is independent of [`crate::strict`]. It takes exponential
+//! time and memoizes visited states. Sources: Wing and Gong, "Testing and Verifying Concurrent Objects", JPDC 1993;
 //! Lowe, "Testing for Linearizability", 2017.
 
 use std::collections::BTreeSet;
@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use crate::history::{Call, History, Operation, Outcome};
 use crate::model::Model;
 
-/// Most calls of a history: done ones are bits of a word.
+/// Maximum number of calls, because a set of calls is a 64-bit mask.
 pub const CALLS_MAX: usize = 64;
-/// Most states remembered before the search gives up; some hundred megabytes.
+/// The search gives up after this many states, which take a few hundred megabytes.
 pub const STATES_MAX: usize = 500_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -26,7 +26,7 @@ pub enum Verdict {
     GaveUp,
 }
 
-/// Searches for an order. Serializable reads and reads of old revisions are left out: they owe nothing to real time.
+/// Searches for a linearization. Skips serializable and historical reads, whose contents need not respect real-time order.
 pub fn check(history: &History) -> Verdict {
     let calls: Vec<_> = history.operations.iter().filter(|o| counts(o)).collect();
     if calls.len() > CALLS_MAX {
@@ -62,14 +62,14 @@ fn count(bits: u64) -> usize {
 
 struct Search<'a> {
     calls: Vec<&'a Operation>,
-    /// Calls that returned: all of them must find a place.
+    /// The mask of the calls that returned. Each of them must appear in the order.
     returned: u64,
     seen: BTreeSet<(u64, Model)>,
     explained: usize,
 }
 
 impl Search<'_> {
-    /// Whether the calls not in `done` can follow.
+    /// Whether the calls not in `done` can be linearized, starting from `model`.
     fn run(&mut self, done: u64, model: &Model) -> bool {
         let left = self.returned & !done;
         self.explained = self.explained.max(count(self.returned & done));
@@ -84,7 +84,7 @@ impl Search<'_> {
         let earliest_end = ends.min().expect("a call that returned is left");
         for at in 0..self.calls.len() {
             let operation = self.calls[at];
-            // What began after the end of a call without a place must wait for it.
+            // A call cannot come next if a remaining call returned before it was invoked.
             if done & 1 << at != 0 || operation.invoked > earliest_end {
                 continue;
             }

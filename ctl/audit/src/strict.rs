@@ -1,27 +1,27 @@
 //! Strict serializability of puts, deletes, reads and transactions, in near-linear time.
 //!
-//! Revisions give the order: every write has one of its own, every other call sits between the write of its revision
-//! and the next. So the checker replays the full history of changes against the model, revision by revision:
+//! Revisions define the order: each write has its own revision, and every other call falls between the write of its
+//! revision and the next write. The checker replays all recorded changes against the model and verifies that:
 //!
-//! 1. each revision has exactly one write that makes exactly these changes and got exactly this answer. A write whose
-//!    outcome is unknown may take a revision that nobody else claims; a refused one may not;
-//! 2. each read, and each transaction without a change, got exactly what the model has at its revision;
-//! 3. no call comes before another in this order although it began after the other's end (real time).
+//! 1. Each revision belongs to exactly one write, whose changes and response match the model. A write with an unknown
+//!    outcome may account for an unclaimed revision; a refused write may not.
+//! 2. Each read, and each transaction without changes, returned what the model holds at its revision.
+//! 3. The order respects real time: no call precedes one that returned before it was invoked.
 //!
-//! Serializable reads owe 2 but not 3. Source: the order by revision is the method of etcd's robustness tests;
-//! Herlihy and Wing, "Linearizability", TOPLAS 1990.
+//! Serializable reads must satisfy 2 but not 3. Sources: etcd's robustness tests, for ordering by revision; Herlihy and
+//! Wing, "Linearizability", TOPLAS 1990.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Answer, Call, History, KeyChange, Operation, Outcome, in_range};
 use crate::model::{Evaluated, Model};
 
-/// How the history breaks the promise. Numbers named `id` are ids of calls.
+/// Why a history fails the check. Calls are identified by their IDs.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Violation {
     #[error("the history has no final revision, so unknown outcomes cannot be settled (record a `final` line)")]
     NoFinal,
-    #[error("call {id} reads an old revision inside a transaction, which this checker cannot judge")]
+    #[error("call {id} reads an old revision inside a transaction, which this checker does not support")]
     NotJudgeable { id: u64 },
     #[error("revision {revision} is missing from the full history, or has changes out of order")]
     Gap { revision: i64 },
@@ -29,7 +29,10 @@ pub enum Violation {
     BeyondFinal { revision: i64, final_revision: i64 },
     #[error("calls {first} and {second} both got revision {revision} for their write")]
     TwoWriters { revision: i64, first: u64, second: u64 },
-    #[error("nobody made revision {revision}: {changes:?} (a write applied twice, refused but executed, or invented)")]
+    #[error(
+        "no call accounts for revision {revision}: {changes:?} (a write was applied twice, applied although refused, or \
+     never sent)"
+    )]
     NoWriter { revision: i64, changes: Vec<KeyChange> },
     #[error(
         "call {id} was acknowledged at revision {revision}, but the history ends at {final_revision}: a lost write"
@@ -37,7 +40,7 @@ pub enum Violation {
     LostWrite { id: u64, revision: i64, final_revision: i64 },
     #[error("call {id} was acknowledged at revision {revision}, which holds {found:?} instead of {wanted:?}")]
     OtherWrite { id: u64, revision: i64, wanted: Vec<KeyChange>, found: Vec<KeyChange> },
-    #[error("call {id} got {got:?}, but right at revision {revision} is {wanted:?}")]
+    #[error("call {id} returned {got:?}, but the correct result at revision {revision} is {wanted:?}")]
     WrongAnswer { id: u64, revision: i64, wanted: Answer, got: Answer },
     #[error("call {id} got revision {revision}, outside of the history from {first} to {last}")]
     OutsideHistory { id: u64, revision: i64, first: i64, last: i64 },
@@ -48,7 +51,7 @@ pub enum Violation {
     RealTime { earlier: u64, later: u64 },
 }
 
-/// What a passed check covered. A check that covered little proves little.
+/// How many calls of each kind a successful check covered. Low counts make the result weak evidence.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Covered {
     pub writes: usize,
@@ -73,15 +76,15 @@ pub fn check(history: &History) -> Result<Covered, Violation> {
     Ok(covered(history, &sorted))
 }
 
-/// Place in the order: a write at revision r is at 2r, what read at r at 2r + 1.
+/// A position in the serial order: a write at revision r is at 2r, and a read at r is at 2r + 1.
 type OrderPosition = i64;
 
-/// The calls by the revision that places them; numbers are places in `History::operations`.
+/// The calls grouped by revision, as indexes into `History::operations`.
 struct Sorted {
     writer_of: BTreeMap<i64, usize>,
-    /// By the revision whose content they show.
+    /// Read-only calls, by the revision that they read.
     readers_of: BTreeMap<i64, Vec<usize>>,
-    /// Unknown outcomes not settled yet, by time of invocation.
+    /// Calls with an unknown outcome that are not yet matched to a revision, in invocation order.
     unsettled: Vec<usize>,
     settled_executed: usize,
 }
@@ -129,7 +132,7 @@ impl Sorted {
     }
 }
 
-/// The revision whose content an answer shows.
+/// Returns the revision at which a call read the store.
 fn shown_revision(call: &Call, answer: &Answer) -> i64 {
     match call {
         Call::Range { revision, .. } if *revision > 0 => *revision,
@@ -137,7 +140,7 @@ fn shown_revision(call: &Call, answer: &Answer) -> i64 {
     }
 }
 
-/// Replays every revision; gives each call that has one its place.
+/// Replays every revision, and returns the position of each call in the serial order.
 fn replay(
     history: &History,
     final_revision: i64,
@@ -172,8 +175,8 @@ fn replay(
     }
 }
 
-/// Finds the write of unknown outcome that made the changes of a revision which nobody claims. Among several that
-/// fit equally, the one invoked first: it constrains real time least.
+/// Finds a write with an unknown outcome that accounts for an unclaimed revision. If several match, picks the earliest,
+/// because it constrains real-time order least.
 fn settle(
     history: &History,
     sorted: &mut Sorted,
@@ -191,7 +194,7 @@ fn settle(
     Ok(sorted.unsettled.remove(place))
 }
 
-/// Whether a call could make a change in some state. Spares evaluating most of the calls that could not.
+/// Whether `call` could produce `change` in any state. A cheap filter before full evaluation.
 fn might_make(call: &Call, change: &KeyChange) -> bool {
     match (call, &change.kv) {
         (Call::Put { key, value }, Some(kv)) => *key == kv.key && *value == kv.value,
@@ -215,7 +218,7 @@ fn check_write(operation: &Operation, model: &Model, revision: i64, found: &[Key
     }
 }
 
-/// Checks every answer that shows the model's revision.
+/// Checks every read at the model's current revision.
 fn check_readers(
     history: &History,
     sorted: &Sorted,
@@ -240,7 +243,7 @@ fn check_readers(
     Ok(())
 }
 
-/// A read of an old revision carries the header of the current one.
+/// Sets a range response's header revision. A historical read reports the current revision in its header.
 fn with_header(answer: Answer, header: i64) -> Answer {
     match answer {
         Answer::Range { kvs, count, .. } => Answer::Range { revision: header, kvs, count },
@@ -248,7 +251,7 @@ fn with_header(answer: Answer, header: i64) -> Answer {
     }
 }
 
-/// Walks the order backwards with the earliest end seen: a call that began after it should have come later.
+/// Checks real-time order. Walks the serial order backward, tracking the earliest return; a call invoked after that is misplaced.
 fn check_real_time(operations: &[Operation], order: &[(OrderPosition, usize)]) -> Result<(), Violation> {
     let mut order = order.to_vec();
     order.sort_unstable();

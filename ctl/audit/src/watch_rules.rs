@@ -1,4 +1,4 @@
-//! What a watch promises, one function per promise, each against the full history of changes.
+//! Checks watches against the full history of changes, with one function per guarantee.
 //!
 //! Source: etcd's documented guarantees for watches (ordered, unique, reliable, atomic, resumable, bookmarkable).
 
@@ -16,19 +16,19 @@ pub struct Broken {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Promise {
-    /// Revisions never go back.
+    /// Revisions never decrease.
     Ordered,
-    /// No event comes twice.
+    /// No event is delivered twice.
     Unique,
-    /// The events of a revision come in one response, or in fragments that follow each other.
+    /// The events of a revision arrive in one response, or in consecutive fragments.
     Atomic,
-    /// What comes happened, in the range, as asked for.
+    /// Every event really happened and matches the watch's range, start revision and filters.
     Truthful,
-    /// From the start revision on, the first events are not skipped.
+    /// The first event is the first matching change at or after the start revision.
     Resumable,
-    /// Between the first and the last seen, nothing is missing.
+    /// No matching change up to the last delivered event is missing.
     Reliable,
-    /// After a progress notification for R nothing at or below R comes, and nothing up to R is missing.
+    /// A progress notification for revision R follows all events up to R.
     Bookmarkable,
 }
 
@@ -46,10 +46,10 @@ impl std::fmt::Display for Promise {
     }
 }
 
-/// Checks every watch of a history.
+/// Checks every watch of a history, and returns the total number of events received.
 ///
 /// # Errors
-/// The first broken promise.
+/// The first violated guarantee.
 pub fn check(history: &History) -> Result<usize, Broken> {
     let mut seen = 0;
     for watch in &history.watches {
@@ -58,7 +58,7 @@ pub fn check(history: &History) -> Result<usize, Broken> {
     Ok(seen)
 }
 
-/// Checks one watch against every change there was, in order; gives the number of events it received.
+/// Checks one watch against all changes, which must be in order. Returns the number of events received.
 pub fn check_one(watch: &WatchLog, changes: &[KeyChange]) -> Result<usize, Broken> {
     let wanted: Vec<&KeyChange> = changes.iter().filter(|change| is_asked_for(watch, change)).collect();
     ordered(watch)?;

@@ -1,4 +1,4 @@
-//! A writer's file against the final keys.
+//! Tests of the checker for acknowledged writes.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_audit::Kv;
@@ -13,7 +13,7 @@ fn kv(key: &str, value: &str, mod_revision: i64) -> Kv {
 }
 
 #[test]
-fn the_file_comes_back_and_a_cut_last_line_is_no_promise() {
+fn the_file_round_trips_and_a_torn_last_line_is_skipped() {
     let acks = [ack("k1", "say \"hi\"\n", 2), ack("k2", "v", 5)];
     let text: String = acks.iter().map(Ack::to_line).collect();
     assert_eq!(text.lines().count(), 2);
@@ -26,13 +26,13 @@ fn the_file_comes_back_and_a_cut_last_line_is_no_promise() {
 }
 
 #[test]
-fn a_damaged_line_inside_is_named() {
+fn a_malformed_line_is_reported_with_its_number() {
     let text = format!("{}garbage\n{}", ack("a", "1", 2).to_line(), ack("a", "2", 3).to_line());
     assert!(matches!(parse(&text), Err(AckProblem::Malformed { line: 2, .. })));
 }
 
 #[test]
-fn acknowledged_writes_that_are_there_pass() {
+fn acknowledged_writes_that_are_stored_pass() {
     let acks = [ack("a", "1", 2), ack("b", "1", 3), ack("a", "2", 4)];
     assert_eq!(check(&acks, &[kv("a", "2", 4), kv("b", "1", 3), kv("other", "x", 9)]), Ok(2));
     assert_eq!(check(&acks, &[kv("a", "3", 7), kv("b", "1", 3)]), Ok(2), "a later put of unknown outcome");
@@ -40,7 +40,7 @@ fn acknowledged_writes_that_are_there_pass() {
 }
 
 #[test]
-fn every_lost_or_changed_write_is_named() {
+fn every_lost_or_changed_write_is_reported() {
     let acks = [ack("a", "1", 2), ack("b", "1", 3), ack("c", "1", 4)];
     let problems = check(&acks, &[kv("a", "0", 2), kv("b", "0", 2)]).unwrap_err();
     let wanted = [
@@ -52,14 +52,14 @@ fn every_lost_or_changed_write_is_named() {
 }
 
 #[test]
-fn revisions_that_go_back_are_named() {
+fn decreasing_revisions_are_reported() {
     let acks = [ack("a", "1", 9), ack("b", "1", 3)];
     let problems = check(&acks, &[kv("a", "1", 9), kv("b", "1", 3)]).unwrap_err();
     assert_eq!(problems, [AckProblem::RevisionWentBack { ack: acks[1].clone(), before: 9 }]);
 }
 
 #[test]
-fn a_key_written_once_must_stand_at_the_very_revision() {
+fn a_key_written_once_must_have_its_acknowledged_revision() {
     let acks = [ack("a", "1", 2), ack("b", "1", 3), ack("c", "1", 5)];
     assert_eq!(check_written_once(&acks, &[kv("a", "1", 2), kv("b", "1", 3), kv("c", "1", 5)]), Ok(3));
     let problems = check_written_once(&acks, &[kv("a", "1", 2), kv("b", "1", 4)]).unwrap_err();

@@ -1,4 +1,4 @@
-//! Each checker against histories made by hand: right ones pass, each classic anomaly is named.
+//! Runs both checkers on small example histories: valid ones pass, and each classic anomaly is detected.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_audit::history::{KeyCompare, Relation, Target};
@@ -6,7 +6,7 @@ use quorate_audit::search::{self, Verdict};
 use quorate_audit::strict::{self, Violation};
 use quorate_audit::{Answer, Call, History, KeyChange, Kv, Line};
 
-/// Builds a history line by line. Times are given, so that the overlap can be read off the page.
+/// Builds a history line by line, with explicit times so that overlapping calls are easy to see.
 #[derive(Default)]
 struct Story(Vec<Line>);
 
@@ -40,7 +40,7 @@ impl Story {
 
     fn end(mut self, revision: i64) -> History {
         self.0.push(Line::Final { revision });
-        // Through the text, so that the format is exercised too.
+        // Round-trip through JSON to test the format too.
         let text: String = self.0.iter().map(Line::to_json).collect();
         History::parse(&text).unwrap()
     }
@@ -54,7 +54,7 @@ fn all(serializable: bool) -> Call {
     Call::Range { key: "\0".into(), range_end: "\0".into(), revision: 0, limit: 0, serializable }
 }
 
-/// create, mod and version in one.
+/// Builds a key-value pair with the given create revision, mod revision and version.
 fn kv(key: &str, value: &str, (create_revision, mod_revision, version): (i64, i64, i64)) -> Kv {
     Kv { key: key.into(), value: value.into(), create_revision, mod_revision, version }
 }
@@ -78,7 +78,7 @@ fn both_pass(history: &History) -> strict::Covered {
     strict::check(history).unwrap()
 }
 
-/// Both refuse; gives what the fast one names.
+/// Asserts that both checkers reject the history, and returns the strict checker's violation.
 fn both_refuse(history: &History) -> Violation {
     let verdict = search::check(history);
     assert!(matches!(verdict, Verdict::Impossible { .. }), "{verdict}");
@@ -124,7 +124,7 @@ fn a_lost_write_is_refused() {
     let gone = Story::default().put(1, (1, 2), ("a", "1"), 2).read(2, (3, 4), 1, Vec::new()).end(1);
     assert_eq!(both_refuse(&gone), Violation::LostWrite { id: 1, revision: 2, final_revision: 1 });
 
-    // Its revision went to another write: after a failover the number was given again.
+    // After a failover, the lost write's revision was reused for another write.
     let b = kv("b", "1", (2, 2, 1));
     let story = Story::default().put(1, (1, 2), ("a", "1"), 2).called(2, 3, put(("b", "1")));
     let replaced = story.read(3, (5, 6), 2, vec![b.clone()]).changes(&[b]).end(2);
@@ -191,7 +191,7 @@ fn writes_out_of_real_time_order_are_refused() {
 }
 
 #[test]
-fn an_unknown_write_cannot_be_executed_before_it_was_asked_for() {
+fn an_unknown_write_cannot_take_effect_before_it_is_invoked() {
     let a = kv("a", "1", (2, 2, 1));
     let story = Story::default().put(1, (1, 2), ("b", "1"), 3).called(2, 5, put(("a", "1")));
     let violation = both_refuse(&story.changes(&[a, kv("b", "1", (3, 3, 1))]).end(3));
@@ -211,7 +211,7 @@ fn two_creations_of_one_key_are_refused() {
 }
 
 #[test]
-fn a_transaction_seen_in_half_is_refused() {
+fn a_partially_visible_transaction_is_refused() {
     let call = Call::Txn { compares: Vec::new(), success: vec![put(("a", "1")), put(("b", "1"))], failure: Vec::new() };
     let responses = vec![Answer::Put { revision: 2 }, Answer::Put { revision: 2 }];
     let answer = Answer::Txn { revision: 2, succeeded: true, responses };
@@ -232,7 +232,7 @@ fn reads_of_old_revisions_are_compared_with_that_revision() {
 }
 
 #[test]
-fn an_incomplete_record_never_passes() {
+fn an_incomplete_history_never_passes() {
     let story = || Story::default().put(1, (1, 2), ("a", "1"), 2).put(2, (3, 4), ("a", "2"), 3);
     let no_final = History { final_revision: None, ..story().changes(&[a1(), a2()]).end(3) };
     assert_eq!(strict::check(&no_final), Err(Violation::NoFinal));
@@ -242,11 +242,14 @@ fn an_incomplete_record_never_passes() {
 }
 
 #[test]
-fn a_line_that_is_no_record_is_named() {
+fn parse_errors_name_the_line() {
     let error = |text: &str| History::parse(text).unwrap_err().to_string();
     assert!(error("\n{\"invoke\":3}\n").starts_with("line 2: "));
     assert_eq!(error(r#"{"unknown":{"id":7}}"#), "line 1: no call has this id");
     let call = r#"{"invoke":{"id":1,"client":1,"order":5,"call":{"put":{"key":"a","value":"1"}}}}"#;
     let back = r#"{"return":{"id":1,"order":5,"answer":{"put":{"revision":2}}}}"#;
-    assert_eq!(error(&format!("{call}\n{back}")), "line 2: a call returns after it is invoked");
+    assert_eq!(
+        error(&format!("{call}\n{back}")),
+        "line 2: the order of a return must be greater than that of its invoke"
+    );
 }

@@ -1,4 +1,4 @@
-//! The program: exit code 0 for kept promises, 1 for broken ones, 2 when it cannot judge.
+//! Tests the exit codes of `quorate-audit`: 0 on success, 1 on a violation, and 2 if the input cannot be checked.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ fn history(final_revision: i64) -> String {
 }
 
 #[test]
-fn a_history_is_judged() {
+fn the_exit_code_reports_the_result_of_a_history_check() {
     assert_eq!(exit_code(&[&file("kept.jsonl", &history(2))]), Some(0));
     assert_eq!(exit_code(&[&file("lost.jsonl", &history(1))]), Some(1));
     assert_eq!(exit_code(&[&file("garbage.jsonl", "garbage\n")]), Some(2));
@@ -43,9 +43,9 @@ fn a_history_is_judged() {
     assert_eq!(exit_code(&[]), Some(2));
 }
 
-/// The history that the documentation shows, and the same after its first writer took the lock later than the second.
+/// The documented example passes. It fails once the first write has a higher fencing token than the second.
 #[test]
-fn late_holders_are_found_in_the_history_of_the_documentation() {
+fn the_documented_history_passes_unless_a_token_is_stale() {
     let page = include_str!("../../../../docs/develop/checking-histories.md");
     let shown = page.split("```jsonl\n").nth(1).and_then(|rest| rest.split("```").next()).unwrap();
     let judged = |name, text: &str| exit_code(&[Path::new("--fenced"), Path::new("stock"), &file(name, text)]);
@@ -54,7 +54,7 @@ fn late_holders_are_found_in_the_history_of_the_documentation() {
 }
 
 #[test]
-fn acknowledgements_are_judged() {
+fn the_exit_code_reports_the_result_of_an_acknowledgement_check() {
     let option = Path::new("--acks");
     let acks = file("acks.jsonl", &Ack { key: "a".into(), value: "1".into(), revision: 2 }.to_line());
     let kept = file("stored.jsonl", &(serde_json::to_string(&stored()).unwrap() + "\n"));

@@ -1,5 +1,5 @@
-//! The two checkers against each other: right histories of random clients pass both; after damage, whatever the fast
-//! checker lets pass the search explains too, and most damage both refuse.
+//! Cross-checks the two checkers on random histories. Valid histories pass both. A corrupted history that passes the
+//! strict checker must also pass the search, and both must reject a large share of the corrupted ones.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_audit::history::{KeyCompare, Relation, Start, Target};
@@ -40,13 +40,13 @@ fn call(rng: &mut Rng, id: u64) -> Call {
     }
 }
 
-/// Calls executed one after the other, each within its times; some never told how they ended.
+/// Generates a valid history. Calls take effect one at a time, each between its invocation and return. Some have no response.
 fn right_history(seed: u64, len: u64) -> History {
     let mut rng = Rng(seed);
     let mut model = Model::new(&Start::default());
     let mut history = History::default();
     for id in 0..len {
-        // Executed at (id + 1) * 100; times reach over up to four neighbours.
+        // The call takes effect at (id + 1) * 100, and its interval overlaps up to four neighbors on each side.
         let at = (id + 1) * 100;
         let (invoked, returned) = ((at - rng.below(350).min(at)) * 64 + id, (at + 1 + rng.below(350)) * 64 + id);
         let call = call(&mut rng, id);
@@ -75,7 +75,7 @@ fn right_history(seed: u64, len: u64) -> History {
 }
 
 #[test]
-fn right_histories_pass_both() {
+fn valid_histories_pass_both_checkers() {
     let mut settled = 0;
     for seed in 0..400 {
         let history = right_history(seed, 24);
@@ -83,7 +83,7 @@ fn right_histories_pass_both() {
         settled += covered.settled_executed;
         assert_eq!(search::check(&history), Verdict::Linearizable, "seed {seed}");
     }
-    assert!(settled > 100, "unknown outcomes were settled: {settled}");
+    assert!(settled > 100, "too few unknown outcomes were resolved: {settled}");
 }
 
 fn answer_mut(operation: &mut Operation) -> Option<&mut Answer> {
@@ -93,11 +93,11 @@ fn answer_mut(operation: &mut Operation) -> Option<&mut Answer> {
     }
 }
 
-/// Damages a history the way a broken store would. Gives whether it did.
+/// Corrupts a history as a faulty store would. Returns whether it changed anything.
 fn damage(rng: &mut Rng, history: &mut History) -> bool {
     let (one, other) = (rng.index(history.operations.len()), rng.index(history.operations.len()));
     match rng.below(4) {
-        // Two calls change their times: one becomes stale.
+        // Swap the times of two calls, which can make one stale.
         0 => {
             let (a, b) = (history.operations[one].clone(), history.operations[other].clone());
             let (Some(a_end), Some(b_end)) = (a.returned(), b.returned()) else { return false };
@@ -117,12 +117,12 @@ fn damage(rng: &mut Rng, history: &mut History) -> bool {
             }
             Some(Answer::DeleteRange { .. } | Answer::Txn { .. }) | None => false,
         },
-        // A key is not read.
+        // Drop a key from a read's result.
         2 => match answer_mut(&mut history.operations[one]) {
             Some(Answer::Range { kvs, .. }) => kvs.pop().is_some(),
             Some(Answer::Put { .. } | Answer::DeleteRange { .. } | Answer::Txn { .. }) | None => false,
         },
-        // An executed call is called refused.
+        // Report an executed call as refused.
         _ => {
             let wrote = answer_mut(&mut history.operations[one]).is_some_and(|answer| answer.wrote());
             history.operations[one].outcome = Outcome::Refused;
@@ -132,7 +132,7 @@ fn damage(rng: &mut Rng, history: &mut History) -> bool {
 }
 
 #[test]
-fn damaged_histories_are_refused_by_both_and_the_fast_one_is_never_the_laxer() {
+fn the_strict_checker_rejects_at_least_what_the_search_rejects() {
     let (mut damaged, mut fast, mut both) = (0, 0, 0);
     for seed in 0..1_500 {
         let mut history = right_history(seed, 14);
@@ -156,7 +156,7 @@ fn damaged_histories_are_refused_by_both_and_the_fast_one_is_never_the_laxer() {
 }
 
 #[test]
-fn a_long_history_is_judged() {
+fn a_long_history_is_checked() {
     let covered = strict::check(&right_history(1, 20_000)).unwrap();
     assert!(covered.writes > 8_000 && covered.reads > 4_000, "{covered:?}");
 }

@@ -1,4 +1,4 @@
-//! Each promise of a watch, kept and broken.
+//! Tests each watch guarantee with a history that violates it, and all of them with valid histories.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use quorate_audit::history::{Batch, KeyChange, Kv, WatchLog};
@@ -46,7 +46,7 @@ fn breaks(watch: &WatchLog, promise: Promise) {
 }
 
 #[test]
-fn a_watch_that_keeps_its_promises_passes_however_it_is_batched() {
+fn a_correct_watch_passes_with_any_batching() {
     let c = changes();
     passes(&watch(2, Vec::new()));
     passes(&watch(2, vec![events(&c[..1]), events(&c[1..4]), progress(5), events(&c[5..])]));
@@ -86,7 +86,7 @@ fn half_a_revision_is_unreliable() {
 }
 
 #[test]
-fn what_did_not_happen_or_was_not_asked_for_is_untruthful() {
+fn invented_or_unrequested_events_break_truthfulness() {
     let c = changes();
     breaks(&watch(2, vec![events(&c[..1]), events(&[change(3, "c")])]), Promise::Truthful);
     breaks(&watch(2, vec![events(&c[..5])]), Promise::Truthful);
