@@ -1,4 +1,4 @@
-//! The decoders of this crate, for `e2e/fuzz` alone: what comes from a peer or a disk must never bring a member down.
+//! Fuzz targets for this crate's decoders, used by `e2e/fuzz`. No input from a peer or a disk may crash a member.
 
 mod backup;
 mod clients;
@@ -14,7 +14,7 @@ use crate::transport::{self, Frame};
 pub use backup::{backup_file, backup_file_seeds};
 pub use clients::{hpack_rewriter, hpack_rewriter_seeds, json_gateway, json_gateway_seeds};
 
-/// A frame's body: what can be read is read the same again from its own encoding.
+/// Decodes a frame body. An accepted frame must survive a round trip.
 pub fn frame(data: &[u8]) {
     let Ok(frame) = Frame::decode(Bytes::copy_from_slice(data)) else { return };
     let encoded = encode(&frame);
@@ -22,19 +22,19 @@ pub fn frame(data: &[u8]) {
     assert_eq!(again.expect("what was encoded can be decoded"), frame);
 }
 
-/// Bytes as a socket gives them: frames until one is wrong.
+/// Reads frames from a byte stream until the first error.
 pub fn frame_stream(mut data: &[u8]) {
     futures::executor::block_on(async { while transport::read_frame(&mut data).await.is_ok() {} });
 }
 
-/// What a member noted of others.
+/// Parses the file in which a member records its peers' identities.
 pub fn peers_file(data: &[u8]) {
     if let Ok(text) = std::str::from_utf8(data) {
         transport::reread_identities(text);
     }
 }
 
-/// What clients carry in headers: what can be read is written again as something that means the same.
+/// Parses session tokens, fences and request IDs from headers. Accepted tokens and fences must survive a round trip.
 pub fn carried(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(token) = text.parse::<SessionToken>() {
@@ -46,7 +46,7 @@ pub fn carried(data: &[u8]) {
     let _ = parse_request_id(text);
 }
 
-/// Who must hold a write: what can be read is written again as the same policy.
+/// Parses a replication policy. An accepted policy must survive a round trip.
 pub fn policy(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(policy) = synchronous::policy(text) {
@@ -54,25 +54,25 @@ pub fn policy(data: &[u8]) {
     }
 }
 
-/// How fresh a read must be, and how long a write waits.
+/// Parses a read consistency level and the timeout options of a write.
 pub fn level(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let _ = (consistency::parse(text), synchronous::timeout(text), synchronous::on_timeout(text));
 }
 
-/// `NAME=VALUE`. Whoever refuses one says which, in a few words.
+/// Validates a `NAME=VALUE` setting. An error message must be nonempty and of bounded length.
 pub fn setting(data: &[u8]) {
     let Some((name, value)) = std::str::from_utf8(data).ok().and_then(|text| text.split_once('=')) else { return };
     if let Err(why) = settings::check(name, value) {
-        // Control characters of the caller's are written as escapes, up to eight times as long.
+        // Escaping can make control characters up to eight times longer.
         assert!(!why.is_empty() && why.len() < 4_096 + 16 * data.len(), "{why}");
     }
 }
 
-/// A file of a checkpoint, chunk by chunk, at `path`, which is written over.
+/// Writes `data` to `path`, replacing the file, and reads it back as checkpoint chunks.
 pub fn run_file(path: &std::path::Path, data: &[u8]) {
     std::fs::write(path, data).expect("a temporary file can be written");
-    let mut chunks = RunReader::open(path).expect("it is there");
+    let mut chunks = RunReader::open(path).expect("the file was just written");
     let mut at = 0;
     while let Ok(Some(chunk)) = chunks.next_chunk() {
         if quorate_state::snapshot::check(&chunk).is_ok() {
@@ -82,7 +82,7 @@ pub fn run_file(path: &std::path::Path, data: &[u8]) {
     }
 }
 
-/// Frames of every kind, to begin with.
+/// Returns a seed corpus with one frame of each type.
 pub fn frame_seeds() -> Vec<Vec<u8>> {
     let body = |frame: &Frame| encode(frame)[transport::frame::FRAME_HEADER_BYTES..].to_vec();
     transport::frame::samples().iter().map(body).collect()

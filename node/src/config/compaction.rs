@@ -26,7 +26,7 @@ pub struct CompactionArgs {
     pub auto_compaction_retention: String,
 }
 
-/// What the leader keeps.
+/// How much key history automatic compaction keeps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Retention {
     Time(Duration),
@@ -34,10 +34,10 @@ pub enum Retention {
 }
 
 impl CompactionArgs {
-    /// None: nothing is compacted without being asked.
+    /// Returns the retention, or `None` if automatic compaction is disabled.
     ///
     /// # Errors
-    /// The sentence names the flag, the value and the remedy.
+    /// The value is invalid for the mode.
     pub fn retention(&self) -> Result<Option<Retention>> {
         let text = self.auto_compaction_retention.trim();
         let number = text.parse::<u32>().ok();
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_mean_what_they_mean_in_etcd() {
+    fn retention_flags_are_parsed_as_in_etcd() {
         let minutes = |n: u64| Some(Retention::Time(Duration::from_secs(60 * n)));
         for (text, wanted) in
             [("0", None), ("", None), ("0s", None), ("1", minutes(60)), ("10m", minutes(10)), ("1h30m", minutes(90))]
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_refused_with_flag_value_and_remedy() {
+    fn invalid_retention_errors_name_the_flag_value_and_remedy() {
         for (mode, text) in [
             (CompactionMode::Periodic, "-1"),
             (CompactionMode::Periodic, "10 minutes"),

@@ -1,13 +1,13 @@
-//! Levels of consistency as people write them, in a header and in the cluster's settings.
+//! Parses the read consistency levels used in request headers and cluster settings.
 
 use quorate_member::{Consistency, ReadDefaults};
 use quorate_state::Catalog;
 
 use crate::config::args::units::duration;
 
-/// The level of reads that ask for etcd's `serializable`.
+/// The setting for the consistency level of reads that set etcd's `serializable` flag.
 pub(crate) const CONSISTENCY: &str = "consistency";
-/// Whether a member answers any read without its leader's word.
+/// The setting for whether a member may serve reads without contacting the leader.
 pub(crate) const FOLLOWER_READS: &str = "follower-reads";
 
 const BOUNDED: &str = "bounded=";
@@ -19,8 +19,10 @@ const LEVELS: [(&str, Consistency); 5] = [
     ("eventual", Consistency::Eventual),
 ];
 
+/// Parses a level name or `bounded=<duration>`.
+///
 /// # Errors
-/// What is wrong, and what to write instead.
+/// The level is unknown or the duration is invalid.
 pub(crate) fn parse(text: &str) -> Result<Consistency, String> {
     if let Some(age) = text.strip_prefix(BOUNDED) {
         let age_us = u64::try_from(duration(age)?.as_micros()).unwrap_or(u64::MAX);
@@ -29,11 +31,12 @@ pub(crate) fn parse(text: &str) -> Result<Consistency, String> {
     let found = LEVELS.iter().find(|(name, _)| *name == text);
     found.map(|(_, level)| *level).ok_or_else(|| {
         let names = LEVELS.map(|(name, _)| name).join(", ");
-        format!("{text:?} is no level: use {names} or {BOUNDED}<duration>, as in {BOUNDED}5s")
+        format!("{text:?} is not a consistency level: use {names} or {BOUNDED}<duration>, as in {BOUNDED}5s")
     })
 }
 
-/// What the settings say. One that cannot be read counts as not set, as it may come from a later release.
+/// Returns the read defaults from the cluster settings. An invalid value is treated as unset, since a newer release may
+/// have written it.
 pub(crate) fn defaults(settings: &Catalog) -> ReadDefaults {
     let unset = ReadDefaults::default();
     ReadDefaults {
@@ -52,7 +55,9 @@ mod tests {
             assert_eq!(parse(name), Ok(level));
         }
         assert_eq!(parse("bounded=1m5ms"), Ok(Consistency::Bounded { age_us: 60_005_000 }));
-        for (text, part) in [("fast", "use linearizable, lease"), ("bounded=5", "300ms"), ("Eventual", "no level")] {
+        for (text, part) in
+            [("fast", "use linearizable, lease"), ("bounded=5", "300ms"), ("Eventual", "not a consistency level")]
+        {
             assert!(parse(text).expect_err(text).contains(part), "{text}");
         }
     }

@@ -1,4 +1,4 @@
-//! The settings of a cluster: which there are, and what each may be. Whoever changes one is refused here, by name and with a remedy.
+//! The known cluster settings and their validation. Each error names the setting and gives a remedy.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -11,29 +11,30 @@ use crate::tls;
 
 const FAILURE_DOMAIN_BYTES_MAX: usize = 253;
 
-/// Followed by a name: the client URLs of another cluster, by which transactions reach it.
+/// `participant/NAME`: the client URLs of another cluster that takes part in transactions.
 pub(crate) const PARTICIPANT: &str = "participant/";
 const PARTICIPANT_BYTES_MAX: usize = 253;
-/// Followed by the same name: by which certificates the members of that cluster are known.
+/// `participant-tls/NAME`: the cluster name and CAs that authenticate that participant's members.
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
-/// Followed by the same name: a secret by which the two clusters recognize each other. It is never shown.
+/// `participant-secret/NAME`: a shared secret with which the two clusters authenticate each other. It is never displayed.
 pub(crate) const PARTICIPANT_SECRET: &str = "participant-secret/";
 
-/// `refused`: nobody begins or joins a transaction with other clusters here, as this one is about to stop. Those that have begun go on.
+/// If set to `refused`, the cluster neither starts nor joins cross-cluster transactions, because it is about to stop.
+/// Open transactions continue.
 pub(crate) const TRANSACTIONS: &str = "transactions";
 pub(crate) const REFUSED: &str = "refused";
 
-/// Followed by a prefix of registers: how many members hold and answer them. Majorities unless set.
+/// `register-quorum/PREFIX`: the read and write quorum sizes for the registers under a prefix. The default is a majority.
 pub(crate) const REGISTER_QUORUM: &str = "register-quorum/";
 
-/// Followed by a member's id in hexadecimal digits: a person's word that it is gone for good with its disk, so that registers which
-/// were on their way from it are not waited for.
+/// `registers-lost/ID`, with a hexadecimal member ID: declares that member and its disk permanently lost, so that a
+/// register handover does not wait for it.
 pub(crate) const REGISTERS_LOST: &str = "registers-lost/";
 
-/// A setting, or all settings whose names begin alike.
+/// A setting, or a family of settings if the name ends with `/`.
 struct Known {
     name: &'static str,
-    /// Says what is wrong with a name's rest and a value.
+    /// Validates the part of the name after the prefix, and the value.
     check: fn(&str, &str) -> Result<(), String>,
 }
 
@@ -55,24 +56,26 @@ const KNOWN: &[Known] = &[
     Known { name: synchronous::OVERRIDES, check: |_, value| unset_or(value, synchronous::only_stricter) },
 ];
 
-/// An empty value takes a setting back to its default.
+/// Validates `value` with `read`. An empty value resets the setting and is always valid.
 fn unset_or<T>(value: &str, read: fn(&str) -> Result<T, String>) -> Result<(), String> {
     if value.is_empty() { Ok(()) } else { read(value).map(drop) }
 }
 
+/// Validates one setting.
+///
 /// # Errors
-/// What is wrong, and what to do about it.
+/// The name is unknown or the value is invalid.
 pub(crate) fn check(name: &str, value: &str) -> Result<(), String> {
     let of = |known: &'static Known| Some((known, name.strip_prefix(known.name)?));
     let found = KNOWN.iter().filter_map(of).find(|(known, rest)| known.name.ends_with('/') || rest.is_empty());
     let Some((known, rest)) = found else {
         let names: Vec<&str> = KNOWN.iter().map(|known| known.name).collect();
-        return Err(format!("{name:?} is no setting; there are {}", names.join(", ")));
+        return Err(format!("{name:?} is not a known setting; valid names are {}", names.join(", ")));
     };
     (known.check)(rest, value).map_err(|why| format!("{name}: {:?}: {why}", displayed(name, value)))
 }
 
-/// A value as logs, errors and status show it.
+/// Returns the value to show in logs, errors and status, with secrets redacted.
 pub(crate) fn displayed<'a>(name: &str, value: &'a str) -> &'a str {
     if name.starts_with(PARTICIPANT_SECRET) && !value.is_empty() { "(redacted)" } else { value }
 }
@@ -115,19 +118,27 @@ fn check_follower_reads(_: &str, value: &str) -> Result<(), String> {
 }
 
 fn check_transactions(_: &str, value: &str) -> Result<(), String> {
-    if ["", REFUSED].contains(&value) { Ok(()) } else { Err("say refused, or nothing to take them again".to_owned()) }
+    if ["", REFUSED].contains(&value) {
+        Ok(())
+    } else {
+        Err("use refused, or an empty value to accept transactions again".to_owned())
+    }
 }
 
 fn check_member(member: &str) -> Result<(), String> {
     match u64::from_str_radix(member, 16) {
         Ok(_) => Ok(()),
-        Err(_) => Err(format!("{member:?} is no id of a member: use hexadecimal digits, as member list prints them")),
+        Err(_) => Err(format!("{member:?} is not a member ID: use hexadecimal digits, as printed by member list")),
     }
 }
 
 fn check_registers_lost(member: &str, value: &str) -> Result<(), String> {
     check_member(member)?;
-    if ["", "yes"].contains(&value) { Ok(()) } else { Err("say yes, or nothing to take it back".to_owned()) }
+    if ["", "yes"].contains(&value) {
+        Ok(())
+    } else {
+        Err("use yes, or an empty value to clear the setting".to_owned())
+    }
 }
 
 fn check_failure_domain(member: &str, value: &str) -> Result<(), String> {
@@ -144,7 +155,7 @@ fn check_participant_name(name: &str) -> Result<(), String> {
     let is_printable = !name.contains(|c: char| c.is_control() || c.is_whitespace());
     if name.is_empty() || name.len() > PARTICIPANT_BYTES_MAX || !is_printable {
         return Err(format!(
-            "{name:?} is no name of a participant: use 1 to {PARTICIPANT_BYTES_MAX} printable characters"
+            "{name:?} is not a valid participant name: use 1 to {PARTICIPANT_BYTES_MAX} printable characters"
         ));
     }
     Ok(())
@@ -163,14 +174,14 @@ fn check_participant(name: &str, urls: &str) -> Result<(), String> {
             && url.parse::<http::Uri>().is_ok()
     };
     match urls.split(',').find(|url| !urls.is_empty() && !is_url(url)) {
-        Some(url) => {
-            Err(format!("{url:?} is no client URL: use http://host:port or https://host:port, separated by commas"))
-        }
+        Some(url) => Err(format!(
+            "{url:?} is not a valid client URL: use http://host:port or https://host:port, separated by commas"
+        )),
         None => Ok(()),
     }
 }
 
-/// Refuses more fixed quorums than the registers have room for. `set`: the names of those there are.
+/// Rejects changes that would exceed the maximum number of fixed quorums. `set` has the names of the existing quorum settings.
 pub(crate) fn check_quorum_count<'a>(
     set: impl Iterator<Item = &'a str>,
     changes: &'a HashMap<String, String>,
@@ -186,7 +197,8 @@ pub(crate) fn check_quorum_count<'a>(
     }
     match added.filter(|_| names.len() > FIXED_MAX) {
         Some(name) => Err(format!(
-            "{name}: {} prefixes would have quorums of their own, and {FIXED_MAX} may: take one back first, by an empty value",
+            "{name}: {} prefixes would have fixed quorums, but the limit is {FIXED_MAX}: first remove one by setting \
+             it to an empty value",
             names.len()
         )),
         None => Ok(()),
@@ -194,7 +206,7 @@ pub(crate) fn check_quorum_count<'a>(
 }
 
 fn check_register_quorum(prefix: &str, value: &str) -> Result<(), String> {
-    // Without a value majorities hold again.
+    // An empty value restores majority quorums.
     if value.is_empty() { Ok(()) } else { FixedQuorum::parse(prefix, value).map(drop) }
 }
 
@@ -203,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_fixed_quorum_more_than_there_may_be_is_refused() {
+    fn fixed_quorums_over_the_limit_are_rejected() {
         let set: Vec<String> = (0..FIXED_MAX).map(|number| format!("register-quorum/{number}/")).collect();
         let check = |changes: &[(&str, &str)]| {
             let changes = changes.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
@@ -211,13 +223,16 @@ mod tests {
         };
         let (new, old, numbers) = ("register-quorum/a/", "register-quorum/0/", "N=3 W=3 R=2");
         let refused = check(&[(new, numbers)]).expect_err("the 17th");
-        assert!(refused.starts_with("register-quorum/a/: 17 prefixes") && refused.contains("and 16 may"), "{refused}");
+        assert!(
+            refused.starts_with("register-quorum/a/: 17 prefixes") && refused.contains("the limit is 16"),
+            "{refused}"
+        );
         assert_eq!(check(&[(old, numbers)]), Ok(()));
         assert_eq!(check(&[(new, numbers), (old, "")]), Ok(()));
     }
 
     #[test]
-    fn what_cannot_be_set_is_named_with_a_remedy() {
+    fn invalid_settings_are_rejected_with_a_remedy() {
         for (name, value) in [
             ("failure-domain/1f", "zone-a"),
             ("participant/b", "http://a:1,https://b.example:2379"),
@@ -237,17 +252,17 @@ mod tests {
         for (name, value, part) in [
             ("failure-domain/zone", "a", "hexadecimal"),
             ("failure-domain/1", "a\"b", "without quotes"),
-            ("failure-domian/1", "a", "there are failure-domain/"),
-            ("participant/", "http://a:1", "no name of a participant"),
-            ("participant/b", "http://a:1,b:2", "no client URL"),
-            ("participant-tls/", "u-1", "no name of a participant"),
-            ("participant-tls/b", "u-1", "0 authorities follow"),
-            ("participant-tls/b", "-----BEGIN CERTIFICATE-----\nMIIB", "begin with the name"),
+            ("failure-domian/1", "a", "valid names are failure-domain/"),
+            ("participant/", "http://a:1", "not a valid participant name"),
+            ("participant/b", "http://a:1,b:2", "not a valid client URL"),
+            ("participant-tls/", "u-1", "not a valid participant name"),
+            ("participant-tls/b", "u-1", "found 0 CA certificates"),
+            ("participant-tls/b", "-----BEGIN CERTIFICATE-----\nMIIB", "must start with"),
             ("consistency", "fast", "use linearizable"),
-            ("consistency/1", "eventual", "is no setting"),
+            ("consistency/1", "eventual", "not a known setting"),
             ("follower-reads", "no", "use true or false"),
-            ("", "a", "is no setting"),
-            ("registers-lost/7", "maybe", "say yes"),
+            ("", "a", "not a known setting"),
+            ("registers-lost/7", "maybe", "use yes"),
             ("register-quorum/a/", "N=3 W=1 R=2", "W + R must be greater than N (W=1, R=2, N=3)"),
             ("synchronous", "ANY 2", "synchronous: \"ANY 2\": column 6: open the list"),
             ("synchronous-timeout", "1h", "use from 1ms to 600s"),

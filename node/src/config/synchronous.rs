@@ -1,4 +1,4 @@
-//! What one write waits for before it is acknowledged: the cluster's settings, and what its request asks for instead.
+//! Synchronous replication options for a write: the cluster's settings, combined with the request's overrides.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use quorate_state::Catalog;
 
 use crate::config::args::units::duration;
 
-/// The settings, in PostgreSQL's words where it has them.
+/// The names of the settings, which follow PostgreSQL's where it has an equivalent.
 pub(crate) const POLICY: &str = "synchronous";
 pub(crate) const COMMIT: &str = "synchronous-commit";
 pub(crate) const TIMEOUT: &str = "synchronous-timeout";
@@ -16,26 +16,27 @@ pub(crate) const ON_UNAVAILABLE: &str = "on-unavailable";
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// Shorter ones end before any disk can answer; longer ones keep what waits in everybody's memory.
+/// The range of valid timeouts. No disk responds within a shorter one, and a longer one keeps pending writes in memory
+/// for too long.
 const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(600));
 
-/// What becomes of a write whose policy is not met in time.
+/// What happens to a write whose replication policy is not met before the timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum UnmetPolicy {
-    /// It is committed all the same, and its caller is told who lacks it.
+    /// The write stays committed, and the response lists the replicas that lack it.
     #[default]
     Report,
-    /// It is executed only once the policy is met, and dropped otherwise.
+    /// The write takes effect only if the policy is met, and is discarded otherwise.
     Rollback,
 }
 
-/// What a request says itself; the rest is as the settings are.
+/// A request's overrides. Fields that are `None` fall back to the cluster's settings.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct OwnTerms {
     pub policy: Option<ReplicationPolicy>,
     pub timeout: Option<Duration>,
     pub on_timeout: Option<UnmetPolicy>,
-    /// How long the client itself waits: see [`OwnTerms::answered_within`].
+    /// The client's own timeout; see [`OwnTerms::answered_within`].
     pub client_waits: Option<Duration>,
 }
 
@@ -47,13 +48,13 @@ pub(crate) struct WriteTerms {
 }
 
 /// # Errors
-/// The column and the remedy.
+/// The policy has a syntax error. The message gives the column and the remedy.
 pub(crate) fn policy(text: &str) -> Result<ReplicationPolicy, String> {
     text.parse().map_err(|wrong: quorate_member::replication::PolicyError| wrong.to_string())
 }
 
 /// # Errors
-/// What may stand there.
+/// The text is not a duration or is out of range.
 pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
     let (least, most) = TIMEOUTS;
     let timeout = duration(text)?;
@@ -61,7 +62,7 @@ pub(crate) fn timeout(text: &str) -> Result<Duration, String> {
 }
 
 /// # Errors
-/// What may stand there.
+/// The text is neither `report` nor `rollback`.
 pub(crate) fn on_timeout(text: &str) -> Result<UnmetPolicy, String> {
     match text.to_ascii_lowercase().as_str() {
         "report" => Ok(UnmetPolicy::Report),
@@ -70,10 +71,10 @@ pub(crate) fn on_timeout(text: &str) -> Result<UnmetPolicy, String> {
     }
 }
 
-/// Whether a replica counts only once it serves the value.
+/// Parses `synchronous-commit`. Returns true if a replica counts only after it has applied the write.
 ///
 /// # Errors
-/// What may stand there.
+/// The text is neither `on` nor `remote_apply`.
 pub(crate) fn needs_applied(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "on" => Ok(false),
@@ -82,10 +83,10 @@ pub(crate) fn needs_applied(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Whether replicas that are not there are not waited for.
+/// Parses `on-unavailable`. Returns true if writes do not wait for unavailable replicas.
 ///
 /// # Errors
-/// What may stand there.
+/// The text is neither `block` nor `degrade`.
 pub(crate) fn may_degrade(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "block" => Ok(false),
@@ -108,7 +109,8 @@ pub(crate) fn is_enforced(catalog: &Catalog) -> bool {
     read(catalog, OVERRIDES, only_stricter) == Some(true)
 }
 
-/// What the settings demand. One that cannot be read is as if it were not set: it may come from a later release.
+/// Returns the replication requirement from the settings. An invalid value is treated as unset, since a newer release
+/// may have written it.
 pub(crate) fn demand(catalog: &Catalog) -> ReplicationDemand {
     ReplicationDemand {
         policy: read(catalog, POLICY, policy).unwrap_or_default(),
@@ -121,7 +123,7 @@ fn read<T>(catalog: &Catalog, name: &str, value: fn(&str) -> Result<T, String>) 
     value(catalog.setting(name)?).ok()
 }
 
-/// How long replicas are waited for, unless a request says something else.
+/// Returns how long a write waits for replicas if its request sets no timeout.
 pub(crate) fn set_timeout(catalog: &Catalog) -> Duration {
     read(catalog, TIMEOUT, timeout).unwrap_or(TIMEOUT_DEFAULT)
 }
@@ -142,13 +144,13 @@ impl OwnTerms {
             .then(|| "quorate-on-timeout: report is weaker than the cluster's rollback".to_owned())
     }
 
-    /// A client that gives up first never hears who lacks its write, nor whether it was rolled back. `etcdctl` waits for five
-    /// seconds, just as long as the settings do.
+    /// Shortens the timeout to 90% of the client's, so that the client still learns which replicas lack its write and
+    /// whether it was rolled back. `etcdctl` waits five seconds by default, the same as the default setting.
     fn answered_within(&self, set: Duration) -> Duration {
         self.client_waits.map_or(set, |patience| set.min(patience * 9 / 10)).max(TIMEOUTS.0)
     }
 
-    /// What is asked for and would mean nothing beside this policy, with the remedy. Whoever sends it counts on it.
+    /// Returns an override that would have no effect under this policy. It is rejected, because the client relies on it.
     fn refusal(&self, demand: &ReplicationDemand) -> Option<MeaninglessTerm> {
         if demand.policy == ReplicationPolicy::Majority && self.on_timeout == Some(UnmetPolicy::Rollback) {
             return Some(MeaninglessTerm::Rollback);
@@ -157,7 +159,7 @@ impl OwnTerms {
     }
 }
 
-/// A term of a request that its policy leaves without a meaning.
+/// A request option that has no effect under the write's replication policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum MeaninglessTerm {
     Timeout,
@@ -165,10 +167,10 @@ pub(crate) enum MeaninglessTerm {
 }
 
 impl WriteTerms {
-    /// None: a commit is all that this write waits for, and the rest of the settings says nothing to it.
+    /// Combines the settings with a request's overrides. Returns `None` if the write only needs to commit.
     ///
     /// # Errors
-    /// What the request asks for in vain.
+    /// The request has an option that would have no effect.
     pub(crate) fn of(catalog: &Catalog, own: OwnTerms) -> Result<Option<WriteTerms>, MeaninglessTerm> {
         let mut demand = demand(catalog);
         demand.policy = own.policy.clone().unwrap_or(demand.policy);
@@ -198,18 +200,18 @@ mod tests {
     }
 
     #[test]
-    fn a_request_says_what_it_wants_and_the_settings_say_the_rest() {
+    fn request_options_override_the_settings() {
         assert_eq!(WriteTerms::of(&catalog(&[]), OwnTerms::default()), Ok(None));
         let set =
             catalog(&[(POLICY, "all"), (ON_TIMEOUT, "rollback"), (TIMEOUT, "nonsense"), (ON_UNAVAILABLE, "degrade")]);
-        let of = |catalog, own| WriteTerms::of(catalog, own).expect("it has a meaning");
-        let terms = of(&set, OwnTerms::default()).expect("more than a commit");
+        let of = |catalog, own| WriteTerms::of(catalog, own).expect("the options are valid");
+        let terms = of(&set, OwnTerms::default()).expect("the write waits for replicas");
         assert_eq!((terms.timeout, terms.on_timeout), (TIMEOUT_DEFAULT, UnmetPolicy::Rollback));
         assert!(
             terms.demand.policy == ReplicationPolicy::All && terms.demand.may_degrade && !terms.demand.needs_applied
         );
         let own = OwnTerms { policy: Some(ReplicationPolicy::Majority), ..OwnTerms::default() };
-        assert_eq!(of(&set, own.clone()), None, "a commit is enough for this one");
+        assert_eq!(of(&set, own.clone()), None, "a majority write only needs to commit");
         let applied = catalog(&[(COMMIT, "remote_apply")]);
         assert!(of(&applied, own).is_some_and(|terms| terms.demand.needs_applied));
         let own = OwnTerms {
@@ -217,14 +219,16 @@ mod tests {
             on_timeout: Some(UnmetPolicy::Report),
             ..OwnTerms::default()
         };
-        let terms = of(&set, own).expect("more than a commit");
+        let terms = of(&set, own).expect("the write waits for replicas");
         assert_eq!((terms.timeout, terms.on_timeout), (Duration::from_secs(1), UnmetPolicy::Report));
     }
 
     #[test]
-    fn a_client_is_answered_before_it_gives_up_unless_it_says_how_long_to_wait() {
+    fn the_default_timeout_ends_before_the_clients_deadline() {
         let set = catalog(&[(POLICY, "ALL")]);
-        let timeout = |own| WriteTerms::of(&set, own).expect("it has a meaning").expect("more than a commit").timeout;
+        let timeout = |own| {
+            WriteTerms::of(&set, own).expect("the options are valid").expect("the write waits for replicas").timeout
+        };
         let patient = |client_waits| OwnTerms { client_waits: Some(client_waits), ..OwnTerms::default() };
         assert_eq!(timeout(patient(Duration::from_secs(5))), Duration::from_millis(4_500));
         assert_eq!(timeout(patient(Duration::from_secs(60))), TIMEOUT_DEFAULT);
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_majority_leaves_without_a_meaning_is_refused() {
+    fn options_without_effect_under_a_majority_are_rejected() {
         let with = |timeout, on_timeout| OwnTerms { timeout, on_timeout, ..OwnTerms::default() };
         let (second, rollback) = (Some(Duration::from_secs(1)), Some(UnmetPolicy::Rollback));
         let (plain, all) = (catalog(&[]), catalog(&[(POLICY, "ALL")]));

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// `host:port` of a peer or client URL, as it can be looked up.
+/// Returns the `host:port` of a peer or client URL, in a form that can be resolved.
 pub(crate) fn authority(url: &str) -> Result<String> {
     let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     let rest = rest.with_context(|| {
@@ -15,13 +15,13 @@ pub(crate) fn authority(url: &str) -> Result<String> {
     let Some((host, port)) = parts.filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) else {
         bail!("URL {url:?} names no port: write https://HOST:PORT");
     };
-    // Some installers put every address into brackets, and only those of IPv6 are looked up so.
+    // Some installers put every address in brackets, but the resolver accepts brackets only around IPv6 addresses.
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host = bare.filter(|bare| bare.parse::<Ipv4Addr>().is_ok()).unwrap_or(host);
     Ok(format!("{host}:{port}"))
 }
 
-/// NAME=URL pairs; a name may come more than once.
+/// Parses comma-separated NAME=URL pairs. A name may be repeated to give several URLs.
 pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>> {
     let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for pair in text.split(',').map(str::trim).filter(|p| !p.is_empty()) {
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_of_ipv4_may_stand_in_brackets() {
+    fn brackets_around_an_ipv4_address_are_removed() {
         for (url, wanted) in
             [("https://[10.0.0.1]:2379/", "10.0.0.1:2379"), ("http://[::1]:2379", "[::1]:2379"), ("http://h:1", "h:1")]
         {

@@ -1,10 +1,11 @@
-//! The auditor: every few seconds the leader has a mark written through one member and read back through all others, and judges what
-//! they answer. A linearizable store shows the mark to every read that begins after it was acknowledged.
+//! The consistency auditor. Every few seconds, the leader sends a probe write (the mark) through one member and reads
+//! it back through all of them. In a linearizable store, every read that starts after the write is acknowledged must
+//! see it.
 //!
-//! At the mark's own entry every member also notes the hash of its whole state. Members with equal logs have equal hashes, so a state that
-//! went its own way is found within one round, and the member is named.
+//! Each member also records the hash of its state when it applies the probe write. Equal logs must produce equal
+//! hashes, so a member whose state has diverged is identified within one round.
 //!
-//! The judge is pure. Rounds never overlap, so the order of calls needs no clock.
+//! The check is a pure function. Rounds never overlap, so no clock is needed to order the calls.
 
 mod quarantine;
 
@@ -25,13 +26,13 @@ use crate::system::clock;
 use crate::transport::frame::{AuditAnswer, AuditQuestion};
 use crate::transport::{Local, ask_auditor};
 
-/// Who does not answer within this is left out of the round: to be silent is no lie.
+/// A member that does not respond within this time is left out of the round. That is not a violation.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The answers of one round, with who was asked what.
+/// One member's request and response in an audit round.
 pub(crate) type RoundAnswer = (MemberId, AuditQuestion, AuditAnswer);
 
-/// Judges what members saw after `mark` was acknowledged.
+/// Returns the violations in what members read after `mark` was acknowledged.
 pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViolation> {
     let mut violations = Vec::new();
     let mut by_hash = BTreeMap::<u64, Vec<MemberId>>::new();
@@ -42,7 +43,7 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
             AuditQuestion::ReadAfter { .. } => ViolationKind::ReadYourWrites,
             AuditQuestion::Write { .. } => continue,
         };
-        // A later one is of another leader's auditor.
+        // A later mark is valid: another leader's auditor wrote it.
         if seen.is_none_or(|seen| seen.index < mark.index || (seen.index == mark.index && seen.round != mark.round)) {
             let seen = seen
                 .map_or_else(|| "no probe write".to_owned(), |seen| format!("the probe write at index {}", seen.index));
@@ -58,7 +59,7 @@ pub(crate) fn judge(mark: AuditMark, readings: &[RoundAnswer]) -> Vec<AuditViola
     violations
 }
 
-/// Most members are right; of equally many, nobody can say who is.
+/// Reports a hash mismatch. Names the members outside the largest group with equal hashes, or all members if there is a tie.
 fn divergence(index: Index, by_hash: BTreeMap<u64, Vec<MemberId>>) -> Option<AuditViolation> {
     if by_hash.len() < 2 {
         return None;
@@ -96,7 +97,7 @@ pub(crate) async fn answer(handle: Handle, question: AuditQuestion) -> AuditAnsw
     }
 }
 
-/// Audits whenever this member leads.
+/// Runs an audit round at each interval while this member is the leader.
 pub(crate) async fn run(handle: Handle, local: Arc<Local>, every: Duration) {
     let mut round = handle.identity().generation << 32;
     loop {
@@ -124,7 +125,7 @@ async fn audit(handle: &Handle, local: &Arc<Local>, members: &[MemberId], round:
         };
         timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(AuditAnswer::Unavailable)
     };
-    // Each in turn, in numbers below those of an address space.
+    // Rotate the probe write among the members.
     let writer = members[usize::try_from(round).unwrap_or_default() % members.len()];
     let AuditAnswer::Written { mark } = ask(writer, AuditQuestion::Write { round }).await else { return };
     let index = mark.index;
@@ -156,14 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn who_shows_the_mark_or_a_later_one_is_right_and_who_is_silent_says_nothing() {
+    fn current_marks_later_marks_and_unavailable_members_are_not_violations() {
         let later = AuditMark { index: 60, round: 1 };
         let silent = (MemberId(3), AuditQuestion::Read { index: 50 }, AuditAnswer::Unavailable);
         assert!(kinds(&[seen(1, Some(MARK), Some(9)), seen(2, Some(later), None), silent]).is_empty());
     }
 
     #[test]
-    fn an_old_answer_and_an_answer_without_the_own_write_are_told_apart() {
+    fn stale_reads_are_classified_by_the_guarantee_they_violate() {
         let old = Some(AuditMark { index: 40, round: 6 });
         let after =
             (MemberId(2), AuditQuestion::ReadAfter { index: 50 }, AuditAnswer::Seen { mark: old, state_hash: None });
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_odd_one_out_is_named_and_of_two_both_are() {
+    fn hash_mismatch_names_the_minority_or_both_on_a_tie() {
         let of = |hashes: &[u64]| {
             let readings: Vec<_> = (1..).zip(hashes).map(|(id, hash)| seen(id, Some(MARK), Some(*hash))).collect();
             kinds(&readings).into_iter().map(|(_, text)| text).collect::<Vec<_>>()

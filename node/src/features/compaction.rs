@@ -1,8 +1,9 @@
-//! Compaction without a person: what `--auto-compaction-*` asks for, and the rest of every compaction.
+//! Background compaction: applies the `--auto-compaction-*` flags, and drives every compaction to completion.
 //!
-//! Both are the leader's, through the log, so that all members forget the same. The machine forgets a bounded number of
-//! changes with each entry ([`quorate_state::machine::COMPACTION_STEP`]). The leader proposes the last compaction again until
-//! nothing is left, with pauses if clients are writing. That changes nothing else, and every release understands it.
+//! The leader does both through the log, so all members discard the same history. The state machine discards a bounded
+//! number of changes per entry ([`quorate_state::machine::COMPACTION_STEP`]), so the leader repeats the last compaction
+//! command until nothing is left, pausing while clients write. Repeating it has no other effect, and every release
+//! supports it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,25 +16,25 @@ use tokio::time::{Instant, sleep};
 use crate::config::compaction::Retention;
 use crate::replica::handle::Handle;
 
-/// Entries that go on with a compaction, proposed at one time: some thousand changes, a few milliseconds.
+/// The number of compaction steps proposed together. They discard a few thousand changes in a few milliseconds.
 const STEPS_AT_ONCE: usize = 16;
-/// The same while clients write. With more, the leader would hold a lone write back to fill a batch.
+/// The number of steps while clients are writing. With more, the leader would delay a single client write to fill a batch.
 const STEPS_WHILE_BUSY: usize = 2;
 const PAUSE_WHILE_BUSY: Duration = Duration::from_millis(3);
 const BUSY_AFTER_WRITE: Duration = Duration::from_millis(100);
-/// A member that does not lead looks this often whether it does, while there is something left to forget.
+/// How often a follower checks whether it has become the leader while a compaction is pending.
 const LEAD_POLL: Duration = Duration::from_millis(250);
-/// Revisions are looked at in this part of the time kept, within bounds.
+/// The revision is sampled this many times per retention period, at an interval between `LOOK_MIN` and `LOOK_MAX`.
 const LOOKS: u32 = 10;
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(360);
 const REVISIONS_LOOK: Duration = Duration::from_secs(10);
 
-/// Which revision to compact to. Pure; every member keeps count, so that whoever comes to lead can go on.
+/// Chooses the revision to compact to. Every member runs it, so that a new leader already has the samples.
 #[derive(Debug)]
 struct Compactor {
     retention: Retention,
-    /// What the revision was when it was looked at, for as long as has to be kept; the oldest first.
+    /// Samples of the revision over the retention period, oldest first.
     seen: VecDeque<(Instant, i64)>,
 }
 
@@ -49,7 +50,7 @@ impl Compactor {
         }
     }
 
-    /// Notes the revision now, and gives the newest one that need not be kept.
+    /// Records the current revision and returns the revision to compact to, if any.
     fn look(&mut self, now: Instant, revision: i64) -> Option<i64> {
         match self.retention {
             Retention::Revisions(kept) => Some(revision - kept).filter(|upto| *upto > 0),
@@ -87,25 +88,25 @@ fn leads(handle: &Handle) -> bool {
     raft.role == RoleName::Leader && raft.noop_index.is_some_and(|at| handle.overview().applied_index() >= at)
 }
 
-/// Compacts by itself while this member leads.
+/// Compacts according to `retention` while this member is the leader.
 pub(crate) async fn by_itself(handle: Handle, retention: Retention) {
     let mut compactor = Compactor::new(retention);
     loop {
         let view = handle.overview();
-        // Compacting to the first revision would change nothing but what may be asked for.
+        // Compacting to revision 1 would free nothing.
         let upto =
             compactor.look(Instant::now(), view.revision()).filter(|upto| *upto > view.compact_revision().max(1));
         if let Some(revision) = upto.filter(|_| leads(&handle)) {
             match handle.propose(&Command::Compact { revision }).await {
-                Ok(_) => tracing::info!(revision, "compacted, as --auto-compaction-retention asks for"),
-                Err(error) => tracing::warn!(revision, "not compacted, tried again soon: {error}"),
+                Ok(_) => tracing::info!(revision, "automatic compaction succeeded"),
+                Err(error) => tracing::warn!(revision, "automatic compaction failed and will be retried: {error}"),
             }
         }
         sleep(compactor.look_every()).await;
     }
 }
 
-/// Has what was compacted forgotten to the end, also while nobody writes.
+/// Proposes compaction steps until no compaction is pending, so that it completes even without client writes.
 pub(crate) async fn finish(handle: Handle) {
     loop {
         handle.shared.compacting.notified().await;
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_period_is_kept_whole_and_little_more() {
+    fn periodic_compaction_keeps_the_full_retention_period() {
         let (begin, kept) = (Instant::now(), Duration::from_secs(600));
         let mut compactor = Compactor::new(Retention::Time(kept));
         let step = compactor.look_every();

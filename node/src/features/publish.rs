@@ -1,4 +1,4 @@
-//! What the configuration says of this member: its name, its client URLs and the scheme of its peer URLs.
+//! Publishes this member's name, client URLs and peer URL scheme in the cluster configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use quorate_raft::types::{ConfigId, MemberInfo, Membership};
 use crate::replica::handle::Handle;
 use crate::tls::Mode;
 
-/// How often this member looks whether the configuration tells its own name and client URLs right.
+/// How often the member checks that its entry in the configuration is current.
 const PUBLISH_EVERY: Duration = Duration::from_millis(500);
 
-/// A peer URL with the scheme that its member speaks now. Between the two, either is true.
+/// Sets a peer URL's scheme according to the TLS mode. In `preferred` mode both schemes work, so the URL is unchanged.
 fn with_scheme_of(mode: Mode, url: &str) -> String {
     match (mode, url.split_once("://")) {
         (Mode::Disabled, Some((_, rest))) => format!("http://{rest}"),
@@ -21,7 +21,7 @@ fn with_scheme_of(mode: Mode, url: &str) -> String {
     }
 }
 
-/// Sees to it that the configuration tells this member's name, its client URLs and the scheme of its peer URLs right.
+/// Keeps this member's entry in the configuration up to date. Never returns.
 pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<String>, peers: Mode) {
     loop {
         handle.pause(PUBLISH_EVERY).await;
@@ -35,9 +35,9 @@ pub(crate) async fn publish(handle: Handle, name: String, client_urls: Vec<Strin
         if *info == wanted || status.raft.leader.is_none() {
             continue;
         }
-        // Members that start together compete; the loser of a compare-and-set looks again.
+        // Members that start together race on the compare-and-set. Those that lose retry in the next iteration.
         if let Err(error) = handle.change_now(Some(at), Change::UpdateInfo { id: own, info: wanted }).await {
-            tracing::debug!("own name and client URLs not published yet: {error}");
+            tracing::debug!("cannot publish this member's name and client URLs yet: {error}");
         }
     }
 }

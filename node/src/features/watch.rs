@@ -1,10 +1,10 @@
-//! Who watches what: one place through which every batch of events passes once, in order of revision.
+//! The watch hub, which dispatches each batch of events to the matching watchers, in revision order.
 //!
-//! Apply never waits for a watcher: batches arrive over a channel that drops what is not taken in time, and a watcher
-//! that does not take its events keeps a cursor instead of a queue. Nothing is lost by either, because history is in
-//! every view: whoever is behind reads it from there until it meets the live stream again.
+//! The apply thread never waits for a watcher. Batches arrive on a lossy channel, and a slow watcher is reduced to a
+//! cursor instead of a growing queue. No events are lost: a watcher that falls behind reads them from the store's
+//! history until it catches up.
 //!
-//! Must not know about gRPC; what a watcher is sent is decided in `api::watch`.
+//! This module must not depend on gRPC. The Watch service in `api` builds the responses.
 
 mod index;
 
@@ -21,14 +21,14 @@ use tokio::sync::{Notify, broadcast, mpsc, watch};
 use crate::replica::handle::{EventBatch, Handle};
 use index::WatcherIndex;
 
-/// Batches that wait in one stream; a stream that has more to take reads history instead.
+/// Maximum number of items queued for one stream. Beyond that, its watchers read from history.
 const QUEUED_MAX: usize = 1024;
-/// And the bytes of their values: what was compacted since stays in memory for them.
+/// Maximum size of the values queued for one stream. Queued batches keep even compacted values in memory.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
-/// A snapshot from the leader moves the state without events: this often it is looked for while somebody watches.
+/// How often the hub checks whether a snapshot has advanced the revision without producing events.
 const LOOK_FOR_JUMPS: Duration = Duration::from_millis(100);
 
-/// Names one watcher of this process, never used again.
+/// Identifies a watcher within this process. Keys are never reused.
 pub type WatcherKey = u64;
 
 /// Which kinds of events a watcher wants.
@@ -47,18 +47,18 @@ impl Filters {
     }
 }
 
-/// What a stream of watchers finds in its queue.
+/// An item in a watch stream's queue.
 #[derive(Debug)]
 pub enum QueuedItem {
     /// `span` runs from the watcher's first event in the batch to its last. It may include other events.
     Events { watcher: WatcherKey, batch: Arc<EventBatch>, span: Range<usize> },
-    /// The watcher gets nothing more until it has read history from here and was resumed.
+    /// The watcher has fallen behind. It gets no more events until it has read history starting at `from` and is resumed.
     Behind { watcher: WatcherKey, from: i64 },
-    /// Everything up to `revision` stands before this in the queue: of one watcher, or of all in the stream.
+    /// All events up to `revision` precede this item, for the given watcher or, if `None`, for all watchers of the stream.
     Progress { watcher: Option<WatcherKey>, revision: i64 },
 }
 
-/// The queue of one stream. Bounded by [`QUEUED_MAX`] and one mark per watcher.
+/// The queue of one stream. Bounded by [`QUEUED_MAX`] plus one marker per watcher.
 #[derive(Debug, Default)]
 pub struct Sink {
     queue: Mutex<EventQueue>,
@@ -119,7 +119,7 @@ impl Sink {
         Some(item)
     }
 
-    /// Ends when something was pushed since the last call. Only one task may wait.
+    /// Waits until an item has been pushed since the last call. Only one task may wait.
     pub async fn pushed(&self) {
         self.wake.notified().await;
     }
@@ -129,7 +129,7 @@ impl Sink {
         self.wake.notify_one();
     }
 
-    /// Whether there was room.
+    /// Queues the events, or a `Behind` marker if the queue is full. Returns whether the events were queued.
     fn offer(&self, watcher: WatcherKey, batch: &Arc<EventBatch>, span: Range<usize>) -> bool {
         let mut queue = self.lock();
         let has_room = queue.items.len() < QUEUED_MAX && queue.bytes < QUEUED_BYTES_MAX;
@@ -151,31 +151,31 @@ impl Sink {
 struct Watcher {
     range: KeyRange,
     filters: Filters,
-    /// Events below are not for it.
+    /// The first revision that the watcher still needs.
     next: i64,
-    /// The start it asked for; 0 is "from now".
+    /// The requested start revision; 0 means "from now".
     asked: i64,
     is_live: bool,
     sink: Arc<Sink>,
 }
 
-/// How a watcher begins.
+/// The result of registering a watcher.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Begun {
     pub key: WatcherKey,
-    /// The store's revision at that moment; "from now" is above it.
+    /// The store's revision at registration. A watch "from now" starts after it.
     pub revision: i64,
-    /// Where to read history from before it can be resumed; `None` when it is live already.
+    /// The revision from which the watcher must first read history, or `None` if it is already live.
     pub behind_from: Option<i64>,
 }
 
-/// What came of a request for progress.
+/// The result of a progress request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProgressAnswer {
     Queued,
-    /// Events up to the revision wanted are on their way: ask again when the hub has moved.
+    /// The hub has not yet dispatched up to the required revision. Retry when it advances.
     NotYet,
-    /// Some watcher is behind or not yet at its start: nothing can be said.
+    /// A watcher is catching up or starts at a future revision, so no progress can be reported.
     Silent,
 }
 
@@ -217,7 +217,7 @@ impl WatchState {
         self.index.remove(range, key);
     }
 
-    /// Whether a watcher that has read history below `next` is live again.
+    /// Makes a watcher live again after it has read the history below `next`. Returns false if it is still behind.
     fn resume(&mut self, key: WatcherKey, next: i64) -> bool {
         let dispatched = self.dispatched;
         let Some(watcher) = self.watchers.get_mut(&key) else { return true };
@@ -261,7 +261,7 @@ impl WatchState {
         self.is_subscribed
     }
 
-    /// Batches up to `revision` will not come: who wanted them reads history.
+    /// Skips to `revision` without batches. Watchers that needed them must read history.
     fn skip_to(&mut self, revision: i64) {
         let first = self.dispatched + 1;
         if revision < first {
@@ -291,7 +291,7 @@ impl WatchState {
         for key in watchers {
             let watcher = self.watchers.get_mut(&key).filter(|watcher| watcher.is_live && watcher.asked <= revision);
             let Some(watcher) = watcher else { return ProgressAnswer::Silent };
-            // It has read history beyond what passed here, or was told a later revision when it began: progress never goes back.
+            // The watcher has already seen a later revision, from history or at creation. Progress must never go backward.
             if watcher.next > revision + 1 {
                 return ProgressAnswer::NotYet;
             }
@@ -316,7 +316,7 @@ impl Watcher {
 pub struct Hub {
     handle: Handle,
     state: Mutex<WatchState>,
-    /// The revision dispatched.
+    /// The latest dispatched revision.
     moved: watch::Sender<i64>,
     /// Passes a new subscription to the hub's task.
     subscriptions: mpsc::UnboundedSender<broadcast::Receiver<Arc<EventBatch>>>,
@@ -347,12 +347,13 @@ impl Hub {
                 biased;
                 batch = batches.recv() => match batch {
                     Ok(batch) => self.act(|state| state.dispatch(&batch)),
-                    // The batch that follows is beyond a gap, and says so itself.
+                    // `dispatch` detects the gap from the next batch's revision.
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return,
                 },
                 _ = look.tick() => {
-                    // Nothing came for a whole interval: what this revision was made of will not come.
+                    // The batches up to `seen` have had a whole interval to arrive, so any that are still missing will
+                    // never come.
                     self.act(|state| state.skip_to(seen));
                     seen = self.handle.shared.revision_told.load(Ordering::Relaxed);
                 }
@@ -379,7 +380,7 @@ impl Hub {
     pub(crate) fn begin(&self, range: KeyRange, filters: Filters, asked: i64, sink: Arc<Sink>) -> Begun {
         self.act(|state| {
             if !std::mem::replace(&mut state.is_subscribed, true) {
-                // Subscribe first: whatever the state does not hold yet then comes as a batch.
+                // Subscribe before reading the revision, so that every later revision arrives as a batch.
                 let batches = self.handle.applied_events();
                 state.skip_to(self.handle.overview().revision());
                 // The task ends only with the process.
@@ -407,12 +408,12 @@ impl Hub {
         self.lock().progress(watchers, of, sink, wanted)
     }
 
-    /// Tells the revision dispatched whenever it moves.
+    /// Subscribes to changes of the dispatched revision.
     pub(crate) fn moves(&self) -> watch::Receiver<i64> {
         self.moved.subscribe()
     }
 
-    /// How many watchers there are, and how many of them read history.
+    /// Returns the total number of watchers and the number that are catching up from history.
     pub fn counts(&self) -> (usize, usize) {
         let state = self.lock();
         let mut counts = (0, 0);
@@ -445,7 +446,7 @@ mod tests {
         Arc::new(EventBatch::new(revision, keys.iter().map(event).collect()))
     }
 
-    /// What is in the queue: (watcher, first number, second number).
+    /// Empties the queue and describes each item.
     fn drain(sink: &Sink) -> Vec<String> {
         std::iter::from_fn(|| sink.pop())
             .map(|item| match item {
@@ -464,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_gets_its_range_from_its_start() {
+    fn a_watcher_receives_events_in_its_range_from_its_start_revision() {
         let (mut state, sink) = (WatchState::new(5), Arc::new(Sink::default()));
         let a = begin(&mut state, &KeyRange::one("a"), 0, &sink);
         let all = begin(&mut state, &KeyRange::all(), 7, &sink);
@@ -477,13 +478,13 @@ mod tests {
     }
 
     #[test]
-    fn a_start_in_the_past_reads_history_until_it_meets_the_present() {
+    fn a_watcher_starting_in_the_past_reads_history_until_it_catches_up() {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let begun = begin(&mut state, &range, 3, &sink);
         assert_eq!(begun.behind_from, Some(3));
         state.dispatch(&batch(6, &["a"]));
         assert_eq!(drain(&sink), Vec::<String>::new());
-        assert!(!state.resume(begun.key, 6), "6 went by meanwhile");
+        assert!(!state.resume(begun.key, 6), "revision 6 has been dispatched in the meantime");
         assert!(state.resume(begun.key, 8), "history may be ahead of the hub");
         state.dispatch(&batch(7, &["a"]));
         state.dispatch(&batch(8, &["a"]));
@@ -491,7 +492,7 @@ mod tests {
     }
 
     #[test]
-    fn now_is_what_was_published_not_what_was_dispatched() {
+    fn a_watch_from_now_starts_after_the_stores_revision_even_if_the_hub_lags() {
         let (mut state, sink) = (WatchState::new(5), Arc::new(Sink::default()));
         let begun = state.begin(KeyRange::all(), Filters::default(), 0, sink.clone(), 6);
         assert_eq!((begun.revision, begun.behind_from), (6, None));
@@ -501,7 +502,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_take_its_events_loses_its_place_but_no_event() {
+    fn a_slow_watcher_falls_back_to_history_without_losing_events() {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
         begin(&mut state, &range, 0, &sink);
         let last = 1 + i64::try_from(QUEUED_MAX).expect("small");
@@ -514,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_sends_everybody_who_wanted_it_to_history() {
+    fn a_revision_gap_sends_affected_watchers_to_history() {
         let (mut state, sink) = (WatchState::new(5), Arc::new(Sink::default()));
         begin(&mut state, &KeyRange::all(), 0, &sink);
         begin(&mut state, &KeyRange::all(), 9, &sink);
@@ -523,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_comes_after_events_and_only_when_all_are_in_step() {
+    fn progress_follows_events_and_requires_all_watchers_to_be_live() {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let now = begin(&mut state, &range, 0, &sink);
         state.dispatch(&batch(6, &["a"]));
@@ -539,10 +540,10 @@ mod tests {
     }
 
     #[test]
-    fn progress_never_goes_back_behind_what_was_told() {
+    fn progress_never_reports_a_revision_below_one_already_seen() {
         let (mut state, sink, range) = (WatchState::new(5), Arc::new(Sink::default()), KeyRange::all());
         let past = begin(&mut state, &range, 3, &sink);
-        assert!(state.resume(past.key, 11), "it has read up to 10");
+        assert!(state.resume(past.key, 11), "the watcher has read up to revision 10");
         let asked = [past.key];
         state.dispatch(&batch(7, &["a"]));
         assert_eq!(state.progress(asked.into_iter(), None, &sink, 7), ProgressAnswer::NotYet);
@@ -555,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_holds_few_large_values() {
+    fn the_queue_is_limited_by_the_size_of_its_values() {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::all());
         begin(&mut state, &range, 0, &sink);
         for revision in 2..=20 {
@@ -569,12 +570,12 @@ mod tests {
             let events = vec![Event { kind: EventKind::Put, kv: Arc::new(kv), replaced: None }];
             state.dispatch(&Arc::new(EventBatch::new(revision, events)));
         }
-        assert_eq!(drain(&sink).len(), (QUEUED_BYTES_MAX >> 20) + 1, "the last says where to read on");
+        assert_eq!(drain(&sink).len(), (QUEUED_BYTES_MAX >> 20) + 1, "the last item is a Behind marker");
         assert_eq!(sink.lock().bytes, 0);
     }
 
     #[test]
-    fn filters_leave_kinds_out_and_the_end_of_a_watcher_is_its_end() {
+    fn filtered_events_and_ended_watchers_produce_nothing() {
         let (mut state, sink, range) = (WatchState::new(1), Arc::new(Sink::default()), KeyRange::one("a"));
         let filters = Filters { no_puts: true, no_deletes: false };
         let deletes = state.begin(range.clone(), filters, 0, sink.clone(), 1);

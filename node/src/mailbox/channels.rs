@@ -1,4 +1,4 @@
-//! What the threads of a member say to each other. Everybody may import this; it imports nobody who speaks.
+//! The messages that a member's threads exchange. Every sender may import this module, so it must not import any of them.
 
 use quorate_datadir::checkpoints::Staged;
 use quorate_log::MissingEntries;
@@ -9,12 +9,12 @@ use quorate_raft::wire::Msg;
 use quorate_state::Event;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// To the driver, from every other thread.
+/// A message to the driver from another thread.
 pub enum DriverInput {
-    /// For the member as it is.
+    /// Passed to the `Member` unchanged.
     Member(MemberInput),
 
-    // From the services, with where the answer goes.
+    // Requests from the services, each with a channel for the reply.
     Read {
         level: ReadLevel,
         sender: oneshot::Sender<Result<(), CallError>>,
@@ -28,17 +28,18 @@ pub enum DriverInput {
         to: MemberId,
         sender: oneshot::Sender<Result<(), CallError>>,
     },
-    /// That clients may be served is noted durably.
+    /// Durably records that the member may serve clients.
     Activate {
         sender: oneshot::Sender<Result<(), CallError>>,
     },
-    /// The entries of a range that are in memory here, for a member whose disk has lost them.
+    /// Fetches the entries of a range that are in memory here, for a member that lost them from its disk.
     Entries {
         range: MissingEntries,
         sender: oneshot::Sender<Vec<Entry>>,
     },
 
-    /// What arrived together from another member, in order. `room` is given back to the connection when it has been handled.
+    /// Messages that arrived together from a peer, in order. Dropping `room` after handling them frees the connection's
+    /// buffer quota.
     Peer {
         from: MemberId,
         inputs: Vec<PeerInput>,
@@ -50,21 +51,21 @@ pub enum DriverInput {
         staged: Box<Staged>,
     },
 
-    // The end of this process.
+    // Events that stop the process.
     WriteFailed {
         error: String,
     },
-    /// A peer knows of a second data directory of this member: neither may speak any more.
+    /// A peer has seen a second data directory with this member's ID. Both copies must stop permanently.
     Halt {
         why: String,
     },
-    /// The cluster has agreed on more than this program understands: it ends, and a newer one may go on.
+    /// The cluster version is newer than this binary supports. The process exits, and a newer binary can resume.
     TooOld {
         why: String,
     },
 }
 
-/// What one frame of another member holds for the driver.
+/// The contents of one peer frame that are meant for the driver.
 #[derive(Debug)]
 pub enum PeerInput {
     Msgs(Vec<Msg>),
@@ -83,16 +84,16 @@ impl std::fmt::Debug for DriverInput {
     }
 }
 
-/// Largest write of another member's client that waits for others to come.
+/// The largest forwarded write that may wait for a batch to fill.
 const PATIENT_BYTES_MAX: usize = 64 << 10;
 
-/// How soon the driver has to look at an input.
+/// How soon the driver must handle an input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Haste {
     AtOnce,
-    /// So many writes, and nothing else: they may wait for their batch.
+    /// This many writes and nothing else. They may wait for their batch to fill.
     Writes(usize),
-    /// It may wait for the question under way.
+    /// A read, which may wait for the ReadIndex request in flight.
     Read,
 }
 
@@ -102,7 +103,7 @@ impl DriverInput {
             DriverInput::Member(MemberInput::Write { .. }) => Haste::Writes(1),
             DriverInput::Read { level: ReadLevel::Latest(_), .. } => Haste::Read,
             DriverInput::Peer { inputs, .. } => {
-                // Large ones take up the room of their connection until they are looked at.
+                // Large writes do not wait, because they hold their connection's buffer quota until they are handled.
                 let may_wait = |input: &PeerInput| match input {
                     PeerInput::Message(PeerMessage::Forward { payload, .. }) => payload.len() <= PATIENT_BYTES_MAX,
                     _ => false,
@@ -113,7 +114,7 @@ impl DriverInput {
         }
     }
 
-    /// Whether somebody outside the cluster waits for it. All else goes first.
+    /// Whether the input goes into the request queue. All other inputs are handled first.
     pub(crate) fn is_request(&self) -> bool {
         match self {
             DriverInput::Member(input) => {
@@ -141,7 +142,7 @@ impl DriverInput {
     }
 }
 
-/// To the apply thread.
+/// A message to the apply thread.
 pub(crate) enum ApplyInput {
     Entries(Vec<Entry>),
     ReadAt {
@@ -153,12 +154,13 @@ pub(crate) enum ApplyInput {
     CheckpointDone,
 }
 
-/// Events of one main revision, in order.
+/// The events of one revision, in order.
 #[derive(Clone, Debug)]
 pub struct EventBatch {
     pub revision: i64,
     pub events: Vec<Event>,
-    /// Of all values, new and old: what whoever holds the batch keeps in memory, however little of it is wanted.
+    /// The total size of all new and previous values. Holding the batch keeps all of them in memory, even if few events
+    /// are needed.
     pub bytes: usize,
 }
 

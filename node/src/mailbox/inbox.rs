@@ -1,8 +1,8 @@
-//! The way into the driver: what clients ask has a queue of its own, behind everything else.
+//! The driver's input queues. Client requests have a separate queue with lower priority.
 //!
-//! However many requests wait, a heartbeat that has arrived is heard before the driver decides that the leader is gone,
-//! and a flush that is done before it decides that the disk hangs. And it is woken only for what it would do something about: a
-//! wake-up for each write was a tenth of all that a write costs.
+//! However many requests are queued, the driver sees a received heartbeat before it concludes that the leader is gone,
+//! and a completed flush before it concludes that the disk has stalled. The driver is woken only when it has work to
+//! do, because a wakeup per write adds about a tenth to the cost of a write.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -12,18 +12,18 @@ use quorate_member::{CallError, NextLook};
 
 use crate::mailbox::channels::{DriverInput, Haste};
 
-/// Whoever has something to tell the driver holds one.
+/// The sending side of the driver's queues.
 #[derive(Clone, Debug)]
 pub struct Inbox(Arc<Mailbox>);
 
-/// The driver's end.
+/// The receiving side, owned by the driver.
 #[derive(Debug)]
 pub(crate) struct Inputs(Arc<Mailbox>);
 
 #[derive(Debug, Default)]
 struct Mailbox {
     queues: Mutex<Queues>,
-    /// Rung when there is something that the driver waits for.
+    /// Signaled when the driver's wakeup condition is met.
     bell: Condvar,
 }
 
@@ -33,12 +33,12 @@ struct Queues {
     urgent_arrived: Arrived,
     requests: VecDeque<DriverInput>,
     requests_arrived: Arrived,
-    /// What the driver waits for, while it does.
+    /// The driver's wakeup condition, while it is waiting.
     awaited: Option<NextLook>,
     is_over: bool,
 }
 
-/// What lies in a queue.
+/// Counts of the queued inputs, by urgency.
 #[derive(Clone, Copy, Debug, Default)]
 struct Arrived {
     pressing: usize,
@@ -114,7 +114,7 @@ impl Inbox {
         Ok(())
     }
 
-    /// For threads that end with the driver: an input after its end has nobody to care for it.
+    /// Sends an input, and discards it if the driver has stopped. For threads that stop with the driver.
     pub(crate) fn tell(&self, input: impl Into<DriverInput>) {
         let _ = self.send(input);
     }
@@ -125,13 +125,13 @@ impl Drop for Inputs {
         let mut queues = self.0.lock();
         let left = std::mem::replace(&mut *queues, Queues { is_over: true, ..Queues::default() });
         drop(queues);
-        // Outside the lock: whoever hears of it may have more to say.
+        // Drop the inputs outside the lock, because that wakes their senders, which may send again.
         drop(left);
     }
 }
 
 impl Inputs {
-    /// Waits until something has arrived that is worth a look, at most for `limit`.
+    /// Waits until the queued inputs satisfy `look`, or until `limit` has passed.
     pub(crate) fn wait(&self, limit: Duration, look: NextLook) {
         let mut queues = self.0.lock();
         if queues.is_worth(look) {
@@ -142,14 +142,14 @@ impl Inputs {
         waited.unwrap_or_else(PoisonError::into_inner).0.awaited = None;
     }
 
-    /// Everything that has arrived and is no request, in order.
+    /// Takes all queued inputs other than requests, in order.
     pub(crate) fn urgent(&self) -> Vec<DriverInput> {
         let mut queues = self.0.lock();
         queues.urgent_arrived = Arrived::default();
         std::mem::take(&mut queues.urgent)
     }
 
-    /// The next request that has arrived.
+    /// Takes the oldest queued request.
     pub(crate) fn request(&self) -> Option<DriverInput> {
         let mut queues = self.0.lock();
         let next = queues.requests.pop_front()?;
@@ -157,7 +157,7 @@ impl Inputs {
         Some(next)
     }
 
-    /// For tests that stand in for the driver: whatever comes next, within `limit`.
+    /// Waits up to `limit` for the next input of any kind. For tests that replace the driver.
     #[cfg(test)]
     pub(crate) fn next(&self, limit: Duration) -> Option<DriverInput> {
         self.wait(limit, NextLook::AT_ONCE);
@@ -184,7 +184,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(30);
 
-    /// Rather than left to wait to the end.
+    /// Whether the wait ends before its timeout.
     fn is_woken(inputs: &Inputs, look: NextLook) -> bool {
         let began = std::time::Instant::now();
         inputs.wait(LONG, look);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_urgent_never_waits_behind_requests_and_always_wakes_the_driver() {
+    fn urgent_inputs_bypass_requests_and_always_wake_the_driver() {
         let (inbox, inputs) = channel();
         for number in 0..3 {
             inbox.tell(MemberInput::GiveUp { token: Token(number) });
@@ -209,21 +209,21 @@ mod tests {
                 matches!(inputs.request(), Some(DriverInput::Member(MemberInput::GiveUp { token })) if token.0 == wanted)
             );
         }
-        // Whoever looks for requests passes it over: the next wait must not miss it, however little it waits for.
+        // `request` skips urgent inputs, and they must still end the next wait, whatever its condition.
         inbox.tell(MemberInput::DiskStalled);
         assert!(inputs.request().is_none());
         inbox.tell(MemberInput::DiskStalled);
         assert!(is_woken(&inputs, NextLook { writes: 100, reads: false, due: None }));
         assert_eq!(inputs.urgent().len(), 2);
         inbox.tell(MemberInput::DiskStalled);
-        // It ends with something that it never looked at: nobody may queue behind that for ever.
+        // The driver stops with an input still queued. Later sends must fail instead of waiting forever.
         drop(inputs);
         assert!(inbox.send(MemberInput::DiskStalled).is_err());
         assert!(inbox.send(MemberInput::ClientsGone).is_err());
     }
 
     #[test]
-    fn a_driver_that_waits_is_woken_for_what_it_waits_for_and_for_nothing_less() {
+    fn the_driver_wakes_only_when_its_condition_is_met() {
         let (inbox, inputs) = channel();
         let is_worth = |look| inputs.0.lock().is_worth(look);
         let company = NextLook { writes: 3, reads: false, due: None };
@@ -235,7 +235,7 @@ mod tests {
             let inputs = Inputs(inputs.0.clone());
             move || {
                 let is_woken = is_woken(&inputs, company);
-                // The driver goes on.
+                // Dropping this second receiver would close the queues.
                 std::mem::forget(inputs);
                 is_woken
             }
@@ -244,10 +244,10 @@ mod tests {
             std::thread::yield_now();
         }
         inbox.tell(write(3));
-        assert!(waiting.join().expect("it waits"), "the third write completes what it waits for");
+        assert!(waiting.join().expect("the thread does not panic"), "the third write should wake the driver");
         while inputs.request().is_some() {}
-        assert!(!is_worth(NextLook::AT_ONCE), "what was taken wakes nobody again");
+        assert!(!is_worth(NextLook::AT_ONCE), "inputs that were taken no longer cause a wakeup");
         inbox.tell(MemberInput::GiveUp { token: Token(1) });
-        assert!(is_worth(company), "all else is looked at when it comes");
+        assert!(is_worth(company), "other inputs wake the driver at once");
     }
 }

@@ -1,4 +1,4 @@
-//! The one clock of the driver: CLOCK_BOOTTIME, so that a suspended machine's time counts.
+//! The driver's clock. It uses `CLOCK_BOOTTIME`, which keeps running while the machine is suspended.
 
 use quorate_raft::types::Time;
 use rustix::time::{ClockId, clock_gettime};

@@ -1,5 +1,5 @@
-//! How many connections may be open at one time. The operating system counts them together with files: without a bound, clients
-//! that open many would leave none for the log and for other members.
+//! Connection limits. Sockets and files share the descriptor limit, so without a cap, clients could leave no
+//! descriptors for the log or for peers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,18 +8,18 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Fewer open files are not enough for a member and a few clients.
+/// The lowest descriptor limit that is enough for a member and a few clients.
 const OPEN_FILES_MIN: usize = 96;
-/// Where there is no limit, or one beyond reason.
+/// The descriptor limit that is assumed if the real one is unlimited or higher.
 const OPEN_FILES_MAX: usize = 1 << 20;
-/// How often a want of seats is told.
+/// The minimum interval between warnings about refused connections.
 const TOLD_EVERY: Duration = Duration::from_secs(10);
 
-/// Seats at each kind of port. What is left of the limit is for files.
+/// The connection limit for each kind of port. The remaining descriptors are reserved for files.
 #[derive(Clone, Debug)]
 pub(crate) struct Connections {
     pub clients: Arc<Seats>,
-    /// Whoever runs the cluster or watches it.
+    /// Admin and metrics connections.
     pub others: Arc<Seats>,
     pub peers: Arc<Seats>,
 }
@@ -29,7 +29,7 @@ impl Connections {
         let most = open_files_max.and_then(|most| usize::try_from(most).ok()).unwrap_or(OPEN_FILES_MAX);
         ensure!(
             most >= OPEN_FILES_MIN,
-            "only {most} files and connections may be open: allow {OPEN_FILES_MIN} or more (ulimit -n, LimitNOFILE=)"
+            "the limit on open files is {most}: raise it to at least {OPEN_FILES_MIN} (ulimit -n, LimitNOFILE=)"
         );
         let most = most.min(OPEN_FILES_MAX);
         let (others, peers, files) =
@@ -42,7 +42,7 @@ impl Connections {
     }
 }
 
-/// Seats for connections of one kind.
+/// A pool of connection slots for one kind of port.
 #[derive(Debug)]
 pub(crate) struct Seats {
     pub most: usize,
@@ -51,7 +51,7 @@ pub(crate) struct Seats {
     told: Mutex<Option<Instant>>,
 }
 
-/// Held by a connection for as long as it is open.
+/// A connection slot, held while the connection is open.
 pub(crate) type Seat = OwnedSemaphorePermit;
 
 impl Seats {
@@ -59,7 +59,7 @@ impl Seats {
         Seats { most, free: Arc::new(Semaphore::new(most)), refused: AtomicU64::new(0), told: Mutex::default() }
     }
 
-    /// None: every seat is taken.
+    /// Takes a slot, or returns `None` if the limit is reached.
     pub(crate) fn take(&self) -> Option<Seat> {
         self.free.clone().try_acquire_owned().ok()
     }
@@ -72,17 +72,17 @@ impl Seats {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Counts a connection that is closed for want of a seat.
+    /// Counts and logs a connection that is closed because the limit is reached.
     pub(crate) fn refuse(&self, whose: &str) {
         let refused = self.refused.fetch_add(1, Ordering::Relaxed) + 1;
         let most = self.most;
         self.tell(&format!(
-            "connections of {whose} are refused, {refused} until now: {most} are open, and more would leave no open files for \
-             the log; find out who holds so many, or raise the limit (ulimit -n, LimitNOFILE=)"
+            "connections of {whose} are refused ({refused} so far): {most} are open, and more would leave no file \
+             descriptors for the log; find the clients that hold them, or raise the limit (ulimit -n, LimitNOFILE=)"
         ));
     }
 
-    /// Says what keeps connections out, and not for each of them.
+    /// Logs a warning, at most once per `TOLD_EVERY`.
     pub(crate) fn tell(&self, what: &str) {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         if told.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_the_limit_members_and_files_have_their_part() {
+    fn every_limit_reserves_descriptors_for_peers_and_files() {
         for most in [96, 128, 1024, 4096, 524_288, u64::MAX] {
             let all = Connections::within(Some(most)).expect("enough");
             let seats = [&all.clients, &all.others, &all.peers].map(|seats| seats.most);

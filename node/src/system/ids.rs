@@ -3,7 +3,7 @@
 use anyhow::Result;
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// FNV-1a over the parts, finished with a mix. Never 0, which means "nobody".
+/// FNV-1a over the parts, followed by a bit mixer. Never returns 0, which is reserved for "no ID".
 pub fn hash(parts: &[&str]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325u64;
     for part in parts {
@@ -18,6 +18,6 @@ pub fn hash(parts: &[&str]) -> u64 {
 pub(crate) fn random() -> Result<u64> {
     let mut bytes = [0; 8];
     let drawn = SystemRandom::new().fill(&mut bytes);
-    drawn.map_err(|_| anyhow::anyhow!("the operating system gives no random numbers"))?;
+    drawn.map_err(|_| anyhow::anyhow!("cannot get random numbers from the operating system"))?;
     Ok(u64::from_le_bytes(bytes))
 }

@@ -1,8 +1,8 @@
-//! How much memory this process may take before the kernel ends it, and how much it takes.
+//! Tracks this process's memory use and the limit at which the kernel would kill it.
 //!
-//! Limits are those of every control group around the process, of version 2 and 1, and the machine's memory. What others in
-//! the same group take counts, and what the kernel would give back by itself (the cache of files) does not. While little is
-//! left, nothing may grow: see [`crate::quota`].
+//! The limit is the lowest of the machine's memory and the limits of all enclosing cgroups (v1 or v2). Other processes
+//! in those cgroups count as usage; the reclaimable page cache does not. While memory is low, writes that add data are
+//! refused: see [`quorate_member::Quota`].
 
 pub mod budget;
 
@@ -19,30 +19,31 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use budget::ClientBudgets;
 
-/// The state may take this part of the memory: a snapshot from another member is loaded beside it, and deletions need room
-/// before they make any.
+/// The default quota is at most 1/`STATE_PART` of the memory: a snapshot from another member is loaded alongside the
+/// state, and deletions use memory before they free any.
 const STATE_PART: u64 = 3;
-/// And this part of the volume: a checkpoint is written beside the one before, and the log needs room.
+/// The default quota is at most 1/`VOLUME_PART` of the volume, which must also hold the previous checkpoint and the log.
 const VOLUME_PART: u64 = 3;
-/// And no more than this unless it is asked for, as in etcd.
+/// The upper limit of the default quota, as in etcd.
 const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-/// Growth ends when less than this part of the memory is left, or less than the bytes below it.
+/// Memory is low when less than the reserve is free. The reserve is 1/`RESERVE_PART` of the limit, up to `RESERVE_BYTES_MAX`.
 const RESERVE_PART: u64 = 8;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
-/// How often this process is looked at while it writes, and everything around it at any time.
+/// How often the process's memory use is sampled during writes. Limits are read every `SURVEY_EVERY`.
 const LOOK_EVERY_US: u64 = 10_000;
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
 
-/// What bounds a member from outside.
+/// The memory and disk limits of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bounds {
     pub memory_bytes: u64,
-    /// Of the volume that holds its data.
+    /// The size of the data volume.
     pub volume_bytes: u64,
 }
 
 impl Bounds {
-    /// The largest state. `asked` as the flag has it: 0 follows what there is, and below it there is no quota.
+    /// Returns the quota for `asked`, the value of --quota-backend-bytes: 0 derives it from the limits, and a negative
+    /// value disables it.
     pub fn quota_bytes(&self, asked: i64) -> u64 {
         match u64::try_from(asked) {
             Ok(0) => (self.memory_bytes / STATE_PART).min(self.volume_bytes / VOLUME_PART).min(QUOTA_BYTES_DEFAULT),
@@ -51,20 +52,20 @@ impl Bounds {
         }
     }
 
-    /// Values of large puts that may be on their way through the log at one time; each is there about four times.
+    /// The total size of large commands that may be in flight. Each exists in about four copies on its way through the log.
     pub(crate) fn large_bytes(&self) -> u64 {
         (self.memory_bytes / 32).min(128 << 20)
     }
 
-    /// Bytes of log applied after which a checkpoint is due.
+    /// The number of applied log bytes that triggers a checkpoint.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
         (self.memory_bytes / 32).min(64 << 20)
     }
 
-    /// Lowers the core's bounds to their part of the memory. With 2 GiB and more they are what they are anyway.
+    /// Lowers the Raft core's buffer limits to fractions of the memory. With 2 GiB or more, the defaults are unchanged.
     pub(crate) fn lower(&self, cfg: &mut Settings) {
         let part = |of: u64| usize::try_from(self.memory_bytes / of).unwrap_or(usize::MAX);
-        // A few of the largest entries always fit.
+        // Always leave space for a few entries of the maximum size.
         let least = 4 * cfg.entry_bytes_max;
         let lower = |bound: &mut usize, of: u64| *bound = (*bound).min(part(of).max(least));
         lower(&mut cfg.keep_bytes, 32);
@@ -76,16 +77,16 @@ impl Bounds {
     }
 }
 
-/// Something that bounds memory.
+/// A source of a memory limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum MemoryBound {
-    /// A control group, by its directory.
+    /// The directory of a cgroup.
     V2(PathBuf),
     V1(PathBuf),
     Machine(PathBuf),
 }
 
-/// What one level allows, and what is taken there and cannot be taken back.
+/// A limit and the unreclaimable memory that counts against it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct MemoryReading {
     limit: u64,
@@ -106,7 +107,7 @@ impl MemoryBound {
             }
             MemoryBound::V1(dir) => {
                 let stat = read_to_string(dir.join("memory.stat")).unwrap_or_default();
-                // Tells of groups, too, that cannot be seen from inside a container.
+                // This includes the limits of ancestor cgroups that are not visible inside a container.
                 let above = field(&stat, "hierarchical_memory_limit");
                 let limit = number(dir.join("memory.limit_in_bytes"))?.min(if above == 0 { u64::MAX } else { above });
                 let cache = field(&stat, "total_active_file") + field(&stat, "total_inactive_file");
@@ -122,14 +123,14 @@ impl MemoryBound {
     }
 }
 
-/// The number behind a name at the beginning of a line; 0 if there is none.
+/// Returns the number on the line that starts with `name`, or 0 if there is none.
 fn field(text: &str, name: &str) -> u64 {
     let mut lines = text.lines().map(str::split_whitespace);
     let found = lines.find_map(|mut words| (words.next() == Some(name)).then(|| words.next()?.parse().ok()));
     found.flatten().unwrap_or_default()
 }
 
-/// Everything around this process that bounds memory. `root` is where `proc` is, and what it speaks of.
+/// Finds all sources of memory limits for this process. `root` is the file system root, which tests replace.
 fn levels(root: &Path) -> Vec<MemoryBound> {
     let read = |path: &str| read_to_string(root.join(path)).unwrap_or_default();
     let (groups, mounts) = (read("proc/self/cgroup"), read("proc/self/mountinfo"));
@@ -148,7 +149,7 @@ fn levels(root: &Path) -> Vec<MemoryBound> {
     levels
 }
 
-/// Where a mount of control groups begins, and where `group` is in it, if that is what a line of `mountinfo` tells of.
+/// If the `mountinfo` line is a matching cgroup mount, returns its mount point and the directory of `group` under it.
 fn directory(root: &Path, mount: &str, is_v2: bool, group: &str) -> Option<(PathBuf, PathBuf)> {
     let (mounted, source) = mount.split_once(" - ")?;
     let (kind, options) = (source.split(' ').next()?, source.rsplit(' ').next()?);
@@ -156,45 +157,45 @@ fn directory(root: &Path, mount: &str, is_v2: bool, group: &str) -> Option<(Path
     let mut words = mounted.split(' ').skip(3);
     let (shown, at) = (words.next()?, words.next()?);
     let top = root.join(at.trim_start_matches('/'));
-    // In a container the mount may begin at its own group, whatever path the kernel tells.
+    // In a container, the mount's root may be the process's own cgroup, regardless of the path in `/proc/self/cgroup`.
     let below = Path::new(group).strip_prefix(shown).ok().map(|below| top.join(below)).filter(|dir| dir.is_dir());
     fits.then(|| (top.clone(), below.unwrap_or(top)))
 }
 
-/// The memory of this process, for the driver and for people.
+/// The memory use and limits of this process, for admission control and metrics.
 #[derive(Debug)]
 pub struct Memory {
     levels: Vec<MemoryBound>,
-    /// Where the kernel tells what this process takes.
+    /// The path of `/proc/self/status`.
     own: PathBuf,
     volume: PathBuf,
     asked: i64,
     bounds: ArcSwap<Bounds>,
     /// Resident bytes of this process.
     used: AtomicU64,
-    /// With so many the nearest limit is reached, as things around it stand.
+    /// The resident size at which this process would reach the tightest limit, given what other processes use now.
     allowed: AtomicU64,
     is_low: AtomicBool,
     looked_us: AtomicU64,
-    /// KiB of large commands that may still come, of as many as there were room for at the start.
+    /// Permits, in KiB, for large commands in flight. The total, `large_kib`, is fixed at startup.
     large: Semaphore,
     large_kib: u32,
     budgets: Arc<ClientBudgets>,
 }
 
-/// Smaller commands are bounded by their number.
+/// Smaller commands need no permit, because their number is limited.
 const LARGE_BYTES_MIN: u64 = 64 << 10;
 
 impl Memory {
-    /// `volume` is a directory that exists; `asked` is the quota as the flag has it.
+    /// `volume` must be an existing directory. `asked` is the value of --quota-backend-bytes.
     pub(crate) fn open(volume: &Path, asked: i64) -> Memory {
         let memory = Memory::open_at(Path::new("/"), volume, asked);
         let (Bounds { memory_bytes, volume_bytes }, quota_bytes) = (memory.bounds(), memory.quota_bytes());
-        tracing::info!(memory_bytes, volume_bytes, quota_bytes, "the state may grow up to its quota");
+        tracing::info!(memory_bytes, volume_bytes, quota_bytes, "determined the storage quota");
         if asked > 0 && quota_bytes > memory_bytes / 3 * 2 {
             tracing::warn!(
-                "--quota-backend-bytes of {quota_bytes} is more than {memory_bytes} bytes of memory can hold: puts will be refused \
-                 earlier; lower it, or give this member more memory"
+                "--quota-backend-bytes of {quota_bytes} does not fit in {memory_bytes} bytes of memory, so puts will \
+                 be refused before the quota is reached: lower it, or give this member more memory"
             );
         }
         memory
@@ -225,18 +226,19 @@ impl Memory {
         **self.bounds.load()
     }
 
-    /// The largest state, as things stand: limits and volumes grow while members run.
+    /// The current quota. It can change, because memory limits and volumes can be resized while the member runs.
     pub fn quota_bytes(&self) -> u64 {
         self.bounds().quota_bytes(self.asked)
     }
 
-    /// Waits until a command of so many bytes may be proposed, if it is large; it counts until the permit is dropped.
+    /// Waits until a large command may be proposed; small ones pass at once. The command counts as in flight until the
+    /// permit is dropped.
     pub(crate) async fn admit(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         if bytes < LARGE_BYTES_MIN {
             return None;
         }
         let kib = u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
-        // It is never closed.
+        // The semaphore is never closed.
         self.large.acquire_many(kib.min(self.large_kib)).await.ok()
     }
 
@@ -248,12 +250,12 @@ impl Memory {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// So little is left that nothing may grow.
+    /// Whether memory is so low that writes that add data must be refused.
     pub fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    /// Looks at this process if that was not done just now: cheap enough for the driver.
+    /// Samples the process's memory use unless that was done recently. Cheap enough to call from the driver loop.
     pub(crate) fn look(&self, now_us: u64) {
         if now_us.saturating_sub(self.looked_us.load(Ordering::Relaxed)) >= LOOK_EVERY_US {
             self.looked_us.store(now_us, Ordering::Relaxed);
@@ -263,7 +265,7 @@ impl Memory {
 
     fn weigh(&self) {
         let Ok(status) = read_to_string(&self.own) else { return };
-        // Pages of files, such as the program's own, are the kernel's to take back.
+        // File-backed pages, such as the executable's, are reclaimable and do not count.
         let used = (field(&status, "RssAnon:") + field(&status, "RssShmem:")) << 10;
         let allowed = self.allowed.load(Ordering::Relaxed);
         self.used.store(used, Ordering::Relaxed);
@@ -277,11 +279,11 @@ impl Memory {
                 "memory is nearly used up: puts are refused; delete keys, compact, or raise the limit"
             );
         } else if was_low && !is_low {
-            tracing::info!(used, allowed, "there is memory again: puts are taken");
+            tracing::info!(used, allowed, "memory is no longer low: accepting puts again");
         }
     }
 
-    /// Looks at everything around this process.
+    /// Reads all limits and their usage again.
     fn survey(&self) {
         self.weigh();
         let readings: Vec<MemoryReading> = self.levels.iter().filter_map(MemoryBound::read).collect();
@@ -298,14 +300,14 @@ impl Memory {
     }
 }
 
-/// Once it is low, half as much again must be free before it is not: otherwise it would change with every put.
+/// Whether memory is low. Leaving that state needs 1.5 times the reserve, so that it does not flip with every put.
 fn is_low(was_low: bool, used: u64, allowed: u64, limit: u64) -> bool {
     let reserve = (limit / RESERVE_PART).min(RESERVE_BYTES_MAX);
     let wanted = if was_low { reserve + reserve / 2 } else { reserve };
     used.saturating_add(wanted) > allowed
 }
 
-/// Surveys for as long as the member lives.
+/// Refreshes the limits periodically until the member stops.
 pub(crate) fn watch(memory: &Memory, is_ending: impl Fn() -> bool) {
     while !is_ending() {
         std::thread::sleep(SURVEY_EVERY);
@@ -313,7 +315,7 @@ pub(crate) fn watch(memory: &Memory, is_ending: impl Fn() -> bool) {
     }
 }
 
-/// Has the allocator give memory back soon, and also while nothing happens.
+/// Configures jemalloc to return freed memory to the kernel promptly, even while the process is idle.
 #[cfg(feature = "jemalloc")]
 pub(crate) fn give_back_early() {
     use tikv_jemalloc_ctl::{Access, AsName};
@@ -322,7 +324,7 @@ pub(crate) fn give_back_early() {
     let told = "arenas.dirty_decay_ms\0".name().write(DECAY_MS);
     let told = told.and_then(|()| "arena.0.dirty_decay_ms\0".name().write(DECAY_MS));
     if let Err(error) = told.and_then(|()| "background_thread\0".name().write(true)) {
-        tracing::warn!("memory that was freed is given back late: {error}");
+        tracing::warn!("cannot configure jemalloc, so freed memory may be released slowly: {error}");
     }
 }
 
@@ -334,7 +336,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A machine of 1 GiB with files below `root`.
+    /// Creates a fake file system root for a machine with 1 GiB of memory, and adds `files` to it.
     fn machine(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().expect("a temporary directory");
         let all = [
@@ -360,13 +362,13 @@ mod tests {
     const V1: &str = "33 24 0:27 /docker/x /sys/fs/cgroup/memory ro shared:9 - cgroup cgroup rw,memory\n";
 
     #[test]
-    fn without_groups_the_machine_is_the_limit() {
+    fn without_cgroups_the_limit_is_the_machines_memory() {
         assert_eq!(limit_and_free(&[]), (1024, 512));
         assert_eq!(limit_and_free(&[("proc/self/cgroup", "0::/\n")]), (1024, 512), "nothing is mounted");
     }
 
     #[test]
-    fn the_tightest_of_all_groups_above_counts_and_the_cache_of_files_does_not() {
+    fn the_tightest_ancestor_cgroup_applies_and_page_cache_is_excluded() {
         let base = "sys/fs/cgroup/a/b";
         let files = [
             ("proc/self/cgroup", "0::/a/b\n"),
@@ -383,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_tells_of_groups_that_cannot_be_seen() {
+    fn cgroup_v1_includes_limits_of_hidden_ancestors() {
         let files = [
             ("proc/self/cgroup", "5:cpu:/docker/x\n4:hugetlb,memory:/docker/x\n0::/\n"),
             ("proc/self/mountinfo", V1),
@@ -395,28 +397,28 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_that_is_left_open_follows_memory_and_volume_up_to_that_of_etcd() {
+    fn the_default_quota_follows_memory_and_volume_size_up_to_2_gib() {
         let quota = |memory_bytes, volume_bytes, asked| Bounds { memory_bytes, volume_bytes }.quota_bytes(asked);
         assert_eq!(quota(300 * MIB, u64::MAX, 0), 100 * MIB);
         assert_eq!(quota(u64::MAX, 900 * MIB, 0), 300 * MIB);
         assert_eq!(quota(u64::MAX, u64::MAX, 0), 2 << 30);
-        assert_eq!(quota(300 * MIB, 900 * MIB, 5 << 30), 5 << 30, "who asks for it gets it");
+        assert_eq!(quota(300 * MIB, 900 * MIB, 5 << 30), 5 << 30, "an explicit quota is not capped");
         assert_eq!(quota(300 * MIB, 900 * MIB, -1), u64::MAX);
     }
 
     #[tokio::test]
-    async fn the_largest_command_finds_room_after_the_limit_was_raised() {
+    async fn the_largest_command_is_admitted_after_the_limit_is_raised() {
         let root = machine(&[("proc/meminfo", "MemTotal: 65536 kB\nMemAvailable: 65536 kB\n")]);
         let memory = Memory::open_at(root.path(), root.path(), 0);
         fs::write(root.path().join("proc/meminfo"), "MemTotal: 1048576 kB\nMemAvailable: 1048576 kB\n")
             .expect("a file");
         memory.survey();
         let admitted = tokio::time::timeout(std::time::Duration::from_secs(1), memory.admit(8 * MIB)).await;
-        assert!(admitted.is_ok_and(|permit| permit.is_some()), "as before");
+        assert!(admitted.is_ok_and(|permit| permit.is_some()), "the command should be admitted");
     }
 
     #[test]
-    fn little_memory_lowers_the_bounds_of_the_core_and_much_leaves_them() {
+    fn raft_buffer_limits_are_lowered_only_when_memory_is_small() {
         let lan = Settings::lan(quorate_raft::types::MemberId(1));
         let with = |memory_bytes| {
             let mut cfg = lan.clone();
@@ -431,12 +433,12 @@ mod tests {
     }
 
     #[test]
-    fn growth_ends_before_the_limit_and_begins_again_well_below() {
+    fn the_low_memory_state_has_a_reserve_and_hysteresis() {
         let (limit, reserve) = (256 * MIB, 32 * MIB);
         assert!(!is_low(false, limit - reserve, limit, limit));
         assert!(is_low(false, limit - reserve + 1, limit, limit));
         assert!(is_low(true, limit - reserve, limit, limit));
         assert!(!is_low(true, limit - 2 * reserve, limit, limit));
-        assert!(!is_low(false, 20 << 30, (20 << 30) + 200 * MIB, 64 << 30), "a large machine may be used");
+        assert!(!is_low(false, 20 << 30, (20 << 30) + 200 * MIB, 64 << 30), "the reserve is capped on large machines");
     }
 }

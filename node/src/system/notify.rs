@@ -1,10 +1,11 @@
-//! A word to whoever started this process and waits: units for etcd have `Type=notify`, and systemd ends what never answers.
+//! systemd readiness notification. Units written for etcd use `Type=notify`, and systemd stops a service that never
+//! reports ready.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Tells the socket that `NOTIFY_SOCKET` names that clients are served.
+/// Reports to the `NOTIFY_SOCKET` address that the member is serving clients.
 pub(crate) fn ready(socket: &str) -> io::Result<()> {
     let address = match socket.strip_prefix('@') {
         Some(name) => SocketAddr::from_abstract_name(name)?,

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 
-/// A panic in any thread ends the whole process: half a member is worse than none.
+/// Spawns a named thread. A panic in it aborts the process, because a partly working member is worse than a stopped one.
 pub(crate) fn spawn<T: Send + 'static>(
     name: &str,
     body: impl FnOnce() -> T + Send + 'static,
@@ -23,7 +23,7 @@ struct Bomb;
 
 impl Drop for Bomb {
     fn drop(&mut self) {
-        // The panic itself was printed already.
+        // The panic hook has already logged the message.
         std::process::abort();
     }
 }

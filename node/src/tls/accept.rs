@@ -1,5 +1,4 @@
-//! Connections as they come in: plain or TLS by their first bytes, within a time and a number of those who have not
-//! said yet who they are.
+//! Accepts connections and detects TLS from their first bytes. Handshakes are limited in duration and in number.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,29 +15,29 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{Mode, Plane, Served, Stream};
 use crate::system::connections::{Seat, Seats};
 
-/// From the first byte to the last of a handshake.
+/// The time limit for a whole handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Handshakes under way on one port. Who comes then waits in the socket's own queue.
+/// Maximum concurrent handshakes per port. Further connections wait in the listen backlog.
 const HANDSHAKES_MAX: usize = 256;
-/// Connections that are through, and wait to be served.
+/// Maximum number of established connections that are queued for the server.
 const READY_MAX: usize = 16;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// A probe says what it wants at once.
+/// A connection over the limit must send its first bytes within this time to be recognized as a health probe.
 const PROBE_SPEAKS_WITHIN: Duration = Duration::from_secs(1);
-/// Beyond the last seat, so many connections are heard, in case one is a probe.
+/// Connections accepted beyond the connection limit, in case they are health probes.
 const HEARD_BEYOND_MAX: usize = 8;
-/// Between two looks at a connection whose first bytes come one by one.
+/// The polling interval while a connection has sent too few bytes to detect its protocol.
 const TRICKLE_PAUSE: Duration = Duration::from_millis(10);
-/// So many bytes tell TLS from everything else.
+/// The number of bytes needed to distinguish TLS from other protocols.
 const TELLING_BYTES: usize = 3;
 
-/// Content type handshake, and a version 3.x: no HTTP begins so, and no frame between members, whose first bytes are a
-/// length, below 64 KiB for a hello.
+/// Matches a TLS handshake record with version 3.x. No HTTP request starts like this. Neither does a peer connection,
+/// which starts with the length of a hello frame, below 64 KiB.
 fn is_tls(first: [u8; TELLING_BYTES]) -> bool {
     first[0] == 0x16 && first[1] == 0x03 && (1..=4).contains(&first[2])
 }
 
-/// Whether a ClientHello begins this connection. Nothing is taken from it.
+/// Whether the connection starts with a ClientHello. Consumes no bytes.
 async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
     let mut first = [0; TELLING_BYTES];
     loop {
@@ -53,14 +52,14 @@ async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
 }
 
 impl Plane {
-    /// Lets a connection in as the mode of its port asks, or says why not.
+    /// Checks the connection against the port's TLS mode, and performs the handshake if it uses TLS.
     pub(crate) async fn accepted(&self, stream: TcpStream, mode: Mode) -> Result<Stream> {
         let taken = async {
             let is_tls = begins_with_tls(&stream).await?;
             match (mode, is_tls) {
                 (Mode::Disabled | Mode::Preferred, false) => Ok(Stream::Plain(stream)),
-                (Mode::Required, false) => bail!("it speaks plain text, and this port TLS only"),
-                (Mode::Disabled, true) => bail!("it speaks TLS, and this port plain text only"),
+                (Mode::Required, false) => bail!("the caller sent plain text, but this port requires TLS"),
+                (Mode::Disabled, true) => bail!("the caller started a TLS handshake, but TLS is disabled on this port"),
                 (Mode::Preferred | Mode::Required, true) => {
                     let secured =
                         TlsAcceptor::from(self.loaded()?.server.clone()).accept(stream).await.map_err(plainly)?;
@@ -75,7 +74,7 @@ impl Plane {
     }
 }
 
-/// What is wrong with a certificate's owner, in our words alone.
+/// Replaces common rustls handshake errors with messages that state the cause and the remedy.
 fn plainly(error: io::Error) -> anyhow::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match inner {
@@ -85,50 +84,53 @@ fn plainly(error: io::Error) -> anyhow::Error {
         Some(rustls::Error::PeerIncompatible(
             PeerIncompatible::SupportedVersionsExtensionRequired | PeerIncompatible::Tls12NotOfferedOrEnabled,
         )) => {
-            anyhow::anyhow!("it speaks TLS 1.2 at most: let it speak 1.3, or clients 1.2 by --tls-min-version=TLS1.2")
+            anyhow::anyhow!(
+                "the caller does not support TLS 1.3: enable it there, or allow 1.2 for clients with --tls-min-version=TLS1.2"
+            )
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { time, not_before })) => {
             let seconds = not_before.as_secs().saturating_sub(time.as_secs());
             anyhow::anyhow!(
-                "its certificate begins in {seconds} s by this machine's clock: set the clock that is wrong"
+                "the caller's certificate is not valid for another {seconds} s: check the clocks of both machines"
             )
         }
         Some(rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { time, not_after })) => {
             let seconds = time.as_secs().saturating_sub(not_after.as_secs());
-            anyhow::anyhow!("its certificate ended {seconds} s ago by this machine's clock: renew it, or set the clock")
+            anyhow::anyhow!("the caller's certificate expired {seconds} s ago: renew it, or check this machine's clock")
         }
         _ => error.into(),
     }
 }
 
-/// webpki's names for what how-tos get wrong, with the remedy.
+/// Explains webpki's errors for two common mistakes in manually created certificates.
 fn in_plain_words(wrong: &str) -> &str {
     match wrong {
         "UnsupportedCertVersion" => {
-            "its certificate is of X.509 version 1, which is taken only from who is signed by an authority of the trusted file itself, \
-             while it is valid: make one with extensions (openssl x509 -req -extfile …)"
+            "the caller's certificate is X.509 version 1, which is accepted only if it is within its validity period \
+             and signed directly by a CA in the trusted CA file: reissue it with extensions (openssl x509 -req \
+             -extfile …)"
         }
         "CaUsedAsEndEntity" => {
-            "its certificate is an authority, which is taken only where that very certificate is in the trusted file: make one that \
-             an authority signs"
+            "the caller presented a CA certificate, which is accepted only if it is itself in the trusted CA file: \
+             use a leaf certificate signed by a CA"
         }
         _ => wrong,
     }
 }
 
-/// Whether a connection ended before it said anything: a look whether the port is open, worth no word.
+/// Whether the caller simply closed the connection, as a TCP port check does. Such errors are not logged.
 pub(crate) fn is_silence(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     matches!(kind, Some(io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::NotConnected))
 }
 
-/// Whether a connection speaks plain HTTP/1, as probes do, or is gone, which others will notice.
+/// Whether the connection uses plain HTTP/1, as health probes do. Also true if it is closed, which the next read detects.
 async fn is_probe(stream: &TcpStream) -> bool {
     let mut first = [0; TELLING_BYTES];
     while let Ok(seen) = stream.peek(&mut first).await {
         match seen {
             0 => return true,
-            // HTTP/2 begins with these, a TLS handshake with 0x16.
+            // HTTP/2 starts with "PRI", and a TLS handshake with 0x16.
             TELLING_BYTES => return first[0] != 0x16 && first != *b"PRI",
             _ => tokio::time::sleep(TRICKLE_PAUSE).await,
         }
@@ -136,13 +138,13 @@ async fn is_probe(stream: &TcpStream) -> bool {
     true
 }
 
-/// Whether those who come are served yet. Until then they wait here, except who speaks plain HTTP/1: so does a probe, which asks
-/// how this member is.
+/// Holds back new connections until the member is ready to serve. Plain HTTP/1 passes at once, so that health probes
+/// are answered.
 #[derive(Clone, Debug)]
 pub(crate) struct AcceptGate(watch::Receiver<bool>);
 
 impl AcceptGate {
-    /// Closed until its handle says `true`, or is gone.
+    /// Returns a gate that opens when the sender sends `true` or is dropped.
     pub(crate) fn closed() -> (watch::Sender<bool>, AcceptGate) {
         let (handle, state) = watch::channel(false);
         (handle, AcceptGate(state))
@@ -168,8 +170,8 @@ impl AcceptGate {
 /// Connections ready to be served.
 pub(crate) type AcceptedConnections = ReceiverStream<io::Result<Served>>;
 
-/// Accepts until nobody takes what was accepted any more. Who finds no seat is sent away, except a probe: a member that has too
-/// many clients is not dead.
+/// Accepts connections until the returned stream is dropped. Connections over the limit are closed, except health
+/// probes, so that an overloaded member is not mistaken for a dead one.
 pub(crate) fn incoming(
     socket: TcpListener,
     (plane, mode): (Arc<Plane>, Mode),
@@ -210,12 +212,12 @@ pub(crate) fn incoming(
                 if is_beyond && !tokio::time::timeout(PROBE_SPEAKS_WITHIN, is_probe(&stream)).await.unwrap_or(false) {
                     return seats.refuse(plane.role.name());
                 }
-                // Those who wait must leave room for probes.
+                // Connections waiting at the gate may use only half of the handshake permits, leaving the rest for probes.
                 if has_room {
                     door.wait(&stream).await;
                 }
                 let accepted = admit(&plane, stream, mode, address, seat).await;
-                // Whoever is through no longer counts as one who is not.
+                // Release the handshake permit before waiting for the server to take the connection.
                 drop(permit);
                 if let Some(served) = accepted {
                     let _ = ready.send(Ok(served)).await;
@@ -250,12 +252,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_bytes_tell_tls_from_the_rest() {
+    async fn tls_is_detected_from_the_first_bytes() {
         for (bytes, is_tls) in [
             (&[0x16, 3, 1, 2, 0, 1][..], true),
             (b"PRI * HTTP/2.0", false),
             (b"GET / HTTP/1.1", false),
-            // The length of a hello of 278 bytes, and of one of 790.
+            // The length prefixes of peer hello frames of 278 and 790 bytes.
             (&[0x16, 1, 0, 0], false),
             (&[0x16, 3, 0, 0], false),
         ] {
@@ -274,10 +276,10 @@ mod tests {
         }
         let (dialled, accepted) = pair().await;
         drop(dialled);
-        assert!(begins_with_tls(&accepted).await.is_err(), "nothing was said");
+        assert!(begins_with_tls(&accepted).await.is_err(), "the connection closed without sending data");
     }
     #[tokio::test]
-    async fn before_the_door_opens_only_probes_come_in() {
+    async fn only_probes_pass_a_closed_gate() {
         use futures::StreamExt;
         let (handle, door) = AcceptGate::closed();
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -306,7 +308,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn beyond_the_last_seat_clients_are_sent_away_and_probes_are_answered() {
+    async fn over_the_connection_limit_only_probes_are_served() {
         use futures::StreamExt;
         use tokio::io::AsyncReadExt;
         let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -323,7 +325,10 @@ mod tests {
             held.push((said(b"PRI * HTTP/2.0\r\n").await, served.next().await));
         }
         let mut sent_away = said(b"PRI * HTTP/2.0\r\n").await;
-        assert!(!matches!(sent_away.read(&mut [0]).await, Ok(1..)), "it is closed without a word");
+        assert!(
+            !matches!(sent_away.read(&mut [0]).await, Ok(1..)),
+            "the connection should be closed without a response"
+        );
         assert_eq!((seats.taken(), seats.refused()), (2, 1));
         let _probe = said(b"GET /livez HTTP/1.1\r\n").await;
         served.next().await.expect("served").expect("a connection");

@@ -1,7 +1,8 @@
-//! Certificates as how-tos make them: one that is its own authority, and one of X.509 version 1.
+//! Fallback verification for certificates that tutorials often produce: self-signed CA certificates used as leaves, and X.509 v1.
 //!
-//! Go takes both, so clients of etcd have them; webpki takes neither. Here counts what a person put among the authorities, and what
-//! such an authority signed itself. Must not be asked before webpki: this knows no chains.
+//! Go accepts both, so etcd deployments use them, but webpki rejects both. The fallback accepts a certificate that is
+//! in the trusted CA file, or a v1 certificate signed directly by one that is. It does not follow chains, so webpki
+//! must be tried first.
 
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
@@ -9,14 +10,14 @@ use rustls::{DigitallySignedStruct, Error};
 use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate, X509Version};
 
-/// What a certificate is shown for.
+/// The side of the connection that presents a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Purpose {
     Client,
     Server,
 }
 
-/// The authorities as they lie on disk.
+/// The certificates in the trusted CA file.
 #[derive(Clone, Debug)]
 pub(super) struct Anchors(pub Vec<CertificateDer<'static>>);
 
@@ -24,13 +25,13 @@ fn parsed<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>
     Some(X509Certificate::from_der(certificate).ok()?.1)
 }
 
-/// Version 1 has no extensions: no names of hosts, and no word on what the key is for.
+/// Whether the certificate is X.509 v1, which has no extensions and therefore no host names or key usage.
 pub(super) fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
     parsed(certificate).is_some_and(|certificate| certificate.version() == X509Version::V1)
 }
 
 impl Anchors {
-    /// Whether a certificate that webpki refused is good all the same. Whose it is and which hosts it names is not looked at.
+    /// Whether to accept a certificate that webpki rejected. The caller must still check its role and host names.
     pub(super) fn vouch_for(&self, certificate: &CertificateDer<'_>, purpose: Purpose, now: UnixTime) -> bool {
         let Some(leaf) = parsed(certificate) else { return false };
         let Ok(now) =
@@ -63,7 +64,7 @@ fn is_for(leaf: &X509Certificate<'_>, purpose: Purpose) -> bool {
 fn has_signed(anchor: &X509Certificate<'_>, leaf: &X509Certificate<'_>, now: ASN1Time) -> bool {
     let may_sign = anchor.basic_constraints().is_ok_and(|basic| basic.is_none_or(|basic| basic.value.ca))
         && anchor.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
-        // What an authority is bound to could not be checked.
+        // Name constraints are not evaluated here, so reject a CA that has any.
         && matches!(anchor.name_constraints(), Ok(None));
     let is_sha1 = [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&leaf.signature_algorithm.algorithm);
     may_sign
@@ -73,7 +74,7 @@ fn has_signed(anchor: &X509Certificate<'_>, leaf: &X509Certificate<'_>, now: ASN
         && leaf.verify_signature(Some(anchor.public_key())).is_ok()
 }
 
-/// Whether the owner of a certificate that webpki cannot read has signed a handshake of TLS 1.3.
+/// Verifies a TLS 1.3 handshake signature with the public key of a v1 certificate, which webpki cannot parse.
 pub(super) fn signed_by_version_1(
     message: &[u8],
     certificate: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! The flags of TLS: etcd's names where etcd has the flag.
+//! TLS flags. They use etcd's names where etcd has an equivalent.
 
 use std::path::PathBuf;
 
@@ -10,13 +10,13 @@ use super::{Mode, Version};
 #[derive(Args, Debug, Clone, Default)]
 #[command(next_help_heading = "TLS (files are PEM and read again when they change)")]
 pub struct TlsArgs {
-    /// Certificate that this member shows to clients and to readers of metrics, with its intermediates
+    /// Certificate, with its intermediates, that this member presents on the client and metrics ports
     #[arg(long)]
     pub cert_file: Option<PathBuf>,
     /// Private key of --cert-file
     #[arg(long)]
     pub key_file: Option<PathBuf>,
-    /// Certificate authorities of clients. If set, clients must show a certificate that one of them signed
+    /// Certificate authorities of clients. If set, clients must present a certificate signed by one of them
     #[arg(long)]
     pub trusted_ca_file: Option<PathBuf>,
     /// Require certificates from clients. --trusted-ca-file already implies this
@@ -25,7 +25,7 @@ pub struct TlsArgs {
     /// Common names of client certificates that are accepted [default: all]
     #[arg(long, value_delimiter = ',')]
     pub client_cert_allowed_cn: Vec<String>,
-    /// Without --cert-file, show clients a self-signed certificate, which is kept in --data-dir
+    /// Without --cert-file, serve clients with a self-signed certificate, which is stored in --data-dir
     #[arg(long)]
     pub auto_tls: bool,
     /// Without --peer-cert-file, encrypt connections between members with self-signed certificates. Members are not authenticated
@@ -43,7 +43,7 @@ pub struct TlsArgs {
     /// Cipher suites for clients that use TLS 1.2, such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 [default: all that are secure]
     #[arg(long, value_delimiter = ',')]
     pub cipher_suites: Vec<String>,
-    /// Certificate that this member shows to other members, both as a server and as a client
+    /// Certificate that this member presents to other members, both as a server and as a client
     #[arg(long)]
     pub peer_cert_file: Option<PathBuf>,
     /// Private key of --peer-cert-file
@@ -58,7 +58,7 @@ pub struct TlsArgs {
     /// Common names of member certificates that are accepted [default: all]
     #[arg(long, value_delimiter = ',')]
     pub peer_cert_allowed_cn: Vec<String>,
-    /// Certificate that this member shows to the operator
+    /// Certificate that this member presents to the operator
     #[arg(long)]
     pub admin_cert_file: Option<PathBuf>,
     /// Private key of --admin-cert-file

@@ -1,4 +1,4 @@
-//! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They encrypt connections, but authenticate nobody.
+//! Self-signed certificates for `--auto-tls` and `--peer-auto-tls`. They provide encryption but no authentication.
 
 use std::collections::BTreeSet;
 use std::fs::DirBuilder;

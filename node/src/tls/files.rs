@@ -1,4 +1,4 @@
-//! Certificates and keys as they lie on disk, and what is made of them. Must not log or show the content of a key.
+//! Loads certificate and key files into rustls configurations. Key material must never appear in logs or errors.
 
 #[cfg(test)]
 mod tests;
@@ -20,14 +20,14 @@ use super::pem::normalize;
 use super::roles::{Called, Callers, Facts, Role, Rule};
 use super::speech::Speech;
 
-/// Where the files of one plane are.
+/// The paths of one listener group's certificate, key and CA files.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Paths {
     /// The prefix of the flags that set these paths, such as `peer-`.
     pub prefix: &'static str,
     pub cert: PathBuf,
     pub key: PathBuf,
-    /// Authorities. Without them callers show no certificate, and nobody can be dialled.
+    /// The trusted CA file. Without it, callers are not asked for certificates and servers cannot be verified.
     pub trusted: Option<PathBuf>,
 }
 
@@ -38,7 +38,7 @@ impl Paths {
     }
 }
 
-/// The bytes of the files at one time. No `Debug`: one of them is a secret.
+/// The contents of the files at one point in time. Does not implement `Debug`, because it includes the private key.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Content {
     cert: Vec<u8>,
@@ -58,7 +58,7 @@ impl Content {
         })
     }
 
-    /// Tells contents apart without keeping them.
+    /// Returns a hash that detects changed files without keeping their contents.
     pub(super) fn digest(&self) -> [u8; 32] {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
         for part in [Some(&self.cert), Some(&self.key), self.trusted.as_ref()].into_iter().flatten() {
@@ -69,15 +69,15 @@ impl Content {
     }
 }
 
-/// Ready to serve and to dial.
+/// The server and client configurations built from the files.
 pub(super) struct Loaded {
     pub server: Arc<ServerConfig>,
-    /// Where there are authorities to check the other side by.
+    /// The configuration for outgoing connections. Present if there are trusted CAs, or with `--peer-auto-tls`.
     pub client: Option<Arc<ClientConfig>>,
-    /// Where callers show certificates: tells who they are.
+    /// Identifies callers by their certificates. Present if there are trusted CAs.
     pub callers: Option<Arc<Callers>>,
     pub facts: Facts,
-    /// SHA-256 of the leaf, and of all authorities, in hexadecimal.
+    /// Hexadecimal SHA-256 of the leaf certificate, and of all trusted CAs.
     pub leaf_sha256: String,
     pub trust_sha256: String,
 }
@@ -95,7 +95,7 @@ fn certificates(pem: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>> 
     Ok(all)
 }
 
-/// Certificates that belong together, or why these do not.
+/// Parses the files and checks that the certificate matches the key.
 pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speech) -> Result<Loaded> {
     let provider = &speech.provider;
     let (cert_file, key_file) = (paths.named("cert-file", &paths.cert), paths.named("key-file", &paths.key));
@@ -135,12 +135,12 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
     }
     .with_single_cert(chain.clone(), key.clone_key())
     .with_context(pair)?;
-    // A resumed session would outlive the authority that vouched for it.
+    // Disable resumption: a resumed session would stay valid after its CA is removed.
     server.send_tls13_tickets = 0;
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.alpn_protocols = speech.alpn.iter().map(|protocol| protocol.to_vec()).collect();
     let client = match roots.is_empty() {
-        // Only --peer-auto-tls opens the peer port without authorities.
+        // Only --peer-auto-tls configures the peer port without CAs.
         true if rule.role == Role::Peer => {
             let peers = UnverifiedPeers(provider.signature_verification_algorithms);
             Some(Arc::new(dialling(peers, speech, chain.clone(), key).with_context(pair)?))

@@ -1,8 +1,8 @@
-//! TLS of every port: who may speak, with what, and that what lies on disk is what is used.
+//! TLS for all listeners: which callers are accepted, with which protocol versions, and certificate reloading.
 //!
-//! A plane is a set of ports with one certificate and one rule whom they take: clients (and metrics), peers, admin. Its
-//! files are looked at again all the time, so that certificates are exchanged without a restart; files that do not fit
-//! together yet change nothing. Must not log or show the content of a key.
+//! A [`Plane`] is a group of listeners that share a certificate and an access rule: client (including metrics), peer or
+//! admin. Its files are polled, so certificates can be rotated without a restart. Invalid or mismatched files, as seen
+//! during a partial update, are ignored. Key material must never appear in logs or errors.
 
 mod accept;
 mod anchors;
@@ -40,15 +40,15 @@ use speech::Speech;
 pub use speech::Version;
 pub(crate) use stream::Stream;
 
-/// How often the files are looked at.
+/// How often the certificate files are checked for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// So many complaints about callers are told in so long a time; the others are counted.
+/// At most this many rejected connections are logged as warnings per interval. The rest are logged at debug level.
 const COMPLAINTS_MAX: u32 = 20;
 const COMPLAINTS_EVERY: Duration = Duration::from_secs(10);
-/// A warning about a certificate that ends sooner than this, and one each time it is passed.
+/// Warn when a certificate expires within this time.
 const ENDS_SOON_SECONDS: i64 = 24 * 3600;
 
-/// Whether a port speaks TLS.
+/// Whether a port uses TLS.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
     Disabled,
@@ -66,23 +66,23 @@ impl Mode {
         }
     }
 
-    /// What the scheme of a URL that is listened on says, where no flag says more.
+    /// Returns the mode that a listen URL's scheme implies. A mode flag overrides it.
     fn of_url(url: &str) -> Mode {
         if url.starts_with("https://") { Mode::Required } else { Mode::Disabled }
     }
 }
 
-/// One certificate and one rule.
+/// A group of listeners that share one certificate and one access rule.
 pub struct Plane {
     pub role: Role,
-    /// How other members are dialled, and the mode told to the operator.
+    /// The mode for connecting to other members, which is also reported to the operator.
     pub mode: Mode,
     source: Option<CertificateFiles>,
     loaded: ArcSwapOption<Loaded>,
-    /// Files taken since the start, and contents that could not be used.
+    /// The numbers of successful and failed certificate reloads.
     pub reloads: AtomicU64,
     pub reload_failures: AtomicU64,
-    /// Connections refused before they could say anything.
+    /// The number of connections rejected during the handshake.
     pub refused: AtomicU64,
     complaints: Mutex<(Option<Instant>, u32)>,
 }
@@ -96,7 +96,7 @@ struct CertificateFiles {
 
 #[derive(Default)]
 struct Seen {
-    /// Of what is used, and of what was found unusable: each is told once.
+    /// Digests of the files in use and of the last invalid files, so that each change is logged once.
     used: Option<[u8; 32]>,
     unusable: Option<[u8; 32]>,
     is_unreadable: bool,
@@ -109,7 +109,7 @@ impl fmt::Debug for Plane {
     }
 }
 
-/// What can be told of a plane's certificate.
+/// The validity period and fingerprints of the certificate in use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Told {
     pub not_before: i64,
@@ -119,7 +119,7 @@ pub struct Told {
 }
 
 impl Plane {
-    /// A plane that speaks plain text only.
+    /// Returns a listener group without TLS.
     pub fn plain(role: Role) -> Plane {
         Plane {
             role,
@@ -133,7 +133,7 @@ impl Plane {
         }
     }
 
-    /// Reads the files; at start they must be usable.
+    /// Loads the files. Unlike on a reload, invalid files are an error.
     fn open(rule: Rule, mode: Mode, paths: Paths, speech: Speech) -> Result<Plane> {
         let content = Content::read(&paths)?;
         let loaded = files::load(&content, &paths, &rule, &speech)?;
@@ -159,7 +159,7 @@ impl Plane {
         })
     }
 
-    /// Takes what lies on disk when it is new and fits together; otherwise what is used stays.
+    /// Reloads the files if they have changed and are valid. Otherwise keeps the current certificate.
     fn look(&self) {
         let Some(source) = &self.source else { return };
         let mut seen = source.seen.lock().unwrap_or_else(PoisonError::into_inner);
@@ -201,7 +201,7 @@ impl Plane {
         self.warn_of_end();
     }
 
-    /// Once for each certificate that ends soon, and once more when it has ended.
+    /// Logs once when the certificate is about to expire, and once more when it has expired.
     fn warn_of_end(&self) {
         let (Some(source), Some(told)) = (&self.source, self.told()) else { return };
         let left = told.not_after - unix_seconds();
@@ -226,7 +226,7 @@ impl Plane {
         }
     }
 
-    /// Counts a caller who was not let in, and says so where that does not fill the log.
+    /// Counts a rejected connection and logs it, subject to a rate limit.
     pub(crate) fn complain(&self, address: impl fmt::Display, why: &str) {
         self.refused.fetch_add(1, Ordering::Relaxed);
         let mut complaints = self.complaints.lock().unwrap_or_else(PoisonError::into_inner);
@@ -242,17 +242,17 @@ impl Plane {
         }
     }
 
-    /// Who is at the other end. The handshake has proved that the certificate is theirs; here its rights are looked at once more, because a
-    /// connection that a participant opened is not one of a client.
+    /// Returns the caller's rights. The handshake has already verified the certificate, but does not record whether it
+    /// belongs to a client or to a transaction participant, which has fewer rights.
     fn caller(&self, stream: &Stream) -> Result<CallRights> {
         let Stream::Tls(stream) = stream else { return Ok(CallRights::All) };
         let Some(callers) = self.loaded()?.callers.clone() else { return Ok(CallRights::All) };
-        // Asked even if no cluster takes part now: one may have while its member began the handshake.
+        // Check even if no participant is configured now: one may have been removed during the handshake.
         if callers.rule.participants.is_none() {
             return Ok(CallRights::All);
         }
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let (leaf, chain) = shown.split_first().context("it showed no certificate")?;
+        let (leaf, chain) = shown.split_first().context("the caller presented no certificate")?;
         Ok(callers.caller(leaf, chain, UnixTime::now())?)
     }
 
@@ -265,11 +265,12 @@ impl Plane {
         self.loaded.load_full().with_context(|| format!("the {} port has no certificate", self.role.name()))
     }
 
-    /// Makes a connection to `host` secure. The inner error is the connection's own.
+    /// Performs the client side of a handshake with `host`. The outer error is a configuration error, the inner one a
+    /// connection error.
     pub(crate) async fn secured(&self, stream: TcpStream, host: &str) -> Result<io::Result<Stream>> {
-        let client = self.loaded()?.client.clone().context("no authorities are known")?;
+        let client = self.loaded()?.client.clone().context("no trusted CAs are configured")?;
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
-            .with_context(|| format!("{host:?} is no name a certificate could have"))?;
+            .with_context(|| format!("{host:?} is not a valid TLS server name"))?;
         let secured = TlsConnector::from(client).connect(name, stream).await;
         Ok(secured.map(|stream| Stream::Tls(Box::new(stream.into()))))
     }
@@ -280,7 +281,7 @@ pub(crate) fn unix_seconds() -> i64 {
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// All planes of a member.
+/// The TLS state of all of a member's listeners.
 #[derive(Clone, Debug)]
 pub struct Tls {
     pub client: Arc<Plane>,
@@ -290,10 +291,10 @@ pub struct Tls {
     pub(crate) participants: Arc<Participants>,
 }
 
-/// The flags of one plane.
+/// The flags of one listener group.
 struct Flags<'a> {
     role: Role,
-    /// Before `cert-file` and so on.
+    /// The flag prefix, such as `peer-` in `--peer-cert-file`.
     prefix: &'static str,
     cert: &'a Option<PathBuf>,
     key: &'a Option<PathBuf>,
@@ -302,12 +303,12 @@ struct Flags<'a> {
     common_names: &'a [String],
     mode: Option<Mode>,
     speech: Speech,
-    /// All URLs of the plane.
+    /// The group's listen URLs.
     urls: Vec<&'a String>,
     automatic: Option<&'a SelfSigning<'a>>,
 }
 
-/// Where and for what self-signed certificates are issued.
+/// The directory, additional hosts and lifetime of self-signed certificates.
 struct SelfSigning<'a> {
     data_dir: &'a Path,
     advertised: Vec<&'a String>,
@@ -336,7 +337,10 @@ impl Flags<'_> {
         if self.mode == Some(Mode::Disabled)
             && let Some(url) = self.urls.iter().find(|url| url.starts_with("https://"))
         {
-            bail!("the {} URL {url:?} asks for TLS, --{prefix}tls-mode disables it: make them agree", self.role.name());
+            bail!(
+                "the {} URL {url:?} requires TLS, but --{prefix}tls-mode disables it: change one of them",
+                self.role.name()
+            );
         }
         let rule = Rule {
             role: self.role,
@@ -351,7 +355,7 @@ impl Flags<'_> {
                 return Plane::open(rule, first, self.self_signed(automatic, cluster.is_some())?, self.speech.clone());
             }
             (None, None) => {
-                bail!("the {} port speaks TLS: give --{prefix}cert-file and --{prefix}key-file", self.role.name())
+                bail!("the {} port uses TLS: set --{prefix}cert-file and --{prefix}key-file", self.role.name())
             }
             (Some(_), None) => bail!("--{prefix}cert-file is given without --{prefix}key-file: give both"),
             (None, Some(_)) => bail!("--{prefix}key-file is given without --{prefix}cert-file: give both"),
@@ -371,17 +375,17 @@ impl Flags<'_> {
     }
 }
 
-/// The mode of a port: the flag's, or what the URL says.
+/// Returns a port's mode: that of the flag if it is set, otherwise that of the URL scheme.
 pub(crate) fn mode_of(flag: Option<Mode>, url: &str) -> Mode {
     flag.unwrap_or_else(|| Mode::of_url(url))
 }
 
-/// The URLs on which each plane listens.
+/// The listen URLs of each listener group.
 pub(crate) struct ListenUrls<'a> {
     pub client: Vec<&'a String>,
     pub peer: Vec<&'a String>,
     pub admin: Vec<&'a String>,
-    /// The URLs that clients are told to use.
+    /// The advertised client URLs.
     pub advertised: Vec<&'a String>,
 }
 
@@ -441,14 +445,14 @@ impl Tls {
         [&self.client, &self.peer, &self.admin]
     }
 
-    /// Looks at the files again and again, for as long as the process lives.
+    /// Polls the certificate files for changes. Never returns.
     pub(crate) async fn keep_fresh(self) {
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let tls = self.clone();
             let looked = tokio::task::spawn_blocking(move || tls.planes().into_iter().for_each(|plane| plane.look()));
             if looked.await.is_err() {
-                tracing::error!("a panic while looking at certificates; what is in use stays");
+                tracing::error!("reloading certificates panicked; keeping the certificates in use");
             }
         }
     }

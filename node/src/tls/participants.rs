@@ -1,7 +1,7 @@
-//! Members of other clusters that take part in transactions: by whom they are vouched for, and how far they get.
+//! CAs and permissions of transaction participants in other clusters.
 //!
-//! The authorities of a cluster vouch for members of that cluster alone, and those may call nothing but the service for participants. Must not
-//! be asked on the peer port or the admin port.
+//! A participant's CAs authenticate only members of that cluster, and those may call only the `Participant` service.
+//! These CAs must never be consulted on the peer or admin port.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,19 +25,19 @@ use super::roles::{Called, Role, Rule};
 use super::speech::Speech;
 use super::{Plane, Stream};
 
-/// An authority, and those that come before and after it.
+/// Maximum CAs per cluster. More than one allows for rotation.
 const AUTHORITIES_MAX: usize = 8;
 const CLUSTER_BYTES_MAX: usize = 253;
-/// All that a member of another cluster may call.
+/// The only service that a member of another cluster may call.
 const SERVICE: &str = "/quorate.v1.Participant/";
 
-/// Who speaks on a connection.
+/// The identity and rights of the caller on a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum CallRights {
     All,
-    /// The same, with the common name of a verified certificate.
+    /// Like `All`, with the common name of a verified certificate.
     Named(Bytes),
-    /// A member of another cluster, with its participant name, for as long as that one takes part.
+    /// A member of another cluster, with its participant name. The rights end when the participant is removed.
     Participant(Weak<str>),
 }
 
@@ -52,33 +52,33 @@ impl CallRights {
 
 /// Another cluster, as the setting `participant-tls/NAME` describes it.
 struct Participant {
-    /// What its members are known by.
+    /// The role that its members' certificates must have.
     members: Rule,
     callers: Arc<dyn ClientCertVerifier>,
     called: Arc<Called>,
-    /// Its name. Held as long as the cluster takes part, whichever authorities vouch for it.
+    /// The participant's name. Connections hold weak references to it, so they survive a CA rotation but not a removal.
     stands: Arc<str>,
 }
 
 impl Participant {
-    /// `CLUSTER PEM`: what its members have as `--tls-cluster`, and all authorities that sign for them.
+    /// Parses `CLUSTER PEM`: the other cluster's `--tls-cluster` name, followed by its CA certificates.
     fn parse(name: &str, text: &str) -> Result<Participant> {
         let (cluster, pem) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
         ensure!(
             (1..=CLUSTER_BYTES_MAX).contains(&cluster.len()) && !cluster.starts_with('-') && !cluster.contains('/'),
-            "begin with the name that the members of that cluster have as --tls-cluster"
+            "the value must start with the other cluster's --tls-cluster name"
         );
         let authorities: Result<Vec<CertificateDer<'static>>, _> =
             CertificateDer::pem_slice_iter(&super::pem::normalize(pem.as_bytes())).collect();
-        let authorities = authorities.context("what follows the name of the cluster is not PEM")?;
+        let authorities = authorities.context("the text after the cluster name is not valid PEM")?;
         ensure!(
             (1..=AUTHORITIES_MAX).contains(&authorities.len()),
-            "{} authorities follow the name of the cluster: write 1 to {AUTHORITIES_MAX}, in PEM",
+            "found {} CA certificates after the cluster name: give 1 to {AUTHORITIES_MAX}, in PEM format",
             authorities.len()
         );
         let mut roots = RootCertStore::empty();
         for authority in authorities {
-            roots.add(authority).context("not an authority")?;
+            roots.add(authority).context("invalid CA certificate")?;
         }
         let (roots, provider) = (Arc::new(roots), Speech::newest(true).provider);
         let rule =
@@ -97,20 +97,22 @@ impl Participant {
     }
 }
 
+/// Validates the value of a `participant-tls/NAME` setting.
+///
 /// # Errors
-/// What is wrong with the value of a setting `participant-tls/NAME`.
+/// The cluster name or the CA certificates are invalid.
 pub(crate) fn check_participant(text: &str) -> Result<(), String> {
     Participant::parse("", text).map(drop).map_err(|error| format!("{error:#}"))
 }
 
-/// The settings as they were taken last, and what they say; both by name.
+/// The current settings, raw and parsed, by participant name.
 #[derive(Default)]
 struct KnownParticipants {
     texts: BTreeMap<String, String>,
     by_name: BTreeMap<String, Participant>,
 }
 
-/// All clusters that take part by TLS.
+/// All participant clusters that are configured with TLS.
 #[derive(Default)]
 pub(crate) struct Participants(ArcSwap<KnownParticipants>);
 
@@ -121,7 +123,7 @@ impl fmt::Debug for Participants {
 }
 
 impl Participants {
-    /// Takes the settings of now. What cannot be read was written by a later release, and lets nobody in.
+    /// Applies the current settings. A value that cannot be parsed, presumably from a newer release, grants no access.
     pub fn set<'a>(&self, settings: impl Iterator<Item = (&'a str, &'a str)>) {
         let texts: BTreeMap<String, String> = settings.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
         let known = self.0.load();
@@ -142,22 +144,22 @@ impl Participants {
         self.0.store(Arc::new(KnownParticipants { texts, by_name }));
     }
 
-    /// The member of another cluster that shows this certificate, if it is one.
+    /// Returns participant rights if the certificate belongs to a member of a participant cluster.
     pub fn caller(&self, leaf: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<CallRights> {
         let all = self.0.load();
         let found = all.by_name.values().find(|participant| participant.vouches_for(leaf, chain, now))?;
         Some(CallRights::Participant(Arc::downgrade(&found.stands)))
     }
 
-    /// Whether anything is known of the certificates of that cluster.
+    /// Whether the participant `name` has TLS settings.
     pub fn knows(&self, name: &str) -> bool {
         self.0.load().by_name.contains_key(name)
     }
 
-    /// Makes a connection to a member of that cluster secure. This one shows what it shows to its own peers.
+    /// Performs a handshake with a member of the participant `name`, presenting this member's peer certificate.
     pub async fn secured(&self, name: &str, own: &Plane, stream: TcpStream, host: &str) -> io::Result<Stream> {
         let servers = self.0.load().by_name.get(name).map(|participant| participant.called.clone());
-        let servers = servers.ok_or_else(|| io::Error::other("the cluster takes part no more"))?;
+        let servers = servers.ok_or_else(|| io::Error::other("the cluster is no longer a participant"))?;
         secured(servers, own, stream, host).await
     }
 }

@@ -1,7 +1,7 @@
-//! What a certificate says about its owner, and whom a port takes.
+//! Certificate roles, and the rules for which certificates a port accepts.
 //!
-//! A role is a URI among the certificate's alternative names: `quorate://CLUSTER/peer`, `…/client`, `…/admin` or
-//! `…/server`. The chain, the dates and the purpose of the key are checked before, by webpki; must not be used without.
+//! A role is a URI subject alternative name: `quorate://CLUSTER/peer`, `…/client`, `…/admin` or `…/server`. A role
+//! check is meaningful only after the chain, validity period and key usage have been verified.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -21,13 +21,13 @@ use super::participants::{CallRights, Participants};
 /// What the owner of a certificate may do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Speaks as a member, on the peer port.
+    /// Acts as a member, on the peer port.
     Peer,
     /// Reads and writes, on the client port.
     Client,
     /// Changes the membership, on the admin port.
     Admin,
-    /// Is a member, as clients see it. Opens no port.
+    /// Identifies a member to clients. Grants no access to any port.
     Server,
 }
 
@@ -42,7 +42,7 @@ impl Role {
     }
 }
 
-/// URIs of this scheme name roles; all others mean nothing here.
+/// Only URIs with this scheme name roles. Others are ignored.
 const SCHEME: &str = "quorate://";
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -57,13 +57,13 @@ pub enum Wrong {
     CommonName { found: String },
 }
 
-/// The part of a certificate that matters here.
+/// The certificate fields used for access checks and expiry reporting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
-    /// Names of the scheme above.
+    /// The `quorate://` URIs among the subject alternative names.
     pub roles: Vec<String>,
     pub common_name: String,
-    /// Seconds since 1970.
+    /// The validity period, in Unix seconds.
     pub not_before: i64,
     pub not_after: i64,
 }
@@ -87,15 +87,15 @@ impl Facts {
     }
 }
 
-/// Whom one port takes.
+/// Which certificates a port accepts.
 #[derive(Clone, Debug)]
 pub struct Rule {
     pub role: Role,
-    /// The cluster a role must be of. Where it is given, a certificate without a role is refused.
+    /// The cluster that the role must name. If set, a certificate without a role is rejected.
     pub cluster: Option<String>,
     /// Common names allowed; empty allows all.
     pub common_names: Vec<String>,
-    /// Members of other clusters, where the port takes them too.
+    /// Participant clusters whose members the port also accepts.
     pub(crate) participants: Option<Arc<Participants>>,
 }
 
@@ -109,7 +109,7 @@ impl Rule {
             return Err(Wrong::CommonName { found: facts.common_name.clone() });
         }
         if facts.roles.is_empty() {
-            // Who may change the membership is never a matter of the authority alone.
+            // A trusted CA alone never grants admin access: that also needs a role or an allowed common name.
             let needs_role = self.cluster.is_some() || (self.role == Role::Admin && self.common_names.is_empty());
             return if needs_role { Err(Wrong::NoRole { wanted: self.wanted() }) } else { Ok(()) };
         }
@@ -131,7 +131,7 @@ impl Rule {
     }
 }
 
-/// What both verifiers leave to the one of webpki.
+/// The signature methods that both verifiers delegate to webpki, with a fallback for X.509 v1.
 macro_rules! signatures_by_the_chain {
     () => {
         fn verify_tls12_signature(
@@ -159,7 +159,7 @@ macro_rules! signatures_by_the_chain {
     };
 }
 
-/// Those who connect: the chain by webpki, then the role.
+/// Verifies client certificates: first the chain, then the role.
 #[derive(Debug)]
 pub(super) struct Callers {
     pub chain: Arc<dyn ClientCertVerifier>,
@@ -168,7 +168,7 @@ pub(super) struct Callers {
 }
 
 impl Callers {
-    /// Who shows this certificate.
+    /// Verifies the certificate and returns its holder's rights.
     pub fn caller(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -211,7 +211,7 @@ impl ClientCertVerifier for Callers {
     signatures_by_the_chain!();
 }
 
-/// Members that are dialled: the chain and the host name by webpki, then the role.
+/// Verifies server certificates: first the chain and host name, then the role.
 #[derive(Debug)]
 pub(super) struct Called {
     pub chain: Arc<dyn ServerCertVerifier>,
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_opens_its_own_port_only() {
+    fn a_role_grants_access_only_to_its_own_port() {
         let client = facts(&["quorate://u1/client"], "");
         assert_eq!(rule(Role::Client, Some("u1"), &[]).check(&client), Ok(()));
         for role in [Role::Peer, Role::Admin] {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_role_the_flags_decide() {
+    fn certificates_without_a_role_are_checked_against_the_flags() {
         let plain = facts(&[], "db-1");
         assert_eq!(rule(Role::Peer, None, &[]).check(&plain), Ok(()));
         assert!(matches!(rule(Role::Peer, Some("u1"), &[]).check(&plain), Err(Wrong::NoRole { .. })));

@@ -1,4 +1,4 @@
-//! A connection that is being served: it holds a seat, and ends when nothing comes any more.
+//! An accepted connection. It counts against the connection limit and is closed after an idle timeout.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tonic::transport::server::Connected;
 use super::{CallRights, Stream};
 use crate::system::connections::Seat;
 
-/// A client that lives is heard of at least every minute, for it answers pings. Beyond this it is gone, or never began to speak.
+/// The idle timeout. A live client answers keepalive pings, so it sends data at least once a minute.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ impl Served {
         Served { stream, _seat: seat, caller: CallRights::All, heard: Instant::now(), silence_max, look }
     }
 
-    /// Ready when it has been silent for too long.
+    /// Completes when nothing has been received for the idle timeout.
     fn poll_silence(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.look.as_mut().poll(context));
@@ -98,7 +98,7 @@ mod tests {
     use crate::system::connections::Seats;
 
     #[tokio::test]
-    async fn who_says_nothing_any_more_gives_its_seat_back() {
+    async fn an_idle_connection_times_out_and_frees_its_slot() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mut dialled = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
         let seats = Seats::new(1);

@@ -1,4 +1,4 @@
-//! Which TLS a port speaks.
+//! The TLS versions, cipher suites and ALPN protocols of a port.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub enum Version {
     Tls13,
 }
 
-/// gRPC and HTTP; peers agree on nothing.
+/// The ALPN protocols for gRPC and HTTP. Peer connections do not use ALPN.
 const HTTP: &[&[u8]] = &[b"h2", b"http/1.1"];
 
 type TlsVersions = &'static [&'static SupportedProtocolVersion];
@@ -35,13 +35,13 @@ pub(super) struct Speech {
 }
 
 impl Speech {
-    /// Between programs of ours.
+    /// TLS 1.3 only, for connections between Quorate's own programs.
     pub(super) fn newest(is_http: bool) -> Speech {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         Speech { alpn: if is_http { HTTP } else { &[] }, versions: &NEWEST, provider }
     }
 
-    /// With clients, as old as the flags allow.
+    /// The versions and cipher suites that the flags allow for clients.
     pub(super) fn with_clients(args: &TlsArgs) -> Result<Speech> {
         let mut provider = rustls::crypto::ring::default_provider();
         let names = |suite: &rustls::SupportedCipherSuite| format!("{:?}", suite.suite());
@@ -49,19 +49,21 @@ impl Speech {
         let asked = &args.cipher_suites;
         let has_suites = asked.is_empty() || asked.iter().any(|asked| known.contains(asked));
         let newest = args.tls_max_version.unwrap_or(Version::Tls13);
-        // Many clients know nothing newer than 1.2. Where none of its suites was chosen, 1.3 is left.
+        // Many clients support only TLS 1.2, so allow it by default unless --cipher-suites has no suite for it.
         let oldest = args.tls_min_version.unwrap_or(if has_suites { Version::Tls12 } else { newest });
         let versions: TlsVersions = match (oldest, newest) {
             (Version::Tls13, Version::Tls13) => &NEWEST,
             (Version::Tls12, Version::Tls13) => &BOTH,
             (Version::Tls12, Version::Tls12) => &OLD,
             (Version::Tls13, Version::Tls12) => {
-                bail!("--tls-max-version is TLS1.2, below --tls-min-version, TLS1.3: lower that to TLS1.2")
+                bail!(
+                    "--tls-max-version=TLS1.2 is below --tls-min-version=TLS1.3: lower the minimum or raise the maximum"
+                )
             }
         };
         if oldest == Version::Tls12 && !has_suites {
             bail!(
-                "--cipher-suites {}: none of them is spoken here with TLS 1.2; choose from {}",
+                "--cipher-suites {}: none of these is supported with TLS 1.2; choose from {}",
                 asked.join(","),
                 known.join(",")
             );

@@ -1,4 +1,4 @@
-//! A connection, plain or not.
+//! A TCP connection, with or without TLS.
 
 use std::io;
 use std::pin::Pin;

@@ -14,7 +14,7 @@ use quorate_state::{Machine, RestoredMachine};
 
 const FLAGS: [&str; 1] = ["--audit-interval=50ms"];
 
-/// Audits made by all members together, as their metrics tell.
+/// Returns the total number of audit rounds in the members' metrics.
 fn checks(cluster: &Cluster) -> u64 {
     let mut sum = 0;
     for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
@@ -25,7 +25,7 @@ fn checks(cluster: &Cluster) -> u64 {
     sum
 }
 
-/// What a leader's audits found, and how often it found such a thing.
+/// Returns the violation in a member's status, if that member's metrics also count one of this `kind`.
 async fn violation(cluster: &Cluster, kind: &str) -> Option<String> {
     for member in cluster.members.iter().filter(|member| !member.refuses_clients()) {
         let told = member.status().await.map(|status| status.consistency_violation).unwrap_or_default();
@@ -48,26 +48,26 @@ async fn assert_all_well(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_cluster_that_keeps_its_promises_is_never_accused_whatever_dies() {
+async fn leader_crashes_cause_no_false_violations() {
     let mut cluster = Cluster::start(3, &FLAGS);
     for round in 0..4 {
         let leader = cluster.leader().await;
         let before = checks(&cluster);
         let watched = &cluster;
-        until("audits go on", || async { (checks(watched) >= before + 10).then_some(()) }).await;
+        until("more audits have run", || async { (checks(watched) >= before + 10).then_some(()) }).await;
         assert_all_well(&cluster).await;
         cluster.members[leader].put_surely("key", &round.to_string()).await;
         cluster.members[leader].kill();
         cluster.run(leader, "existing");
     }
     assert_all_well(&cluster).await;
-    // Nobody's revision moves for an audit: a first put and three more.
+    // Audits do not advance the revision: it starts at 1, and there are five puts.
     let leader = cluster.leader().await;
     let revision = cluster.members[leader].put("key", "last").await.expect("the leader serves");
     assert_eq!(revision, 6);
 }
 
-/// The files of a member's newest checkpoint: a whole state, and the changes that follow it.
+/// Returns the files of a member's newest checkpoint: a full state, followed by incremental changes.
 fn runs(checkpoints: &Path) -> Vec<PathBuf> {
     let sorted = |dir: &Path| {
         let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok).map(|entry| entry.path());
@@ -84,14 +84,14 @@ fn restored(whole: &Path, changes: &[PathBuf]) -> RestoredMachine {
         let mut rest = &fs::read(run).expect("a run")[..];
         while !rest.is_empty() {
             let (chunk, behind) = rest.split_at(ChunkHeader::parse(rest).expect("a chunk").chunk_bytes());
-            restorer.push(decode(chunk, 0).expect("a sound chunk")).expect("it follows");
+            restorer.push(decode(chunk, 0).expect("a valid chunk")).expect("the chunks are in order");
             rest = behind;
         }
     }
     restorer.finish().expect("a whole state")
 }
 
-/// Takes out of a checkpoint what was written since its first run, and makes every checksum right again.
+/// Rewrites a checkpoint without the writes since its full state, keeping its index and valid checksums.
 fn forget_writes(checkpoints: &Path) {
     let runs = runs(checkpoints);
     let (whole, changes) = runs.split_first().expect("a checkpoint");
@@ -103,7 +103,7 @@ fn forget_writes(checkpoints: &Path) {
     }
     let mut chunks = machine.view().snapshot_chunks(&meta).of_bytes(CHUNK_BYTES);
     let bytes: Vec<Bytes> = chunks.by_ref().collect();
-    fs::remove_dir_all(whole.parent().expect("a directory")).expect("it can be removed");
+    fs::remove_dir_all(whole.parent().expect("a directory")).expect("the old checkpoint can be removed");
     let dir = checkpoints.join(format!("{index:020}"));
     fs::create_dir(&dir).expect("a new directory");
     let name = format!("{index:020}-{:08x}.whole", chunks.place().crc);
@@ -111,21 +111,22 @@ fn forget_writes(checkpoints: &Path) {
 }
 
 #[tokio::test]
-async fn a_member_whose_state_went_its_own_way_without_a_sound_is_named() {
+async fn a_silently_diverged_member_is_identified_and_quarantined() {
     let mut cluster = Cluster::start(3, &[FLAGS[0], "--snapshot-count=100"]);
     let leader = cluster.leader().await;
     for n in 0..300 {
         cluster.members[leader].put_surely(&format!("k{n}"), "value").await;
     }
     let odd = (leader + 1) % 3;
-    let id = until("it says who it is", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
+    let id =
+        until("the member reports its ID", || async { Some(cluster.members[odd].status().await?.member_id) }).await;
     let checkpoints = cluster.data_dir(odd).join("snap");
-    until("changes follow the first checkpoint", || async { (runs(&checkpoints).len() > 1).then_some(()) }).await;
+    until("an incremental checkpoint exists", || async { (runs(&checkpoints).len() > 1).then_some(()) }).await;
     assert!(cluster.members[odd].terminate());
     forget_writes(&checkpoints);
     assert_eq!(violation(&cluster, "divergence").await, None);
     cluster.run(odd, "existing");
-    let told = until("it is named", || async { violation(&cluster, "divergence").await }).await;
+    let told = until("the divergence is reported", || async { violation(&cluster, "divergence").await }).await;
     assert!(told.ends_with(&format!("the state of {id:x} differs from that of the others")), "{told}");
     assert_quarantined_until_removed(&cluster, odd, id).await;
 }
@@ -164,7 +165,7 @@ async fn assert_quarantined_until_removed(cluster: &Cluster, odd: usize, id: u64
         .await;
 }
 
-/// One member of three answers reads before it has applied what the client has seen.
+/// A mutant member serves reads before it has applied the writes that the client has already seen.
 #[tokio::test]
 #[ignore = "needs a member with a bug; `cargo xtask mutants token-not-awaited` builds one and runs this test"]
 async fn a_member_that_gives_stale_answers_is_named() {
@@ -174,6 +175,6 @@ async fn a_member_that_gives_stale_answers_is_named() {
     cluster.members[odd].kill();
     assert_eq!(violation(&cluster, "read-your-writes").await, None);
     cluster.run_under(odd, "existing", "export MUTANT=token-not-awaited", Stdio::inherit());
-    let told = until("it is named", || async { violation(&cluster, "read-your-writes").await }).await;
-    assert!(told.starts_with(&format!("member {id:x} showed")), "{told}");
+    let told = until("the stale read is reported", || async { violation(&cluster, "read-your-writes").await }).await;
+    assert!(told.starts_with(&format!("stale read: member {id:x} returned")), "{told}");
 }

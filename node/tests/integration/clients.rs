@@ -1,4 +1,4 @@
-//! People and programs that know etcd: started by its flags alone, called as its clients in other languages call it.
+//! Compatibility with etcd's tooling and clients: starting members with etcd's flags, and calling them as non-Rust clients do.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,9 +16,9 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding;
 use tonic::transport::{Channel, Endpoint};
 
-// ---- started as etcd is ----------------------------------------------------------------------------------------
+// ---- starting with etcd's flags --------------------------------------------------------------------------------
 
-/// Starts a member in a shared working directory with only these flags and variables, which are what the test is about.
+/// Starts a member in a shared working directory, without the testbed's default flags.
 fn start(dir: &Path, name: &str, flags: &[String], variables: &[(String, String)]) -> OwnedProcess {
     let log = File::create(dir.join(format!("{name}.log"))).expect("a log file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-node"));
@@ -37,7 +37,7 @@ async fn voters(port: u16) -> Option<Vec<String>> {
 }
 
 #[tokio::test]
-async fn members_start_side_by_side_by_flags_of_etcd_alone_and_one_more_joins_by_what_etcdctl_prints() {
+async fn a_cluster_starts_with_etcd_flags_and_a_member_joins_with_etcdctl_variables() {
     let dir = tempfile::tempdir().expect("a directory");
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let ports: Vec<(u16, u16)> = (0..4).map(|_| (free_port(), free_port())).collect();
@@ -48,7 +48,7 @@ async fn members_start_side_by_side_by_flags_of_etcd_alone_and_one_more_joins_by
             ("listen-client-urls", &client),
             ("advertise-client-urls", &client),
             ("listen-peer-urls", &peer),
-            // Tests share few cores.
+            // Use long timeouts, because parallel tests compete for CPU.
             ("election-timeout", &"1000".to_owned()),
             ("heartbeat-interval", &"100".to_owned()),
         ];
@@ -70,14 +70,14 @@ async fn members_start_side_by_side_by_flags_of_etcd_alone_and_one_more_joins_by
         .collect();
     for (client, _) in &ports[..3] {
         let put = || pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-        until("each member takes a put", || async { KvClient::new(channel(*client)).put(put()).await.ok() }).await;
-        until("each member has told its name", || async {
+        until("each member accepts a put", || async { KvClient::new(channel(*client)).put(put()).await.ok() }).await;
+        until("each member has published its name", || async {
             voters(*client).await.filter(|names| names.iter().all(|name| !name.is_empty()))
         })
         .await;
     }
 
-    // What `etcdctl member add m3 --peer-urls=…` asks, and what it makes of the answer.
+    // Send the request of `etcdctl member add m3 --peer-urls=…`, and build the variables that it prints.
     let request = pb::MemberAddRequest { peer_ur_ls: vec![url(ports[3].1)], is_learner: false };
     let added = until("the member is added", || async {
         ClusterClient::new(channel(ports[0].0)).member_add(request.clone()).await.ok()
@@ -95,19 +95,21 @@ async fn members_start_side_by_side_by_flags_of_etcd_alone_and_one_more_joins_by
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", url(ports[3].1)),
         ("ETCD_INITIAL_CLUSTER_STATE", "existing".to_owned()),
     ];
-    // The token is not printed, and etcd's members do without it.
+    // etcdctl does not print the cluster token, and etcd members join without it.
     running.push(start(dir.path(), "m3", &own(3), &variables.map(|(name, value)| (name.to_owned(), value))));
-    until("it votes, under its name", || async {
+    until("the new member is a voter and has published its name", || async {
         voters(ports[0].0).await?.iter().any(|name| name == "m3").then_some(())
     })
     .await;
     let read = || pb::RangeRequest { key: "k".into(), ..Default::default() };
-    let found = until("it serves", || async { KvClient::new(channel(ports[3].0)).range(read()).await.ok() }).await;
+    let found =
+        until("the new member serves reads", || async { KvClient::new(channel(ports[3].0)).range(read()).await.ok() })
+            .await;
     assert_eq!(found.into_inner().kvs.len(), 1);
 }
 
 #[tokio::test]
-async fn a_unit_that_waits_for_word_is_told_that_the_member_serves() {
+async fn systemd_is_notified_when_the_member_is_ready() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("notify");
     let socket = std::os::unix::net::UnixDatagram::bind(&path).expect("a socket");
@@ -118,13 +120,13 @@ async fn a_unit_that_waits_for_word_is_told_that_the_member_serves() {
     let variables = [("NOTIFY_SOCKET".to_owned(), path.display().to_string())];
     let _running = start(dir.path(), "a", &flags, &variables);
     let mut word = [0; 64];
-    let length = socket.recv(&mut word).expect("a word");
+    let length = socket.recv(&mut word).expect("a notification");
     assert_eq!(&word[..length], b"READY=1");
     let put = pb::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
-    KvClient::new(channel(client)).put(put).await.expect("it serves");
+    KvClient::new(channel(client)).put(put).await.expect("the member accepts a put");
 }
 
-// ---- called as from other languages ----------------------------------------------------------------------------
+// ---- clients in other languages --------------------------------------------------------------------------------
 
 async fn ready() -> (Cluster, u16) {
     let cluster = Cluster::start(1, &[]);
@@ -133,7 +135,7 @@ async fn ready() -> (Cluster, u16) {
     (cluster, port)
 }
 
-/// What comes back for raw bytes, until the other side has nothing more to say for a while or `is_enough`.
+/// Sends raw bytes and reads the response until `is_enough` holds, the connection closes or a read times out.
 fn said(port: u16, bytes: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("connects");
     socket.set_read_timeout(Some(Duration::from_secs(30))).expect("a socket");
@@ -158,17 +160,17 @@ fn over_http1(port: u16, method: &str, path: &str, kind: &str, body: &[u8]) -> (
     (code, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
 }
 
-/// A put of `h` = `i`, as gRPC frames it.
+/// A gRPC frame with a put of `h` = `i`.
 const PUT: &[u8] = b"\0\0\0\0\x06\n\x01h\x12\x01i";
 
 #[tokio::test]
-async fn what_is_refused_is_not_carried_out_and_what_is_not_there_is_404() {
+async fn grpc_over_http1_and_unknown_paths_return_404() {
     let (cluster, port) = ready().await;
     for kind in ["application/grpc", "application/json"] {
         let (code, why) = over_http1(port, "POST", "/etcdserverpb.KV/Put", kind, PUT);
         assert!(code == 404 && why.contains("HTTP/2"), "{code} {why}");
     }
-    assert_eq!(cluster.members[0].get("h").await.expect("reads"), None, "it was refused");
+    assert_eq!(cluster.members[0].get("h").await.expect("reads"), None, "the rejected put must not be applied");
     for (path, word) in [
         ("/", "/health"),
         ("/healthz", "/healthz"),
@@ -193,7 +195,7 @@ async fn what_is_refused_is_not_carried_out_and_what_is_not_there_is_404() {
 }
 
 #[tokio::test]
-async fn who_probes_by_options_is_answered_as_who_gets() {
+async fn health_endpoints_accept_options_requests() {
     let (_cluster, port) = ready().await;
     for path in ["/", "/health", "/readyz", "/livez/serializable_read", "/version"] {
         until(path, || async { (over_http1(port, "OPTIONS", path, "", b"").0 == 200).then_some(()) }).await;
@@ -204,7 +206,7 @@ async fn who_probes_by_options_is_answered_as_who_gets() {
 }
 
 #[tokio::test]
-async fn health_tells_of_an_alarm_unless_it_is_not_asked_to() {
+async fn health_reports_alarms_unless_excluded() {
     let (cluster, port) = ready().await;
     let raise = pb::AlarmRequest { action: 1, member_id: 0, alarm: 1 };
     until("an alarm is raised", || async { cluster.members[0].maintenance().alarm(raise).await.ok() }).await;
@@ -214,7 +216,7 @@ async fn health_tells_of_an_alarm_unless_it_is_not_asked_to() {
 }
 
 #[tokio::test]
-async fn compressed_calls_are_understood_and_answered_alike() {
+async fn compressed_requests_get_compressed_responses() {
     let (_cluster, port) = ready().await;
     for encoding in [CompressionEncoding::Gzip, CompressionEncoding::Deflate] {
         let mut kv = KvClient::new(channel(port)).send_compressed(encoding).accept_compressed(encoding);
@@ -229,7 +231,7 @@ async fn compressed_calls_are_understood_and_answered_alike() {
         );
         assert_eq!(found.into_inner().kvs[0].value, value);
     }
-    // Most libraries say that they could; nobody pays for it unless they do.
+    // Most libraries advertise compression. Responses are compressed only if the request is.
     let mut kv = KvClient::new(channel(port)).accept_compressed(CompressionEncoding::Gzip);
     let found = kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.expect("reads");
     assert!(found.metadata().get("grpc-encoding").is_none());
@@ -241,7 +243,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, length, kind, flags, 0, 0, 0, stream][..], payload].concat()
 }
 
-/// Whether the first stream is over, well or not.
+/// Whether stream 1 has ended, normally or with a reset.
 fn has_ended(mut bytes: &[u8]) -> bool {
     const HEADERS: u8 = 1;
     const RESET: u8 = 3;
@@ -261,7 +263,7 @@ fn field(name: &str, value: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn an_authority_that_is_none_is_served() {
+async fn a_request_with_an_invalid_authority_is_served() {
     const SETTINGS: u8 = 4;
     let (cluster, port) = ready().await;
     let headers = [
@@ -291,12 +293,12 @@ fn sum(page: &str, metric: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn a_leader_tells_how_far_away_the_others_are_and_what_does_not_reach_them() {
+async fn the_leader_exports_peer_latency_traffic_and_send_failures() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let port = cluster.members[leader].client_address().port();
     let page = || over_http1(port, "GET", "/metrics", "", b"").1;
-    until("both others are measured", async || {
+    until("both peers have round-trip samples", async || {
         let page = page();
         let counts =
             page.lines().filter(|line| line.starts_with("etcd_network_peer_round_trip_time_seconds_count{To="));
@@ -311,7 +313,7 @@ async fn a_leader_tells_how_far_away_the_others_are_and_what_does_not_reach_them
     let failures = |page: &str| sum(page, "etcd_network_peer_sent_failures_total");
     let before = failures(&page());
     cluster.members[(leader + 1) % 3].kill();
-    until("what does not reach it is counted", async || (failures(&page()) > before).then_some(())).await;
+    until("send failures are counted", async || (failures(&page()) > before).then_some(())).await;
 }
 
 #[tokio::test]
@@ -322,11 +324,13 @@ async fn dashboards_made_for_etcd_find_their_metrics() {
     unknown.ready().await.expect("connects");
     let path = axum::http::uri::PathAndQuery::from_static("/etcdserverpb.KV/Get");
     let codec = tonic_prost::ProstCodec::<pb::PutRequest, pb::PutResponse>::default();
-    let refused =
-        unknown.unary(tonic::Request::new(pb::PutRequest::default()), path, codec).await.expect_err("nobody knows it");
+    let refused = unknown
+        .unary(tonic::Request::new(pb::PutRequest::default()), path, codec)
+        .await
+        .expect_err("the method does not exist");
     assert_eq!(refused.message(), "unknown method Get for service etcdserverpb.KV");
     let large = pb::PutRequest { key: "k".into(), value: vec![0; 3 << 20].into(), ..Default::default() };
-    let refused = KvClient::new(channel(port)).put(large).await.expect_err("too large to be looked at");
+    let refused = KvClient::new(channel(port)).put(large).await.expect_err("the request exceeds the size limit");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(refused.message().starts_with("grpc: received message larger than max (3145"), "{}", refused.message());
     let too_new = pb::RangeRequest { key: "k".into(), revision: 1_000, ..Default::default() };
@@ -365,7 +369,7 @@ async fn dashboards_made_for_etcd_find_their_metrics() {
 }
 
 #[tokio::test]
-async fn who_has_no_grpc_calls_by_json() {
+async fn the_json_gateway_serves_calls_and_watches() {
     let (cluster, port) = ready().await;
     let call =
         |path: &str, json: &str| over_http1(port, "POST", path, "application/x-www-form-urlencoded", json.as_bytes());
@@ -377,7 +381,7 @@ async fn who_has_no_grpc_calls_by_json() {
     for (path, json, wanted, words) in [
         ("/v3/kv/range", "{}", 400, "key is not provided"),
         ("/v3/kv/range", r#"{"key": 5}"#, 400, "base64"),
-        ("/v3/kv/put", r#"{"key": "Zm9v", "value": "#, 400, "this is no JSON"),
+        ("/v3/kv/put", r#"{"key": "Zm9v", "value": "#, 400, "invalid JSON"),
         ("/v3/lease/revoke", r#"{"ID": 70}"#, 404, "requested lease not found"),
         ("/v3/maintenance/downgrade", "{}", 501, "is not implemented"),
     ] {
@@ -385,23 +389,23 @@ async fn who_has_no_grpc_calls_by_json() {
         assert!(code == wanted && why.contains(words), "{path} {json}: {code} {why}");
     }
     assert_eq!(cluster.members[0].get("foo").await.expect("reads").as_deref(), Some("bar"));
-    // It says no more than this, and hears of what happens afterwards.
+    // The request body ends after the create request, and the watch must keep delivering events.
     let watch = br#"{"create_request": {"key": "Zm9v"}}"#;
-    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("connects");
     let head = format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", watch.len());
-    socket.write_all(&[head.as_bytes(), watch].concat()).expect("it takes the request");
-    let mut lines = BufReader::new(socket).lines().map(|line| line.expect("it goes on"));
+    socket.write_all(&[head.as_bytes(), watch].concat()).expect("writes");
+    let mut lines = BufReader::new(socket).lines().map(|line| line.expect("the stream stays open"));
     assert!(lines.any(|line| line.contains(r#""created":true"#)));
     cluster.members[0].put("foo", "new").await.expect("a write");
     assert!(lines.any(|line| line.contains(r#""value":"bmV3""#)));
 }
 
-/// Bitnami's image starts a member that has data, and goes on only once it has read this.
+/// When Bitnami's image restarts a member that has data, it waits for this log line.
 #[tokio::test]
-async fn a_member_says_that_it_meets_the_others_in_the_words_of_etcd() {
+async fn peer_connections_are_logged_with_etcds_message() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
-    until("each has said it", || async {
+    until("each member has logged a peer connection", || async {
         let says = |at| cluster.log(at).contains("established TCP streaming connection with remote peer");
         (0..3).all(says).then_some(())
     })

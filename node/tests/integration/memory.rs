@@ -1,4 +1,4 @@
-//! What members hold in memory, and what they take when it is full. Nothing here is a matter of time.
+//! Quota enforcement and memory release. No assertion depends on speed.
 
 use crate::common::{Cluster, Member, until};
 use futures::future::join_all;
@@ -20,7 +20,7 @@ async fn compact(member: &Member, revision: i64) {
     member.kv().compact(request).await.expect("compacts");
 }
 
-/// Resident memory of a member, as its metrics have it.
+/// Returns a member's resident memory, from its metrics.
 fn resident(member: &Member) -> Option<i64> {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(member.admin_address()).ok()?;
@@ -32,7 +32,7 @@ fn resident(member: &Member) -> Option<i64> {
 }
 
 #[tokio::test]
-async fn the_quota_holds_on_every_member_whatever_comes_at_once() {
+async fn concurrent_writes_cannot_exceed_the_quota_on_any_member() {
     const QUOTA: i64 = 3_000_000;
     let cluster = Cluster::start(3, &["--quota-backend-bytes", "3000000"]);
     for member in &cluster.members {
@@ -49,21 +49,25 @@ async fn the_quota_holds_on_every_member_whatever_comes_at_once() {
     assert!(full.count() >= 60, "{answers:?}");
     for member in &cluster.members {
         assert!(size(member).await.expect("answers") <= QUOTA);
-        until("the alarm is told by every member", || async { alarms(member).await.filter(|n| *n > 0) }).await;
-        assert_eq!(member.put("a", "b").await.expect_err("nothing grows").code(), Code::ResourceExhausted);
+        until("every member reports the alarm", || async { alarms(member).await.filter(|n| *n > 0) }).await;
+        assert_eq!(
+            member.put("a", "b").await.expect_err("puts are refused over the quota").code(),
+            Code::ResourceExhausted
+        );
     }
 
     let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-    let deleted = cluster.members[1].kv().delete_range(all).await.expect("deletes go on").into_inner();
+    let deleted =
+        cluster.members[1].kv().delete_range(all).await.expect("deletes are allowed over the quota").into_inner();
     compact(&cluster.members[2], deleted.header.expect("a header").revision).await;
     for member in &cluster.members {
-        until("the alarm goes by itself", || async { alarms(member).await.filter(|n| *n == 0) }).await;
+        until("the alarm clears automatically", || async { alarms(member).await.filter(|n| *n == 0) }).await;
         member.put_surely("a", "b").await;
     }
 }
 
 #[tokio::test]
-async fn a_compaction_gives_memory_back_while_nobody_writes() {
+async fn compaction_releases_memory_without_further_writes() {
     let cluster = Cluster::start(1, &["--snapshot-catchup-entries", "5"]);
     let member = &cluster.members[0];
     member.put_surely("a", "b").await;
@@ -83,14 +87,14 @@ async fn a_compaction_gives_memory_back_while_nobody_writes() {
         revision = member.put("large", &value).await.expect("writes");
     }
     assert!(size(member).await.expect("answers") > 80 * 1_000_000);
-    assert!(resident(member).expect("it is told") > 80 * MIB);
+    assert!(resident(member).expect("the metric is exported") > 80 * MIB);
     compact(member, revision).await;
     until("the state is small", || async { size(member).await.filter(|size| *size < 2 * MIB) }).await;
     until("the process is small", || async { resident(member).filter(|bytes| *bytes < 60 * MIB) }).await;
 }
 
 #[tokio::test]
-async fn history_goes_by_itself_when_it_is_as_old_as_asked() {
+async fn automatic_compaction_removes_history_after_the_retention_period() {
     let cluster = Cluster::start(3, &["--auto-compaction-retention", "1s"]);
     cluster.members[0].put_surely("a", "first").await;
     let newest = cluster.members[0].put("a", "second").await.expect("writes");

@@ -1,4 +1,4 @@
-//! Registers on real processes: without any leader, while members die, and while they come and go.
+//! Registers on real processes: without a leader, with crashes, and during membership changes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use quorate_proto::quorate::v1::{ReadRegisterRequest, RegisterTag, WriteRegister
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// Registers that all clients share: few, so that they meet.
+/// The number of registers that the clients share. It is small, to cause contention.
 const KEYS: u64 = 3;
 
 fn client(member: &Member) -> RegisterClient<Channel> {
@@ -32,17 +32,17 @@ async fn read(member: &Member, key: &str) -> Result<String, Status> {
     Ok(String::from_utf8(found.value.to_vec()).expect("text"))
 }
 
-/// Once every member knows an epoch that fits.
+/// Waits until each member in `at` reports an epoch that satisfies `fits`.
 async fn epoch(cluster: &Cluster, at: &[usize], fits: impl Fn(&RegisterStatus) -> bool) {
     for at in at {
-        until("the registers have their epoch", || async {
+        until("the member reports the expected epoch", || async {
             cluster.members[*at].status().await?.registers.filter(|registers| registers.epoch > 0 && fits(registers))
         })
         .await;
     }
 }
 
-/// Clients that read and write until told to stop, and what they saw.
+/// Background clients that read and write until stopped, and the history that they record.
 struct Clients {
     order: Arc<AtomicU64>,
     is_done: Arc<AtomicBool>,
@@ -56,7 +56,7 @@ impl Clients {
         Clients { order, is_done, seen, tasks: Vec::new() }
     }
 
-    /// One more, that asks these members in turns.
+    /// Starts a client that sends its calls to `members` in rotation.
     fn start(&mut self, members: &[&Member]) {
         let clients: Vec<_> = members.iter().map(|member| client(member)).collect();
         let (order, is_done, seen) = (self.order.clone(), self.is_done.clone(), self.seen.clone());
@@ -73,31 +73,38 @@ impl Clients {
                 let end = call(&mut client, &key, value.as_deref()).await;
                 let returned = order.fetch_add(1, Ordering::SeqCst);
                 if matches!(end, RegisterEnd::Refused | RegisterEnd::Unknown) {
-                    // It may be down: others are asked meanwhile.
+                    // The member may be down, so back off before trying the next one.
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
-                seen.lock().expect("nobody panics").push(RegisterCall { id, key, value, invoked, returned, end });
+                seen.lock().expect("the lock is not poisoned").push(RegisterCall {
+                    id,
+                    key,
+                    value,
+                    invoked,
+                    returned,
+                    end,
+                });
             }
         }));
     }
 
-    /// Once so many more calls went well.
+    /// Waits until `more` additional calls have succeeded.
     async fn succeed(&self, more: usize) {
         let count = || {
-            let seen = self.seen.lock().expect("nobody panics");
+            let seen = self.seen.lock().expect("the lock is not poisoned");
             seen.iter().filter(|call| matches!(call.end, RegisterEnd::Wrote(_) | RegisterEnd::Read(_))).count()
         };
         let wanted = count() + more;
         until("registers are read and written", || async { (count() >= wanted).then_some(()) }).await;
     }
 
-    /// Stops them, and judges what they saw.
+    /// Stops the clients and checks their history for linearizability.
     async fn judge(self) -> Covered {
         self.is_done.store(true, Ordering::SeqCst);
         for task in self.tasks {
             task.await.expect("no panic");
         }
-        let seen = self.seen.lock().expect("nobody panics");
+        let seen = self.seen.lock().expect("the lock is not poisoned");
         check(&seen).unwrap_or_else(|misordered| panic!("{misordered}"))
     }
 }
@@ -124,7 +131,7 @@ async fn registers_need_no_leader_and_survive_members_that_are_killed() {
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     write(&cluster.members[0], "first", "before").await.expect("written");
     cluster.members.iter_mut().for_each(|member| member.kill());
-    // Nobody stands for election for longer than this test takes.
+    // The election timeout is longer than the test, so no leader is elected.
     cluster.election_timeout = 50_000;
     (0..3).for_each(|at| cluster.run(at, "new"));
     let found = until("a register is read", || async { read(&cluster.members[1], "first").await.ok() }).await;
@@ -139,10 +146,10 @@ async fn registers_need_no_leader_and_survive_members_that_are_killed() {
         cluster.members[at].kill();
         clients.succeed(50).await;
         cluster.run(at, "new");
-        until("it is back", || async { read(&cluster.members[at], "r1").await.ok() }).await;
+        until("the restarted member serves reads", || async { read(&cluster.members[at], "r1").await.ok() }).await;
     }
     for member in &cluster.members {
-        let status = member.status().await.expect("it runs");
+        let status = member.status().await.expect("the member is running");
         assert_eq!((status.leader_id, status.own_term_applied), (0, false), "there is no leader");
     }
     let covered = clients.judge().await;
@@ -150,7 +157,7 @@ async fn registers_need_no_leader_and_survive_members_that_are_killed() {
 }
 
 #[tokio::test]
-async fn registers_follow_members_that_come_and_go_under_load() {
+async fn registers_survive_membership_changes_under_load() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     for number in 0..300 {
@@ -170,15 +177,17 @@ async fn registers_follow_members_that_come_and_go_under_load() {
     clients.start(&[&cluster.members[joiner]]);
     clients.succeed(50).await;
 
-    let id = cluster.members[0].status().await.expect("it runs").member_id;
-    until("one leaves", || async { cluster.members[1].cluster().member_remove(MemberRemoveRequest { id }).await.ok() })
-        .await;
+    let id = cluster.members[0].status().await.expect("the member is running").member_id;
+    until("a member is removed", || async {
+        cluster.members[1].cluster().member_remove(MemberRemoveRequest { id }).await.ok()
+    })
+    .await;
     let is_left = |registers: &RegisterStatus| {
         !registers.new_members.contains(&id) && registers.old_members == registers.new_members
     };
     epoch(&cluster, &[1, 2, joiner], is_left).await;
     clients.succeed(50).await;
-    // One of the first three is gone, one is down now: only what came to the new one is still on a majority.
+    // Two of the three original members are down, so every read quorum includes the new member.
     cluster.members[0].kill();
     cluster.members[1].kill();
     for number in 0..300 {
@@ -193,18 +202,19 @@ async fn registers_follow_members_that_come_and_go_under_load() {
 }
 
 #[tokio::test]
-async fn who_lost_its_registers_is_silent_and_a_missing_quorum_is_told() {
+async fn a_member_without_its_register_file_stops_serving_and_errors_report_the_quorum() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     let settings = [("register-quorum/all/".to_owned(), "N=3 W=3 R=2".to_owned())].into();
-    cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect("a quorum");
+    cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect("a valid quorum");
     let settings = [("register-quorum/all/".to_owned(), "N=3 W=1 R=2".to_owned())].into();
-    let refused = cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect_err("no quorum");
+    let refused =
+        cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect_err("an invalid quorum");
     assert!(refused.message().contains("W + R must be greater than N (W=1, R=2, N=3)"), "{refused:?}");
     let settings = (0..16).map(|number| (format!("register-quorum/{number}/"), "N=3 W=3 R=2".to_owned())).collect();
     let refused = cluster.members[0].admin().configure(ConfigureRequest { settings }).await.expect_err("one too many");
-    assert!(refused.message().contains("17 prefixes would have quorums of their own, and 16 may"), "{refused:?}");
-    let written = until("all three hold it", || async {
+    assert!(refused.message().contains("17 prefixes would have fixed quorums, but the limit is 16"), "{refused:?}");
+    let written = until("all three members store the write", || async {
         let written = write(&cluster.members[1], "all/a", "1").await.ok()?;
         (written.held_by.len() == 3).then_some(written)
     })
@@ -212,9 +222,9 @@ async fn who_lost_its_registers_is_silent_and_a_missing_quorum_is_told() {
     assert!(written.tag.is_some_and(|tag| tag.counter > 0));
 
     cluster.members[2].kill();
-    std::fs::remove_dir_all(cluster.data_dir(2).join("registers")).expect("they are lost");
+    std::fs::remove_dir_all(cluster.data_dir(2).join("registers")).expect("the directory can be removed");
     cluster.run(2, "new");
-    let silent = until("it says that it lost them", || async {
+    let silent = until("the member reports its missing registers", || async {
         cluster.members[2].status().await?.registers.map(|registers| registers.silent).filter(|why| !why.is_empty())
     })
     .await;
@@ -234,27 +244,28 @@ async fn who_lost_its_registers_is_silent_and_a_missing_quorum_is_told() {
 
     let mut fenced = Request::new(WriteRegisterRequest { key: "b".into(), value: "4".into() });
     fenced.metadata_mut().insert("quorate-consistency", "linearizable".parse().expect("text"));
-    let refused = client(&cluster.members[0]).write(fenced).await.expect_err("no header of ours means anything here");
+    let refused =
+        client(&cluster.members[0]).write(fenced).await.expect_err("register calls accept no quorate- headers");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused:?}");
 }
 
 #[tokio::test]
-async fn a_member_that_lost_its_whole_disk_answers_for_no_register() {
+async fn a_member_that_lost_its_disk_does_not_count_toward_quorums() {
     let mut cluster = Cluster::start(3, &[]);
     epoch(&cluster, &[0, 1, 2], |_| true).await;
     cluster.members[2].kill();
-    write(&cluster.members[0], "a", "kept").await.expect("two of three hold it");
+    write(&cluster.members[0], "a", "kept").await.expect("two of three members are a majority");
     cluster.members[0].kill();
     cluster.members[1].kill();
-    std::fs::remove_dir_all(cluster.data_dir(1)).expect("its disk is lost");
-    // It founds the cluster once more, by the same flags and with the same id.
+    std::fs::remove_dir_all(cluster.data_dir(1)).expect("the directory can be removed");
+    // With an empty disk and the same flags, the member bootstraps again under the same ID.
     cluster.run(1, "new");
-    // It halts once a member that knew its old disk answers, so it is seen running before that.
+    // It halts as soon as it reaches a member that knew its old disk, so wait for it before starting another.
     until("the member without its disk is up", || cluster.members[1].status()).await;
     cluster.run(2, "new");
     until("the other member is up", || cluster.members[2].status()).await;
     for _ in 0..3 {
-        let refused = until("it answers clients", || async {
+        let refused = until("the member reports a missing quorum", || async {
             let answer = read(&cluster.members[2], "a").await;
             answer.map_or_else(|error| error.message().contains("quorum").then_some(error), |found| panic!("{found:?}"))
         })
@@ -262,6 +273,6 @@ async fn a_member_that_lost_its_whole_disk_answers_for_no_register() {
         assert!(refused.message().starts_with("read quorum not reached: 1/2"), "{refused:?}");
     }
     cluster.run(0, "new");
-    let found = until("a majority is there", || async { read(&cluster.members[2], "a").await.ok() }).await;
+    let found = until("a majority is available", || async { read(&cluster.members[2], "a").await.ok() }).await;
     assert_eq!(found, "kept");
 }

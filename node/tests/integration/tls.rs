@@ -1,4 +1,4 @@
-//! TLS between real processes: who is let in where, certificates that change under a writer, and modes that change live.
+//! TLS between real processes: access by role, certificate rotation under load, and rolling changes of the TLS mode.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use rustix::process::Signal;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 const CLUSTER: &str = "u-1";
-/// A request that no member answers within this has failed.
+/// The timeout for connections and requests.
 const REQUEST_LIMIT: Duration = Duration::from_secs(5);
 
 // ---- certificates ----------------------------------------------------------------------------------------------
@@ -35,7 +35,7 @@ struct Pair {
     key: String,
 }
 
-/// The year after which a certificate is no good.
+/// Expiry years for valid and expired certificates.
 const VALID: i32 = 2099;
 const EXPIRED: i32 = 2020;
 
@@ -44,7 +44,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("an authority"))
+        Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA"))
     }
 
     fn pem(&self) -> String {
@@ -70,7 +70,7 @@ impl Authority {
 
 // ---- callers ---------------------------------------------------------------------------------------------------
 
-/// Connects anew; without a pair it shows no certificate, without an authority it speaks plain text.
+/// Opens a new connection. Without `pair` it presents no certificate, and without `ca` it uses plain text.
 async fn channel(port: u16, ca: Option<&str>, pair: Option<&Pair>) -> Result<Channel, tonic::transport::Error> {
     let scheme = if ca.is_some() { "https" } else { "http" };
     let mut endpoint = Endpoint::from_shared(format!("{scheme}://127.0.0.1:{port}")).expect("a valid address");
@@ -113,7 +113,7 @@ fn etcdctl(port: u16, scheme: &str, files: &[(&str, &PathBuf)], limit: &str) -> 
 struct Cluster(Testbed);
 
 impl Cluster {
-    /// Members with certificates by `authority`, not started.
+    /// Configures members with certificates from `authority`, without starting them.
     fn new(count: usize, authority: &Authority) -> Cluster {
         let cluster = Cluster(Testbed::configure(count, "http", &[]));
         cluster.trust(&authority.pem());
@@ -181,7 +181,7 @@ impl Cluster {
         .await
     }
 
-    /// No key, and no line of one, is in any log.
+    /// Asserts that no log contains any part of a private key.
     fn assert_no_key_was_told(&self) {
         for at in 0..self.0.members.len() {
             let log = self.log(at);
@@ -189,22 +189,22 @@ impl Cluster {
                 let key = std::fs::read_to_string(self.file(at, name)).expect("a key");
                 let lines: Vec<&str> = key.lines().filter(|line| !line.starts_with("-----")).collect();
                 assert!(!lines.is_empty());
-                assert!(lines.iter().all(|line| !log.contains(&line[..line.len().min(24)])), "m{at} told {name}");
+                assert!(lines.iter().all(|line| !log.contains(&line[..line.len().min(24)])), "m{at} logged {name}");
             }
             assert!(!log.contains("PRIVATE KEY"), "m{at}");
         }
     }
 }
 
-/// What a writer connects with, exchanged while it writes.
+/// The writer's connection settings, which tests change while it runs.
 #[derive(Clone, Default)]
 struct Access {
-    /// Client ports, each with the authority to use, or none for plain text.
+    /// Client ports, each with the CA to trust, or `None` for plain text.
     ports: Vec<(u16, Option<String>)>,
     pair: Pair,
 }
 
-/// Puts one after another, each over a new connection; what one member does not take, the next one gets.
+/// Sends puts sequentially, each on a new connection. If one member fails a put, the next member is tried.
 struct Writer {
     access: Arc<Mutex<Access>>,
     is_done: Arc<AtomicBool>,
@@ -250,7 +250,7 @@ impl Writer {
         change(&mut self.access.lock().expect("no panic"));
     }
 
-    /// Some requests more are through.
+    /// Waits until ten more puts have succeeded.
     async fn goes_on(&self) {
         let before = self.written.load(Ordering::Relaxed);
         until("the writer writes", || async { (self.written.load(Ordering::Relaxed) >= before + 10).then_some(()) })
@@ -266,7 +266,7 @@ impl Writer {
 }
 
 #[tokio::test]
-async fn each_port_takes_its_own_role_and_nobody_else() {
+async fn each_port_accepts_only_its_own_role() {
     let (authority, other) = (Authority::new("ours"), Authority::new("theirs"));
     let mut cluster = Cluster::new(1, &authority);
     cluster.run(0, "required");
@@ -281,29 +281,32 @@ async fn each_port_takes_its_own_role_and_nobody_else() {
     put(client_port, ca, Some(&client)).await.expect("a client is served");
     for (what, pair) in [
         ("no certificate", None),
-        ("another authority's", Some(other.issue("client", VALID))),
-        ("an expired one", Some(authority.issue("client", EXPIRED))),
-        ("a peer's", Some(authority.issue("peer", VALID))),
-        ("an admin's", Some(admin.clone())),
-        ("a server's", Some(authority.issue("server", VALID))),
-        ("one without a role", Some(authority.issue("", VALID))),
+        ("a certificate from another CA", Some(other.issue("client", VALID))),
+        ("an expired certificate", Some(authority.issue("client", EXPIRED))),
+        ("a peer certificate", Some(authority.issue("peer", VALID))),
+        ("an admin certificate", Some(admin.clone())),
+        ("a server certificate", Some(authority.issue("server", VALID))),
+        ("a certificate without a role", Some(authority.issue("", VALID))),
     ] {
         let refused = put(client_port, ca, pair.as_ref()).await;
-        assert!(refused.is_err(), "{what} opens the client port");
+        assert!(refused.is_err(), "the client port accepted {what}");
     }
-    assert!(put(client_port, None, None).await.is_err(), "plain text opens the client port");
-    assert!(put(client_port, Some(&other.pem()), Some(&client)).await.is_err(), "the server is not who it says");
-    assert!(status(admin_port, ca, Some(&client)).await.is_err(), "a client opens the admin port");
-    assert!(status(admin_port, ca, None).await.is_err(), "nobody opens the admin port");
-    // TLS comes first on the peer port: the frames behind it do not matter here.
-    for (what, pair) in [("a client's", &client), ("an admin's", &admin)] {
-        assert!(put(peer_port, ca, Some(pair)).await.is_err(), "{what} opens the peer port");
-        until("the peer port says why", || async {
+    assert!(put(client_port, None, None).await.is_err(), "the client port accepted plain text");
+    assert!(
+        put(client_port, Some(&other.pem()), Some(&client)).await.is_err(),
+        "the client accepted an untrusted server"
+    );
+    assert!(status(admin_port, ca, Some(&client)).await.is_err(), "the admin port accepted a client certificate");
+    assert!(status(admin_port, ca, None).await.is_err(), "the admin port accepted a caller without a certificate");
+    // The peer port rejects these in the TLS handshake, so it does not matter that they send gRPC.
+    for (what, pair) in [("a client certificate", &client), ("an admin certificate", &admin)] {
+        assert!(put(peer_port, ca, Some(pair)).await.is_err(), "the peer port accepted {what}");
+        until("the rejection is logged", || async {
             cluster.log(0).contains(&format!("quorate://{CLUSTER}/peer")).then_some(())
         })
         .await;
     }
-    assert!(cluster.log(0).contains("plain text, and this port TLS only"), "{}", cluster.log(0));
+    assert!(cluster.log(0).contains("plain text, but this port requires TLS"), "{}", cluster.log(0));
 
     let dir = cluster.0.dir();
     let file = |name: &str, text: &str| {
@@ -313,7 +316,7 @@ async fn each_port_takes_its_own_role_and_nobody_else() {
     let (cert, key) = (file("c.crt", &client.cert), file("c.key", &client.key));
     let (ca_file, wrong) = (file("ca", &authority.pem()), file("wrong", &other.pem()));
     let mutual = [("cacert", &ca_file), ("cert", &cert), ("key", &key)];
-    assert!(etcdctl(client_port, "https", &mutual, "30s"), "the real client is served");
+    assert!(etcdctl(client_port, "https", &mutual, "30s"), "etcdctl is served");
     assert!(!etcdctl(client_port, "https", &mutual[..1], "3s"), "no certificate");
     assert!(!etcdctl(client_port, "https", &[("cacert", &wrong), mutual[1], mutual[2]], "3s"));
     assert!(!etcdctl(client_port, "http", &[], "3s"), "plain text");
@@ -322,7 +325,7 @@ async fn each_port_takes_its_own_role_and_nobody_else() {
 }
 
 #[tokio::test]
-async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
+async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     let (old, new) = (Authority::new("old"), Authority::new("new"));
     let mut cluster = Cluster::new(3, &old);
     (0..3).for_each(|at| cluster.run(at, "required"));
@@ -340,7 +343,7 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
     for at in 0..3 {
         told.push(cluster.await_ready(at, Some(&old_ca), &admin).await.tls);
     }
-    // Waits until every plane of every member differs from what it told before.
+    // Waits until `is_new` holds for every listener of every member, compared with its previous status.
     async fn await_news(
         cluster: &Cluster,
         ca: &str,
@@ -367,11 +370,14 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
     await_news(&cluster, &old_ca, &admin, &mut told, leaf).await;
     writer.goes_on().await;
 
-    // A key that does not fit, and half a certificate: what is in use stays.
+    // A key that does not match the certificate is ignored, and the current certificate stays in use.
     let good = cluster.file(0, "server.key");
     let key = std::fs::read_to_string(&good).expect("a key");
     std::fs::write(&good, old.issue("server", VALID).key).expect("writable");
-    until("it says so", || async { cluster.log(0).contains("keeping the certificate in use").then_some(()) }).await;
+    until("the failed reload is logged", || async {
+        cluster.log(0).contains("keeping the certificate in use").then_some(())
+    })
+    .await;
     writer.goes_on().await;
     std::fs::write(&good, key).expect("writable");
 
@@ -390,7 +396,7 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
     writer.goes_on().await;
     assert!(put(cluster.0.members[1].ports.client, Some(&new_ca), Some(&old.issue("client", VALID))).await.is_err());
 
-    // Every connection between members is made anew, by the new authority alone.
+    // Restart each member, so that all peer connections are reestablished with only the new CA.
     for at in 0..3 {
         cluster.stop(at).await;
         cluster.run(at, "required");
@@ -402,7 +408,7 @@ async fn leaves_and_the_authority_are_exchanged_without_a_failed_request() {
 }
 
 #[tokio::test]
-async fn from_plain_text_to_tls_and_back_member_by_member_without_a_failed_request() {
+async fn enabling_and_disabling_tls_member_by_member_causes_no_failed_requests() {
     let authority = Authority::new("ours");
     let ca = authority.pem();
     let admin = authority.issue("admin", VALID);
@@ -415,7 +421,7 @@ async fn from_plain_text_to_tls_and_back_member_by_member_without_a_failed_reque
     let writer = Writer::start(Access { ports, pair: authority.issue("client", VALID) });
     for mode in ["preferred", "required", "preferred", "disabled"] {
         for at in 0..3 {
-            // Clients are told to use what the member speaks before and after.
+            // Clients use a protocol that the member accepts both before and after its restart.
             let by = (mode == "required" || cluster.log(at).contains("tls=\"required\"")).then_some(ca.as_str());
             let by = if mode == "disabled" { None } else { by };
             writer.change(|access| access.ports[at].1 = by.map(str::to_owned));

@@ -13,12 +13,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
-/// The sending half, which ends with the client's half of the stream, and what the server says.
+/// The request and response halves of a watch stream. Dropping the sender half-closes the stream.
 type Watching = (mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>);
 
 async fn connect(member: &Member) -> Channel {
     let url = format!("http://{}", member.client_address());
-    // Pings of a client that has nothing to say are no offence.
+    // Frequent pings on an idle connection must not make the server close it.
     let endpoint = Endpoint::from_shared(url).expect("a URL").http2_keep_alive_interval(Duration::from_millis(20));
     endpoint.keep_alive_while_idle(true).connect().await.expect("connects")
 }
@@ -43,20 +43,20 @@ fn create(key: &str, watch_id: i64, start_revision: i64) -> RequestUnion {
 }
 
 #[tokio::test]
-async fn a_watch_stream_ends_once_nothing_can_come() {
+async fn a_half_closed_stream_stays_open_until_its_last_watcher_ends() {
     let cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "v").await;
     let (requests, mut responses) = watching(&cluster.members[0]).await;
     ask(&requests, create("k", 7, 0)).await;
     ask(&requests, create("other", 8, 0)).await;
     ask(&requests, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 8 })).await;
-    // Some clients close their half as soon as they have asked, and count on what they watch.
+    // Some clients half-close the stream after sending their requests, and still expect events.
     drop(requests);
     let mut events = 0;
     while events == 0 {
         cluster.members[0].put_surely("k", "w").await;
         let next = tokio::time::timeout(Duration::from_millis(100), responses.message()).await;
-        events += next.map_or(0, |next| next.expect("no error").expect("it goes on").events.len());
+        events += next.map_or(0, |next| next.expect("no error").expect("the stream stays open").events.len());
     }
 
     let (requests, mut responses) = watching(&cluster.members[0]).await;
@@ -68,7 +68,7 @@ async fn a_watch_stream_ends_once_nothing_can_come() {
 }
 
 #[tokio::test]
-async fn watches_made_in_a_hurry_hear_every_event_once() {
+async fn watches_created_during_writes_receive_every_event_once() {
     const WATCHES: i64 = 300;
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
@@ -80,13 +80,13 @@ async fn watches_made_in_a_hurry_hear_every_event_once() {
             ask(&requests, create("k", n + 1, 0)).await;
             member.put("k", "v").await.expect("writes");
         }
-        made.await.expect("the stream goes on");
+        made.await.expect("the reader is running");
         member.put("k", "last").await.expect("writes")
     };
     let read = async {
         let (mut next, mut done, mut all_made) = (BTreeMap::new(), 0, Some(all_made));
         while done < WATCHES {
-            let response = responses.message().await.expect("no error").expect("it goes on");
+            let response = responses.message().await.expect("no error").expect("the stream stays open");
             let at = next.entry(response.watch_id).or_insert(response.header.expect("a header").revision + 1);
             for event in response.events {
                 let kv = event.kv.expect("an event has a key");
@@ -97,7 +97,7 @@ async fn watches_made_in_a_hurry_hear_every_event_once() {
             if i64::try_from(next.len()).expect("few") == WATCHES
                 && let Some(all_made) = all_made.take()
             {
-                all_made.send(()).expect("somebody waits");
+                all_made.send(()).expect("the writer is waiting");
             }
         }
     };
@@ -105,7 +105,7 @@ async fn watches_made_in_a_hurry_hear_every_event_once() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_where_it_was_after_everybody_was_killed() {
+async fn a_watch_resumes_from_its_revision_after_all_members_crash() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "0").await;
     for at in 0..3 {
@@ -123,27 +123,27 @@ async fn a_watch_goes_on_where_it_was_after_everybody_was_killed() {
         cluster.run(at, "new");
     }
     cluster.leader().await;
-    let (requests, mut responses) = until("it takes clients again", || async {
+    let (requests, mut responses) = until("the member accepts clients again", || async {
         if cluster.members[1].refuses_clients() { None } else { Some(watching(&cluster.members[1]).await) }
     })
     .await;
     ask(&requests, create("k", 1, seen + 1)).await;
     let mut got = Vec::new();
     while got.len() < wanted.len() {
-        let events = responses.message().await.expect("no error").expect("it goes on").events;
+        let events = responses.message().await.expect("no error").expect("the stream stays open").events;
         got.extend(events.into_iter().map(|event| event.kv.expect("an event has a key").mod_revision));
     }
     assert_eq!(got, wanted);
 }
 
 #[tokio::test]
-async fn one_connection_carries_many_calls_beside_events_that_nobody_takes() {
+async fn unread_watch_events_do_not_block_other_calls_on_the_connection() {
     let cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "v").await;
     let channel = connect(&cluster.members[0]).await;
     let (requests, mut responses) = watching_by(channel.clone()).await;
     ask(&requests, create("large", 1, 0)).await;
-    assert!(responses.message().await.expect("no error").expect("it goes on").created);
+    assert!(responses.message().await.expect("no error").expect("the stream stays open").created);
     let large = "x".repeat(1 << 20);
     for _ in 0..20 {
         cluster.members[0].put("large", &large).await.expect("writes");
@@ -157,6 +157,6 @@ async fn one_connection_carries_many_calls_beside_events_that_nobody_takes() {
     assert!(answers.iter().all(Result::is_ok));
     let mut events = 0;
     while events < 20 {
-        events += responses.message().await.expect("no error").expect("it goes on").events.len();
+        events += responses.message().await.expect("no error").expect("the stream stays open").events.len();
     }
 }

@@ -1,9 +1,9 @@
-//! Clients whose `:authority` is none.
+//! Accepts HTTP/2 requests with an invalid `:authority` header.
 //!
-//! Go's client 3.5.0, which many programs still hold, sends `#initially=[http://…]`. etcd does not look at it; `h2` ends the request
-//! before anybody else sees it. Nothing here needs an authority, so one that `h2` would refuse is written over on its way in, by as
-//! many other letters: both sides' tables of headers stay the same. A connection whose first request is in order is not looked at
-//! any further.
+//! etcd's Go client 3.5.0, which many programs still use, sends `#initially=[http://…]`. etcd ignores the header, but
+//! `h2` rejects the request before a handler sees it. Quorate does not use the header, so an invalid value is replaced
+//! with filler of the same length, which keeps the HPACK tables of both sides in sync. If a connection's first request
+//! is valid, the rest is not inspected.
 
 use std::io;
 use std::ops::Range;
@@ -24,20 +24,20 @@ use crate::api::middleware::write_coalescing::Gathered;
 use crate::system::memory::budget::Reservation;
 use crate::tls::Served;
 
-/// How HTTP/2 begins.
+/// The HTTP/2 connection preface.
 pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER_BYTES: usize = 9;
-/// What a client may send in one frame, since we ask for no more.
+/// The largest frame that a client may send: the protocol default, which the server does not raise.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x8;
 const WITH_PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
-/// Where `:authority` stands in the table that all sides know.
+/// The index of `:authority` in the HPACK static table.
 const AUTHORITY: usize = 1;
 const READ_BYTES: usize = 4 << 10;
 
-/// Reads a block of headers (RFC 7541).
+/// A cursor over an HPACK header block (RFC 7541).
 struct HeaderBlock<'a> {
     block: &'a [u8],
     at: usize,
@@ -80,7 +80,7 @@ impl HeaderBlock<'_> {
     }
 }
 
-/// Where a block of headers holds an authority that is none, and how long that is in plain letters.
+/// If the block has an invalid `:authority`, returns the position of its value and its decoded length.
 fn odd_authority(block: &[u8]) -> Option<(Range<usize>, usize)> {
     let mut fields = HeaderBlock { block, at: 0 };
     while let Some(first) = block.get(fields.at) {
@@ -105,7 +105,7 @@ fn odd_authority(block: &[u8]) -> Option<(Range<usize>, usize)> {
     None
 }
 
-/// A frame of headers with another authority, where the one it has is none.
+/// Returns the HEADERS frame with its `:authority` replaced, or `None` if it needs no change or cannot be rewritten.
 fn amended(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, payload) = frame.split_at(FRAME_HEADER_BYTES);
     let flags = header[4];
@@ -137,19 +137,19 @@ fn amended(frame: &[u8]) -> Option<Vec<u8>> {
 enum Stage {
     #[default]
     Preface,
-    /// So many bytes are not looked at, then comes a frame.
+    /// The next frame starts after `passing` bytes, which are forwarded unchanged.
     Frames { passing: usize },
-    /// Nothing is looked at any more.
+    /// All further bytes are forwarded unchanged.
     Through,
 }
 
-/// What comes in on one connection.
+/// The state of the rewriter for one connection's input.
 #[derive(Default, Debug)]
 struct Inbound {
     stage: Stage,
     is_odd: bool,
     held: BytesMut,
-    /// To be read by whoever serves.
+    /// Bytes that are ready for the HTTP server to read.
     out: BytesMut,
 }
 
@@ -159,7 +159,7 @@ impl Inbound {
         while self.step() {}
     }
 
-    /// Whether there may be more to do.
+    /// Processes some of the buffered input. Returns whether it should be called again.
     fn step(&mut self) -> bool {
         match self.stage {
             Stage::Through => {
@@ -203,9 +203,7 @@ impl Inbound {
         match amended(&frame) {
             Some(new) => {
                 if !std::mem::replace(&mut self.is_odd, true) {
-                    tracing::debug!(
-                        "a client sends an :authority that is none, as Go's client 3.5.0 does; it is served all the same"
-                    );
+                    tracing::debug!("replacing an invalid :authority header, such as etcd's Go client 3.5.0 sends");
                 }
                 self.out.put_slice(&new);
             }
@@ -225,7 +223,7 @@ pub(crate) fn rewrite(bytes: &[u8], part_bytes: usize) -> (Vec<u8>, bool) {
     ([&inbound.out[..], &inbound.held[..]].concat(), inbound.is_odd)
 }
 
-/// A client's connection, with what is odd about it set right, and counted.
+/// A client connection that rewrites invalid `:authority` headers and counts the bytes transferred.
 #[derive(Debug)]
 pub(crate) struct Tolerant {
     stream: Gathered<Served>,
@@ -256,7 +254,7 @@ impl AsyncRead for Tolerant {
             ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
             count(read.filled().len());
             if read.filled().is_empty() {
-                // It ends here, in the middle of something or not.
+                // End of input: forward any incomplete frame as it is.
                 inbound.stage = Stage::Through;
                 inbound.take(&[]);
                 break;
@@ -321,12 +319,12 @@ mod tests {
         [&[0, 0, length, kind, flags, 0, 0, 0, 1][..], payload].concat()
     }
 
-    /// `:method POST`, `:scheme http`, `:path /x`, and the authority in question.
+    /// Builds a header block with `:method POST`, `:scheme http`, `:path /x` and the given authority.
     fn request(authority: &str, is_coded: bool) -> Vec<u8> {
         [vec![0x83, 0x86], literal(4, "/x", true), literal(1, authority, is_coded), literal(58, "go", true)].concat()
     }
 
-    /// What is served when bytes come in by so many at once.
+    /// Returns the rewriter's output when the input arrives in chunks of `at_once` bytes.
     fn served(bytes: &[u8], at_once: usize) -> Vec<u8> {
         let mut inbound = Inbound::default();
         bytes.chunks(at_once).for_each(|part| inbound.take(part));
@@ -334,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_that_is_none_becomes_one_of_the_same_length() {
+    fn an_invalid_authority_is_replaced_by_one_of_the_same_length() {
         let settings = frame(4, 0, &[0; 6]);
         for is_coded in [false, true] {
             for (flags, before, after) in
@@ -353,9 +351,9 @@ mod tests {
     }
 
     #[test]
-    fn everything_else_passes_as_it_came() {
+    fn other_input_passes_through_unchanged() {
         let fine = frame(HEADERS, 4, &request("127.0.0.1:2379", true));
-        // After a first request in order, nothing is looked at.
+        // After a valid first request, later requests are not inspected.
         let all = [PREFACE, &fine, &frame(HEADERS, 4, &request(ODD, true))].concat();
         let cut = frame(HEADERS, 4, &request(ODD, false)[..30]);
         let rubbish = [PREFACE, &frame(HEADERS, PADDED, &[200, 1, 2]), &cut, &[0xff; 40]].concat();

@@ -1,4 +1,4 @@
-//! Calls by method, as clients of etcd's metrics expect them: begun, ended by code, and how long they took.
+//! Per-method RPC metrics under etcd's names: calls started, calls completed by status code, and latency.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ const UNARY: &str = "unary";
 const FROM_SERVER: &str = "server_stream";
 const BOTH_WAYS: &str = "bidi_stream";
 
-/// Only what is listed is counted: a label that a stranger chooses would have no bound.
+/// Only these methods are counted, because labels taken from requests would have unbounded cardinality.
 const METHODS: [(&str, &[&str], &str); 20] = [
     ("etcdserverpb.KV", &["Range", "Put", "DeleteRange", "Txn", "Compact"], UNARY),
     ("etcdserverpb.KV", &["RangeStream"], FROM_SERVER),
@@ -70,7 +70,7 @@ const METHODS: [(&str, &[&str], &str); 20] = [
     ("grpc.health.v1.Health", &["Watch"], FROM_SERVER),
 ];
 
-/// By number, in the spelling that metrics have.
+/// gRPC status codes by number, spelled as in metric labels.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -91,7 +91,7 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// Upper bounds in milliseconds: those that dashboards of gRPC servers know.
+/// Upper bounds in milliseconds. They match the buckets that common gRPC dashboards expect.
 const BUCKETS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
 
 #[derive(Debug)]
@@ -108,7 +108,7 @@ struct Method {
 #[derive(Debug)]
 pub(crate) struct CallCounts {
     methods: BTreeMap<String, Arc<Method>>,
-    /// On connections of clients, whatever they spoke.
+    /// Bytes transferred on client connections, for all protocols.
     pub received_bytes: AtomicU64,
     pub sent_bytes: AtomicU64,
 }
@@ -174,12 +174,12 @@ impl CallCounts {
         }
     }
 
-    /// Of a method of keys.
+    /// Returns the number of calls started for the KV method `name`.
     pub(crate) fn begun(&self, name: &str) -> u64 {
         self.methods.get(&format!("/etcdserverpb.KV/{name}")).map_or(0, |method| method.began.load(Ordering::Relaxed))
     }
 
-    /// Writes that ended without a word on whether they were done, or for want of a leader.
+    /// Returns the number of writes that failed with an unknown outcome or because there was no leader.
     pub(crate) fn failed_proposals(&self) -> u64 {
         let writes =
             ["Put", "DeleteRange", "Txn", "Compact"].map(|name| self.methods.get(&format!("/etcdserverpb.KV/{name}")));
@@ -194,7 +194,7 @@ impl CallCounts {
     }
 }
 
-/// One call under way. Without another word it was given up.
+/// A call in progress. If it is dropped without a status, it counts as canceled.
 #[derive(Debug)]
 pub(crate) struct CountedCall {
     method: Arc<Method>,
@@ -209,7 +209,7 @@ impl CountedCall {
         }
         let took = self.since.elapsed();
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        // A bound belongs to its bucket.
+        // Bucket bounds are inclusive.
         if let Some(at) = BUCKETS_MS.iter().position(|bound| took_us <= bound * 1_000) {
             self.method.took[at].fetch_add(1, Ordering::Relaxed);
         }
@@ -226,16 +226,16 @@ impl Drop for CountedCall {
     }
 }
 
-/// The code that a set of headers ends a call with.
+/// Returns the gRPC status code in the headers or trailers, if there is one.
 pub(crate) fn code_in(headers: &HeaderMap) -> Option<Code> {
     headers.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
 }
 
-/// An answer on its way out, which tells in its last frame how the call went.
+/// A response body that records the call's status code when its trailers are sent.
 pub(crate) struct CountedAnswer {
     pub body: Body,
     pub call: CountedCall,
-    /// Added to its trailers.
+    /// Extra entries to append to the trailers.
     pub trailers: HeaderMap,
 }
 

@@ -1,8 +1,8 @@
-//! Answers that are ready at about the same time leave a connection together.
+//! Coalesces responses that become ready at about the same time into one write to the connection.
 //!
-//! A commit answers many clients at once, and each answer wakes the task that writes to its connection. That task runs next, ahead of
-//! the other answers, so each would have a call to the operating system and a packet of its own, here and at the client. So before
-//! it writes little, it lets everything run once that is ready already.
+//! A commit completes many requests at once, and each response wakes the connection's writer task. That task runs ahead
+//! of the other responses, so each would cost a system call and a packet, on both server and client. Before a small
+//! write, the writer therefore yields once, so that the other ready tasks can add their responses.
 
 use std::io;
 use std::pin::Pin;
@@ -11,17 +11,17 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Less than this waits for more. What is larger, `h2` writes frame by frame, and each would wait anew.
+/// A flush of fewer bytes yields first. `h2` writes larger responses frame by frame, and each frame would yield again.
 const LITTLE: usize = 1 << 10;
-/// From here on it costs more to copy than to write.
+/// From this size on, copying into the buffer costs more than a separate write.
 const LARGE: usize = 4 << 10;
 
-/// A connection as `hyper` needs it. Says that it takes no vectors of buffers: `h2` then puts small frames together itself.
+/// A connection that buffers small writes. It does not advertise vectored writes, so that `h2` joins small frames itself.
 #[derive(Debug)]
 pub(crate) struct Gathered<S> {
     stream: S,
     held: BytesMut,
-    /// Everybody who was ready has had a turn since the first of what is held came.
+    /// Whether the task has already yielded for the buffered bytes.
     has_waited: bool,
 }
 
@@ -34,7 +34,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         &self.stream
     }
 
-    /// Writes what is held and then `bytes`; gives how many of `bytes` went.
+    /// Writes the buffered bytes and then `bytes`. Returns how many of `bytes` were written.
     fn poll_release(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         while !self.held.is_empty() {
             let parts = [io::IoSlice::new(&self.held), io::IoSlice::new(bytes)];
@@ -53,7 +53,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         if bytes.is_empty() { Poll::Ready(Ok(0)) } else { Pin::new(&mut self.stream).poll_write(context, bytes) }
     }
 
-    /// A connection at rest holds no memory for this.
+    /// Frees the buffer, so that an idle connection holds no memory for it.
     fn rest(&mut self) {
         self.held = BytesMut::new();
         self.has_waited = false;
@@ -74,7 +74,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         let this = self.get_mut();
         let is_little = (1..LITTLE).contains(&this.held.len());
         if is_little && !std::mem::replace(&mut this.has_waited, true) {
-            // Woken while it runs, a task goes to the end of the line.
+            // A task that wakes itself is rescheduled at the back of the run queue.
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -101,7 +101,7 @@ mod tests {
 
     use super::*;
 
-    /// Writes in one poll, as a connection does in one turn of its task; tells whether its flush waits for others.
+    /// Writes and flushes within one poll, as a connection task does. `Pending` means that the flush yielded.
     fn write_and_flush(stream: &mut Gathered<DuplexStream>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<()> {
         let written = Pin::new(&mut *stream).poll_write(context, bytes);
         assert!(matches!(written, Poll::Ready(Ok(length)) if length == bytes.len()));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_little_leaves_with_what_others_had_ready_and_what_is_more_leaves_at_once() {
+    async fn small_writes_are_coalesced_and_larger_ones_are_sent_at_once() {
         let (near, mut far) = tokio::io::duplex(1 << 20);
         let mut gathered = Gathered::new(near);
         let mut turns =
@@ -122,14 +122,14 @@ mod tests {
                     .await;
             assert_eq!(flushed.is_pending(), waits, "{length} bytes");
             if !waits {
-                arrived.push(far.read(&mut read).await.expect("it has arrived"));
+                arrived.push(far.read(&mut read).await.expect("the read succeeds"));
             }
         }
         assert_eq!(arrived, [200, LITTLE, LITTLE, 20]);
     }
 
     #[tokio::test]
-    async fn nothing_is_lost_or_out_of_order_whatever_the_sizes_and_however_slow_the_reader() {
+    async fn bytes_arrive_complete_and_in_order_with_a_slow_reader() {
         let (near, mut far) = tokio::io::duplex(1_000);
         let mut gathered = Gathered::new(near);
         let sizes = [1, 9, LARGE, 100, 3 * LARGE, LITTLE, LARGE - 1, 7];
@@ -141,14 +141,14 @@ mod tests {
         let mut rest = &sent[..];
         for size in sizes {
             let (part, after) = rest.split_at(size);
-            gathered.write_all(part).await.expect("it is taken");
+            gathered.write_all(part).await.expect("the write succeeds");
             if size % 2 == 1 {
-                gathered.flush().await.expect("it is written");
+                gathered.flush().await.expect("the flush succeeds");
             }
             rest = after;
         }
-        gathered.shutdown().await.expect("what is held goes out first");
+        gathered.shutdown().await.expect("shutdown flushes the buffer");
         drop(gathered);
-        assert_eq!(reading.await.expect("it reads").expect("to the end"), sent);
+        assert_eq!(reading.await.expect("the reader does not panic").expect("the read succeeds"), sent);
     }
 }

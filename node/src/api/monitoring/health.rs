@@ -1,6 +1,6 @@
-//! Whether this member lives and whether it can serve: judged in one place, told over gRPC and HTTP.
+//! Liveness and readiness, decided here and reported over gRPC and HTTP.
 //!
-//! Living never depends on other members: restarting a member because others are gone would make things worse.
+//! Liveness never depends on other members: restarting a member because others are down would only make the outage worse.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::api::{Api, is_learner};
 use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 
-/// The driver publishes its status many times a second; one that has not for this long hangs.
+/// The driver publishes its status many times a second. If it has not for this long, it is considered hung.
 const DRIVER_SILENT_MAX_US: u64 = 10_000_000;
 const PROBE_EVERY_NOT_READY: Duration = Duration::from_millis(100);
-/// A probe that takes longer says that clients would wait too.
+/// A member whose probe read takes longer is not ready, because clients would wait just as long.
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
-/// What the last probe found: `None` when everything holds, else why not.
+/// The result of the last readiness probe: `None` if the member is ready, otherwise the reason.
 #[derive(Debug)]
 pub(crate) struct Readiness(watch::Sender<Option<Arc<str>>>);
 
@@ -49,13 +49,14 @@ impl Readiness {
     }
 }
 
-/// Why this member does not live; `None` when it does.
+/// Returns why the liveness check fails, or `None` if it passes.
 pub(crate) fn why_not_live(status: &NodeStatus, now_us: u64) -> Option<String> {
     let silent_us = now_us.saturating_sub(status.at_us);
-    (silent_us > DRIVER_SILENT_MAX_US).then(|| format!("the driver has been silent for {} ms", silent_us / 1_000))
+    (silent_us > DRIVER_SILENT_MAX_US)
+        .then(|| format!("the driver has not reported its status for {} ms", silent_us / 1_000))
 }
 
-/// What gives this member a part in serving, whoever leads, and why it has none.
+/// The readiness checks that depend only on this member's own status, each with its name and the reason if it fails.
 pub(crate) fn voter_checks(status: &NodeStatus) -> [(&'static str, Option<&'static str>); 3] {
     [
         ("activated", (!status.is_activated).then_some("waits for the operator to activate it")),
@@ -64,12 +65,12 @@ pub(crate) fn voter_checks(status: &NodeStatus) -> [(&'static str, Option<&'stat
     ]
 }
 
-/// Why this member has no part in serving; `None` when it has.
+/// Returns the reason of the first failing check in [`voter_checks`], if any.
 pub(crate) fn why_no_voter(status: &NodeStatus) -> Option<&'static str> {
     voter_checks(status).into_iter().find_map(|(_, reason)| reason)
 }
 
-/// Probes until the process ends.
+/// Probes readiness periodically until the process ends.
 pub(crate) async fn probe(api: Api) {
     loop {
         let found = why_not_ready(&api).await.map(Arc::from);
@@ -117,7 +118,7 @@ impl Health for Api {
         if !request.get_ref().service.is_empty() {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             let once = futures::stream::once(std::future::ready(Ok(unknown)));
-            // The protocol wants the stream to stay open, because a service may be registered later.
+            // The health protocol requires the stream to stay open, because the service may be registered later.
             return Ok(Response::new(Box::pin(futures::StreamExt::chain(once, futures::stream::pending()))));
         }
         let mut changes = self.readiness().0.subscribe();

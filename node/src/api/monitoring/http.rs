@@ -1,4 +1,4 @@
-//! Plain HTTP beside gRPC: probes, version, metrics.
+//! The plain HTTP endpoints: health probes, version and metrics.
 
 use std::fmt::Write as _;
 
@@ -16,15 +16,15 @@ use crate::api::monitoring::{health, metrics};
 use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, VERSION};
 use crate::system::clock;
 
-/// One name may come more than once.
+/// Query parameters. A name may be repeated.
 type Parameters = Query<Vec<(String, String)>>;
 
-/// HAProxy asks by OPTIONS unless it is told otherwise, and takes a member that refuses this for dead. etcd allows it everywhere.
+/// HAProxy checks with OPTIONS by default, and marks a member that rejects it as down. etcd accepts OPTIONS on every path.
 const PROBED_BY: MethodFilter = MethodFilter::GET.or(MethodFilter::OPTIONS);
 
 pub(crate) fn router(api: Api) -> Router {
     Router::new()
-        // Where HAProxy looks when it is given no path.
+        // HAProxy's default health check is `OPTIONS /`.
         .route("/", options(readyz).fallback(nothing_there))
         .route("/livez", on(PROBED_BY, livez))
         .route("/livez/{check}", on(PROBED_BY, one_of_livez))
@@ -36,20 +36,20 @@ pub(crate) fn router(api: Api) -> Router {
         .with_state(api)
 }
 
-/// A named condition, and why it does not hold.
+/// The name of a check, and the reason if it fails.
 type Check = (&'static str, Option<String>);
 
-/// To whoever asks for what is not there. A probe that is answered 200 whatever it asks sees a healthy member for ever.
+/// Handles unknown paths. They must fail: otherwise a probe with a mistyped path would always report a healthy member.
 pub(crate) async fn nothing_there(uri: Uri, headers: HeaderMap) -> Response {
     if gate::is_grpc(&headers) {
         return tonic::Status::unimplemented("").into_http();
     }
     let why = match uri.path().split('/').nth(1) {
         Some("v3" | "v3beta" | "v3alpha") => return gateway::no_such_call(&uri).into_response(),
-        Some("v2") => "the v2 API is not there: speak gRPC",
-        _ => "there are /health, /livez, /readyz, /metrics and /version, and gRPC for clients",
+        Some("v2") => "the v2 API is not supported: use the v3 API",
+        _ => "this port serves /health, /livez, /readyz, /metrics and /version, and gRPC for clients",
     };
-    (StatusCode::NOT_FOUND, format!("404: nothing is at {}; {why}\n", uri.path())).into_response()
+    (StatusCode::NOT_FOUND, format!("404: {} not found; {why}\n", uri.path())).into_response()
 }
 
 fn has(parameters: &Parameters, name: &str, value: &str) -> bool {
@@ -80,12 +80,12 @@ fn driver(api: &Api) -> Option<String> {
     health::why_not_live(&api.handle().status(), clock::now().0)
 }
 
-/// Never asks other members: neither does a serializable read, etcd's name for the same question.
+/// The liveness checks never contact other members. `serializable_read` is etcd's name for the equivalent check.
 fn livez_checks(api: &Api) -> Vec<Check> {
     vec![("driver", driver(api)), ("serializable_read", driver(api))]
 }
 
-/// What the last probe found; asking it costs the cluster nothing.
+/// The readiness checks use the result of the last background probe, so a request causes no cluster traffic.
 fn readyz_checks(api: &Api) -> Vec<Check> {
     let status = api.handle().status();
     let reason = api.readiness().reason().map(|reason| reason.to_string());
@@ -105,7 +105,8 @@ async fn one_of_livez(State(api): State<Api>, Path(name): Path<String>, paramete
     one_of("livez", &name, livez_checks(&api), &parameters)
 }
 
-/// There is one more than all together: rot in a file that others can mend makes no member unready.
+/// Serves a single readiness check. `data_corruption` is available only here and is not part of `/readyz`, because
+/// damage that peers can repair should not make a member unready.
 async fn one_of_readyz(State(api): State<Api>, Path(name): Path<String>, parameters: Parameters) -> Response {
     let rot = api.handle().disk().rot_open();
     let rot = (rot > 0).then(|| format!("{rot} files of the log are damaged and not repaired yet"));
@@ -118,13 +119,13 @@ fn one_of(what: &str, name: &str, mut checks: Vec<Check>, parameters: &Parameter
     let names = names.join(", ");
     checks.retain(|(check, _)| *check == name);
     if checks.is_empty() {
-        return (StatusCode::NOT_FOUND, format!("404: {what} has no check {name:?}; there are {names}\n"))
+        return (StatusCode::NOT_FOUND, format!("404: {what} has no check {name:?}; its checks are {names}\n"))
             .into_response();
     }
     answer(what, parameters, &checks)
 }
 
-/// etcd's form: no alarm, and a linearizable read at the time of asking, unless `serializable=true`.
+/// etcd's `/health`: requires no active alarm and, unless `serializable=true`, a successful linearizable read.
 async fn health(State(api): State<Api>, parameters: Parameters) -> Response {
     let reason = if api.is_corrupt() && !has(&parameters, "exclude", "CORRUPT") {
         Some("ALARM CORRUPT".to_owned())

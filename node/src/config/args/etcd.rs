@@ -1,22 +1,22 @@
-//! Every flag that etcd 3.5 to 3.7 has, and what it does here. `docs/reference/etcd-flags.md` is made of this.
+//! Every flag of etcd 3.5 to 3.7 and how Quorate handles it. `docs/reference/etcd-flags.md` is generated from this table.
 
-/// What becomes of a flag.
+/// How Quorate handles an etcd flag.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Here {
-    /// We have it; the words say what differs, if anything does.
+    /// Supported. The text describes any difference from etcd.
     Same(&'static str),
-    /// Taken, and told once: whoever gives it loses nothing.
+    /// Accepted and logged once, because ignoring it is harmless. The text gives the reason.
     NoEffect(&'static str),
-    /// Whoever gives it counts on it. The words name the remedy.
+    /// Rejected, because ignoring it would break the user's expectations. The text gives the remedy.
     Refused(&'static str),
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
     pub name: &'static str,
-    /// Stands alone, or with `=true` and `=false`.
+    /// Whether the flag is Boolean: given without a value, or with `=true` or `=false`.
     pub is_switch: bool,
-    /// The value that means what is so here anyway.
+    /// Values, separated by `|`, that match Quorate's behavior and are accepted silently.
     usual: &'static str,
     pub here: Here,
 }
@@ -85,17 +85,14 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("grpc-keepalive-interval", "2h|2h0m0s", "idle connections are pinged every 60 s"),
     moot("grpc-keepalive-timeout", "20s", "a connection that does not answer ends after 20 s"),
     switch(moot("socket-reuse-port", "false", "a port belongs to one process")),
-    switch(moot("socket-reuse-address", "false", "a port can be bound again at once, always")),
+    switch(moot("socket-reuse-address", "false", "address reuse is always enabled")),
     moot("raft-read-timeout", "5s", "members notice a dead connection by its heartbeats"),
     moot("raft-write-timeout", "5s", "members notice a dead connection by its heartbeats"),
-    same(
-        "initial-advertise-peer-urls",
-        "what --initial-cluster says of this member, or where it listens, when not given",
-    ),
+    same("initial-advertise-peer-urls", "defaults to this member's URLs in --initial-cluster, or to its listen URLs"),
     same("initial-cluster", "this member alone when not given"),
     same("initial-cluster-state", ""),
     same("initial-cluster-token", "a joining member must have the same token, or none"),
-    same("advertise-client-urls", "where it listens when not given"),
+    same("advertise-client-urls", "defaults to --listen-client-urls"),
     refused("discovery", "", NO_DISCOVERY),
     refused("discovery-endpoints", "", NO_DISCOVERY),
     refused("discovery-token", "", NO_DISCOVERY),
@@ -114,7 +111,7 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("discovery-cacert", "", NO_DISCOVERY),
     moot("discovery-user", "", NO_DISCOVERY),
     moot("discovery-password", "", NO_DISCOVERY),
-    switch(moot("strict-reconfig-check", "true", "a change that would cost the quorum is refused, always")),
+    switch(moot("strict-reconfig-check", "true", "a change that would break the quorum is always refused")),
     switch(moot("pre-vote", "true", "pre-vote is always enabled")),
     same("auto-compaction-retention", ""),
     same("auto-compaction-mode", ""),
@@ -123,7 +120,7 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("v2-deprecation", "not-yet|write-only|write-only-drop-data|gone", NO_V2),
     same("cert-file", ""),
     same("key-file", ""),
-    switch(same("client-cert-auth", "--trusted-ca-file asks for certificates already")),
+    switch(same("client-cert-auth", "--trusted-ca-file already requires client certificates")),
     moot("client-cert-file", "", "a member does not connect to its own client port"),
     moot("client-key-file", "", "a member does not connect to its own client port"),
     refused("client-crl-file", "", NO_REVOCATION),
@@ -132,7 +129,7 @@ pub(super) const FLAGS: &[Flag] = &[
     switch(same("auto-tls", "refused together with flags that verify client certificates")),
     same("peer-cert-file", ""),
     same("peer-key-file", ""),
-    switch(same("peer-client-cert-auth", "members always show certificates where they speak TLS")),
+    switch(same("peer-client-cert-auth", "members always present certificates when they use TLS")),
     same("peer-trusted-ca-file", ""),
     same("peer-cert-allowed-cn", ""),
     refused("peer-cert-allowed-hostname", "", "restrict callers with --peer-cert-allowed-cn"),
@@ -150,15 +147,15 @@ pub(super) const FLAGS: &[Flag] = &[
     same("auth-token", "ES512 is not supported"),
     same("bcrypt-cost", ""),
     same("auth-token-ttl", ""),
-    switch(moot("enable-pprof", "false", "there is no profiler inside: use perf")),
+    switch(moot("enable-pprof", "false", "there is no built-in profiler: use perf")),
     moot("metrics", "basic|extensive", "all metrics are always exported"),
     same("listen-metrics-urls", ""),
-    moot("logger", "zap|default", "the log is lines of text, or JSON by --log-format"),
+    moot("logger", "zap|default", "logs are text, or JSON with --log-format"),
     moot("log-outputs", "default|stderr", "the log goes to standard error: redirect that"),
     same("log-level", ""),
     same("log-format", "text (console) when not given"),
-    switch(moot("enable-log-rotation", "false", "the log goes to standard error: let its reader rotate")),
-    moot("log-rotation-config-json", "", "the log goes to standard error: let its reader rotate"),
+    switch(moot("enable-log-rotation", "false", "the log goes to standard error: rotate it externally")),
+    moot("log-rotation-config-json", "", "the log goes to standard error: rotate it externally"),
     switch(moot("enable-distributed-tracing", "false", NO_TRACING)),
     moot("distributed-tracing-address", "localhost:4317", NO_TRACING),
     moot("distributed-tracing-service-name", "etcd", NO_TRACING),
@@ -170,7 +167,7 @@ pub(super) const FLAGS: &[Flag] = &[
     moot("proxy-dial-timeout", "1000", "proxy mode is not supported"),
     moot("proxy-write-timeout", "5000", "proxy mode is not supported"),
     moot("proxy-read-timeout", "0", "proxy mode is not supported"),
-    moot("feature-gates", "InitialCorruptCheck=true|CompactHashCheck=true", "there are no gates"),
+    moot("feature-gates", "InitialCorruptCheck=true|CompactHashCheck=true", "there are no feature gates"),
     switch(moot("initial-corrupt-check", "true|false", HASHES)),
     moot("corrupt-check-time", "0s", AUDITS),
     switch(moot("compact-hash-check-enabled", "true|false", HASHES)),

@@ -1,7 +1,7 @@
-//! Where the values of flags come from: the command line as Go programs read it, variables, a file.
+//! Collects flag values from the command line, environment variables and the configuration file.
 //!
-//! People who know etcd write one dash or two, `=true`, lists with blanks, variables that are set to nothing. All of that becomes
-//! one plain command line here, before clap sees it. Pure: variables and files are arguments.
+//! etcd accepts Go's flag syntax: one or two dashes, `=true`, lists with spaces, and empty variables. This module
+//! normalizes all of that into one command line for clap. It does no I/O: variables and files are passed in.
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +15,10 @@ use super::etcd::{self, Here};
 use super::yaml;
 
 const CONFIG_FILE: &str = "config-file";
-/// Answered by clap, whatever else is said.
+/// Flags that clap handles by itself, ignoring all others.
 const QUESTIONS: [&str; 4] = ["h", "help", "V", "version"];
 
-/// Variables that have a meaning elsewhere.
+/// Variables that other programs use. They are not reported as unknown.
 const OF_OTHERS: [&str; 11] = [
     "QUORATE_ADMIN_ENDPOINTS",
     "QUORATE_ENDPOINTS",
@@ -32,28 +32,28 @@ const OF_OTHERS: [&str; 11] = [
     "ETCD_UNSUPPORTED_ARCH",
     "ETCD_VERSION",
 ];
-/// How the variables of `quorate-tx` begin.
+/// The prefix of the variables of `quorate-tx`.
 const OF_TRANSACTIONS: &str = "QUORATE_TX_";
 
-/// One value, and where a person finds it.
+/// A flag's value and its source: a variable name, a file path, or empty for the command line.
 struct Value {
     text: String,
     place: String,
 }
 
-/// What was given, by the name of the flag.
+/// Values by flag name.
 type Values = BTreeMap<String, Value>;
 
-/// A command line that means the same to clap, and what is to be said about it.
+/// The normalized command line for clap, with warnings.
 pub(super) struct Given {
     pub line: Vec<String>,
-    /// What has no effect here, for the log.
+    /// Warnings about settings that have no effect.
     pub remarks: Vec<String>,
-    /// Values that were not on the command line, for errors.
+    /// The source of each flag that did not come from the command line, for error messages.
     elsewhere: Vec<(String, String)>,
 }
 
-/// The world around the command line.
+/// The environment variables, and a function that reads files.
 pub(super) struct Around<'a> {
     pub variables: &'a BTreeMap<String, String>,
     pub file: &'a dyn Fn(&str) -> std::io::Result<String>,
@@ -63,7 +63,7 @@ fn refusal(words: String) -> Error {
     Error::raw(ErrorKind::ValueValidation, words + "\n")
 }
 
-/// As Go's ParseBool reads it.
+/// Parses a Boolean as Go's `strconv.ParseBool` does.
 fn boolean(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -76,17 +76,18 @@ fn is_switch(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue)
 }
 
-/// Flags of ours by name.
+/// The flags that `quorate-node` defines, by name.
 struct Ours<'a>(BTreeMap<&'a str, &'a Arg>);
 
 impl Ours<'_> {
-    /// The name under which a flag counts: etcd's experiments lose their prefix when they are none any more.
+    /// Returns the canonical flag name. etcd drops the `experimental-` prefix when a flag becomes stable, so both forms
+    /// are accepted.
     fn settled<'n>(&self, name: &'n str) -> &'n str {
         let settled = name.strip_prefix("experimental-").unwrap_or(name);
         if self.0.contains_key(settled) || etcd::flag(settled).is_some() { settled } else { name }
     }
 
-    /// Whether a flag stands alone; `None` if nobody knows it.
+    /// Whether the flag is Boolean, or `None` if it is unknown.
     fn is_switch(&self, name: &str) -> Option<bool> {
         let ours = self.0.get(name).map(|arg| is_switch(arg));
         ours.or_else(|| etcd::flag(name).map(|flag| flag.is_switch)).or((name == CONFIG_FILE).then_some(false))
@@ -107,7 +108,7 @@ impl Ours<'_> {
         (is_integer || name == "auto-compaction-retention").then_some(number)
     }
 
-    /// The flag that a name was meant for, if it is mistyped. Hardly any short word is far from every other.
+    /// Returns the flag that `name` is probably a typo of. Short names allow only one edit, to avoid false matches.
     fn meant_by(&self, name: &str) -> Option<&str> {
         let edits_max = if name.len() < 6 { 1 } else { 2 };
         self.0
@@ -117,9 +118,9 @@ impl Ours<'_> {
     }
 }
 
-/// How many letters have to be added, left out or exchanged to make one word the other.
+/// Returns the Levenshtein distance between two words.
 fn edits(one: &str, other: &str) -> usize {
-    // Of each beginning of `other`, against what was read of `one`.
+    // `row[n]` is the distance between the first `n` bytes of `other` and the part of `one` read so far.
     let mut row: Vec<usize> = (0..=other.len()).collect();
     for (at, letter) in one.bytes().enumerate() {
         let mut before = std::mem::replace(&mut row[0], at + 1);
@@ -138,7 +139,7 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
     let program = words.next().unwrap_or_default();
     let mut values = match on_the_line(&ours, words) {
         Ok(values) => values,
-        // Clap has the better words for it.
+        // Let clap print the help, the version or the error for this argument.
         Err(odd) => return Ok(Given { line: vec![program, odd], remarks: Vec::new(), elsewhere: Vec::new() }),
     };
     let mut remarks = Vec::new();
@@ -172,18 +173,19 @@ pub(super) fn collect(command: &Command, words: Vec<String>, around: &Around<'_>
     Ok(given)
 }
 
-/// Why a flag that is refused elsewhere asks for nothing beside the others.
+/// Returns a reason if the other flags make an otherwise unsupported flag redundant.
 fn why_needless(values: &Values, name: &str, text: &str) -> Option<&'static str> {
     let given = |name: &str| values.get(name).map(|value| value.text.trim()).filter(|text| !text.is_empty());
     match name {
         "wal-dir" => given("data-dir")
             .filter(|dir| Path::new(text).starts_with(dir))
-            .map(|_| "the log lies in --data-dir anyway"),
+            .map(|_| "the log is already stored in --data-dir"),
         _ => None,
     }
 }
 
-/// Flags as Go reads them: a value is the next word unless there is `=`, and the last one counts. Gives back what is none.
+/// Parses flags as Go does: the value follows `=` or is the next argument, and the last occurrence wins. Returns the
+/// first argument that it cannot handle as the error.
 fn on_the_line(ours: &Ours<'_>, mut words: impl Iterator<Item = String>) -> Result<Values, String> {
     let mut values = Values::new();
     while let Some(word) = words.next() {
@@ -205,7 +207,7 @@ fn on_the_line(ours: &Ours<'_>, mut words: impl Iterator<Item = String>) -> Resu
     Ok(values)
 }
 
-/// The variable of a flag that is set to something, and its name.
+/// Returns the value and name of a flag's environment variable, if it is set and not empty.
 fn variable(flag: &str, is_of_etcd: bool, around: &Around<'_>) -> Option<(String, String)> {
     let name = flag.replace('-', "_").to_uppercase();
     let prefixes: &[&str] = if is_of_etcd { &["QUORATE", "ETCD"] } else { &["QUORATE"] };
@@ -216,12 +218,13 @@ fn variable(flag: &str, is_of_etcd: bool, around: &Around<'_>) -> Option<(String
     })
 }
 
-/// Only the variables of known flags are looked at: Kubernetes sets `ETCD_PORT` and the like for a Service named `etcd`.
+/// Adds values from the environment. Only known flags are looked up, because Kubernetes sets variables such as
+/// `ETCD_PORT` for a Service named `etcd`.
 fn add_variables(ours: &Ours<'_>, values: &mut Values, around: &Around<'_>) {
     let of_etcd = etcd::FLAGS.iter().map(|flag| flag.name);
     let names: BTreeSet<&str> = ours.0.keys().copied().chain(of_etcd).collect();
     for name in names {
-        // An experiment's variable has the old name, too.
+        // etcd's flags may also use the `ETCD_EXPERIMENTAL_` prefix.
         let is_of_etcd = etcd::flag(name).is_some();
         let found = variable(name, is_of_etcd, around)
             .or_else(|| is_of_etcd.then(|| variable(&format!("experimental-{name}"), true, around)).flatten());
@@ -231,11 +234,11 @@ fn add_variables(ours: &Ours<'_>, values: &mut Values, around: &Around<'_>) {
     }
 }
 
-/// Variables that look like ours and are not: somebody has mistyped one, or counts on what is not there.
+/// Returns a warning for each `ETCD_*` or `QUORATE_*` variable that matches no flag, such as a typo.
 fn of_no_flag(ours: &Ours<'_>, around: &Around<'_>) -> Vec<String> {
     let is_odd = |variable: &&String| {
         let Some((prefix @ ("ETCD" | "QUORATE"), name)) = variable.split_once('_') else { return false };
-        // Kubernetes sets these for a Service of that name, and the programs around this one have some of their own.
+        // Skip the variables that Kubernetes sets for Services, and those of related programs.
         let is_of_service = name.split('_').any(|word| word == "PORT") || name.ends_with("SERVICE_HOST");
         let is_of_others = OF_OTHERS.contains(&variable.as_str()) || variable.starts_with(OF_TRANSACTIONS);
         let flag = name.replace('_', "-").to_lowercase();
@@ -247,8 +250,9 @@ fn of_no_flag(ours: &Ours<'_>, around: &Around<'_>) -> Vec<String> {
     set.filter(is_odd).map(|variable| format!("{variable} has no effect: no flag has this name")).collect()
 }
 
-/// etcd's file: flags as keys, except that those of TLS stand in groups of their own. Keys that nobody knows are passed over, as in
-/// etcd. But one that is mistyped may be what closes a port.
+/// Reads etcd's configuration file, whose keys are flag names, with TLS and socket options in nested groups. Unknown
+/// keys are ignored as in etcd, but a likely typo is an error, because the intended key might restrict access to a
+/// port.
 fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<String>) -> Result<Values, Error> {
     let wrong = |why: String| refusal(format!("--{CONFIG_FILE} {path:?}: {why}"));
     let text = (around.file)(path).map_err(|error| wrong(error.to_string()))?;
@@ -280,7 +284,7 @@ fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<S
     Ok(values)
 }
 
-/// The flag that a key of a group stands for.
+/// Returns the flag name for `key` in the nested `group`.
 fn grouped(group: &str, key: &str) -> String {
     let plane = match group {
         "client-transport-security" => "",
@@ -288,7 +292,7 @@ fn grouped(group: &str, key: &str) -> String {
         "socket-options" => "socket-",
         _ => return format!("{group}.{key}"),
     };
-    // Whoever writes the flag's whole name means the flag.
+    // Also accept the full flag name, with its `peer-` prefix, inside the peer group.
     let key = if plane == "peer-" { key.strip_prefix(plane).unwrap_or(key) } else { key };
     match (plane, key.strip_prefix("allowed-")) {
         ("", Some(whom)) => format!("client-cert-allowed-{whom}"),
@@ -312,9 +316,9 @@ impl Given {
     fn add(&mut self, ours: &Ours<'_>, name: &str, Value { text, place }: Value) -> Result<(), Error> {
         let at = if place.is_empty() { String::new() } else { format!(" (from {place})") };
         let is_on = match ours.is_switch(name) {
-            Some(true) => Some(boolean(&text).ok_or_else(|| {
-                refusal(format!("--{name}{at} is {text:?}, which is neither true nor false: write one of the two"))
-            })?),
+            Some(true) => {
+                Some(boolean(&text).ok_or_else(|| refusal(format!("--{name}{at} is {text:?}: use true or false")))?)
+            }
             _ => None,
         };
         let Some(arg) = ours.0.get(name) else {
@@ -324,7 +328,7 @@ impl Given {
         let text = if is_list { tidy(&text) } else { text.trim().to_owned() };
         match is_on {
             Some(true) => self.line.push(format!("--{name}")),
-            // Nothing is what was said.
+            // A false or empty value leaves the flag at its default.
             Some(false) => {}
             None if text.is_empty() => {}
             None => self.line.push(format!("--{name}={text}")),
@@ -335,7 +339,7 @@ impl Given {
         Ok(())
     }
 
-    /// A flag that etcd has and we have not.
+    /// Handles an etcd flag that Quorate does not implement: ignores it, warns about it, or rejects it.
     fn judge(&mut self, name: &str, text: &str, at: &str) -> Result<(), Error> {
         let Some(flag) = etcd::flag(name).filter(|flag| !flag.asks_for_nothing(text)) else { return Ok(()) };
         match flag.here {
@@ -347,7 +351,7 @@ impl Given {
         }
     }
 
-    /// Clap names the flag; where its value was found is for us to say.
+    /// Adds the source of the value, a variable or file, to an error from clap.
     pub(super) fn explain(&self, error: Error) -> Error {
         let words = error.to_string();
         let names = |flag: &str| words.split([' ', '\'', '=']).any(|word| word == flag);
@@ -361,7 +365,7 @@ impl Given {
     }
 }
 
-/// A list without blanks and without gaps.
+/// Removes whitespace and empty items from a comma-separated list.
 fn tidy(list: &str) -> String {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Vec<_>>().join(",")
 }

@@ -1,4 +1,4 @@
-//! Flags. etcd's names where etcd has the flag; the only place that reads the environment.
+//! Command-line flags, with etcd's names where etcd has an equivalent. This is the only module that reads the environment.
 
 mod etcd;
 mod given;
@@ -67,13 +67,14 @@ pub struct Args {
     /// URLs on which this member listens for clients: gRPC, and HTTP for health and metrics
     #[arg(long, value_delimiter = ',', default_value = "http://localhost:2379")]
     pub listen_client_urls: Vec<String>,
-    /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, every gRPC service without a login, health and metrics [default: none]
+    /// URLs on which this member listens for the operator and for settings of the cluster: quorate.admin.v1, every gRPC
+    /// service without a login, health and metrics [default: none]
     #[arg(long, value_delimiter = ',')]
     pub listen_admin_urls: Vec<String>,
     /// Additional URLs that serve only health and metrics
     #[arg(long, value_delimiter = ',')]
     pub listen_metrics_urls: Vec<String>,
-    /// The same under another name of etcd's
+    /// etcd's flag for HTTP-only listeners, treated as --listen-metrics-urls
     #[arg(long, value_delimiter = ',', hide = true)]
     pub listen_client_http_urls: Vec<String>,
     /// Origins of the web pages that may call the JSON gateway, such as https://app.example.com, or * for all [default: none]
@@ -95,8 +96,8 @@ pub struct Args {
     /// `new` creates a cluster; `existing` joins a cluster to which this member was added before
     #[arg(long, value_enum, default_value = "new")]
     pub initial_cluster_state: ClusterState,
-    /// Name of the cluster. A member cannot join one that has another token, which protects clusters that share addresses. The default
-    /// fits every cluster
+    /// Name of the cluster. A member cannot join a cluster with a different token, which protects clusters that share
+    /// addresses. The default token matches any cluster
     #[arg(long, default_value = TOKEN_DEFAULT)]
     pub initial_cluster_token: String,
     /// Keep the cluster version at or below this version, such as 0.3, so that an upgrade can be rolled back. Setting it on one
@@ -121,8 +122,9 @@ pub struct Args {
     /// and twice this value. At least 3 heartbeats
     #[arg(long, default_value_t = 150)]
     pub election_timeout: u64,
-    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set it on every member or on none.
-    /// It is safe only if all clocks run at the same speed to within 5 % and do not stop when a machine is paused
+    /// Let the leader answer reads of level `lease` without asking the other members while its lease lasts. Set it on
+    /// every member or on none. It is safe only if all clocks run at the same speed to within 5 % and do not stop when
+    /// a machine is paused
     #[arg(long)]
     pub lease_reads: bool,
     /// Number of log entries between two checkpoints
@@ -143,10 +145,11 @@ pub struct Args {
     /// Largest number of operations in one transaction
     #[arg(long, default_value_t = 128)]
     pub max_txn_ops: usize,
-    /// Most writes that wait for each other to be sent or logged as one batch; 1 turns batching off. Batches form under load only
+    /// Maximum number of writes per batch; 1 disables batching. Batches form only under load
     #[arg(long, default_value_t = 100)]
     pub max_batch_size: usize,
-    /// Longest time that a write waits for others to join its batch, on the member it came to and on the leader. A client alone never waits
+    /// Maximum time that a write waits for its batch to fill, on the receiving member and on the leader. A single
+    /// client never waits
     #[arg(long, default_value = "10ms", value_parser = units::duration)]
     pub max_batch_delay: Duration,
     /// Size of each log file in bytes. Files are allocated in full, and up to three spare files are kept
@@ -178,10 +181,10 @@ pub struct Args {
     pub tls: TlsArgs,
     #[command(flatten)]
     pub auth: AuthArgs,
-    /// What was given and has no effect, to be told once there is a log.
+    /// Warnings about ignored or adjusted flags, logged once logging is set up.
     #[arg(skip)]
     pub remarks: Vec<String>,
-    /// Where whoever started this process waits to hear that it serves.
+    /// The systemd socket for the readiness notification, from `NOTIFY_SOCKET`.
     #[arg(skip)]
     pub notify_socket: Option<String>,
 }
@@ -190,26 +193,26 @@ pub struct Args {
 pub const ETCD_VERSION: &str = "3.7.3";
 static VERSION_AS_ETCD: LazyLock<String> =
     LazyLock::new(|| format!("Version: {ETCD_VERSION}\nQuorate Version: {}", env!("CARGO_PKG_VERSION")));
-/// Who has this token was given none.
+/// The default token, which is treated as no token.
 pub(crate) const TOKEN_DEFAULT: &str = "quorate-cluster";
-/// An entry of the log holds one request and more.
+/// Half the maximum size of a log entry, which leaves space for the entry's other fields.
 const REQUEST_BYTES_MAX: usize = quorate_raft::codec::ENTRY_DATA_BYTES_MAX / 2;
-/// A member that hears nothing for less than this many heartbeats must not stand for election.
+/// The minimum election timeout, in heartbeat intervals.
 const HEARTBEATS_MIN: u64 = 3;
 const SNAPSHOT_COUNT_DEFAULT: u64 = 100_000;
-/// Clients that wait for longer would notice.
+/// The upper limit of --max-batch-delay. Longer delays would be noticeable to clients.
 const BATCH_DELAY_MAX: Duration = Duration::from_secs(1);
-/// More often, idle watchers would cost more than busy ones.
+/// The minimum progress interval. Below it, idle watchers would cost more than busy ones.
 const PROGRESS_NOTIFY_MIN: Duration = Duration::from_millis(100);
 
-/// Where somebody else can reach what listens here. An address that means "all of them" leads nowhere from elsewhere; this machine's
-/// own name for itself is as much as can be known.
+/// Derives URLs to advertise from listen URLs. A wildcard address cannot be dialed and the external address is unknown,
+/// so `localhost` replaces it.
 fn reachable(urls: &[String]) -> Vec<String> {
     urls.iter().map(|url| url.replace("://0.0.0.0:", "://localhost:").replace("://[::]:", "://localhost:")).collect()
 }
 
 impl Args {
-    /// Of this process. Who asks for help gets it, who errs is told, and both end here.
+    /// Parses this process's flags. For `--help`, `--version` or invalid flags, prints a message and exits.
     pub fn of_this_process() -> Args {
         let words: Result<Vec<String>, _> = std::env::args_os().map(std::ffi::OsString::into_string).collect();
         let variables =
@@ -237,12 +240,12 @@ impl Args {
         args.notify_socket = around.variables.get("NOTIFY_SOCKET").cloned();
         let level = matches.get_raw("log_level").and_then(|mut all| all.next()?.to_str()).unwrap_or_default();
         if !level.eq_ignore_ascii_case(&args.log_level) {
-            args.remarks.push(format!("--log-level={level} is taken for {}", args.log_level));
+            args.remarks.push(format!("--log-level={level} is treated as {}", args.log_level));
         }
         Ok(args)
     }
 
-    /// Leaves out what etcd has and this program has not, where a member serves well without it, and says so.
+    /// Drops or adjusts etcd settings that are unsupported but not essential, and records a warning for each.
     fn make_do(&mut self) {
         let tls = &self.tls;
         for (prefix, is_automatic, file) in
@@ -258,7 +261,7 @@ impl Args {
         if self.max_request_bytes > REQUEST_BYTES_MAX {
             let asked = std::mem::replace(&mut self.max_request_bytes, REQUEST_BYTES_MAX);
             let remark =
-                format!("--max-request-bytes={asked} is taken for {REQUEST_BYTES_MAX}: larger requests are refused");
+                format!("--max-request-bytes={asked} is lowered to {REQUEST_BYTES_MAX}: larger requests are refused");
             self.remarks.push(remark);
         }
         for (flag, urls) in [
@@ -268,7 +271,7 @@ impl Args {
             ("--advertise-client-urls", &mut self.advertise_client_urls),
         ] {
             let is_file = |url: &String| url.starts_with("unix://") || url.starts_with("unixs://");
-            // One that is alone is refused later, with the remedy.
+            // If all URLs are Unix sockets, `validate` rejects them later.
             if urls.iter().all(is_file) {
                 continue;
             }
@@ -278,7 +281,7 @@ impl Args {
         }
     }
 
-    /// Fills in what follows from other flags, where nothing was said.
+    /// Computes the defaults that depend on other flags.
     fn settle(&mut self, is_given: &dyn Fn(&str) -> bool) {
         if !is_given("data_dir") {
             self.data_dir = format!("{}.quorate", self.name).into();
@@ -328,13 +331,13 @@ impl Args {
     }
 }
 
-/// Below, most batches would need a segment of their own.
+/// With smaller segments, most batches would need a segment of their own.
 const LOG_SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Far above what is of use: a segment is written ahead in full.
+/// Segments are preallocated in full, so larger ones only waste space.
 const LOG_SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 impl Args {
-    /// Checks what clap cannot see. Each error names the flag, the value and the remedy.
+    /// Checks the constraints that clap cannot express. Each error names the flag, the value and the remedy.
     #[allow(clippy::too_many_lines, reason = "a list of checks")]
     pub fn validate(&self) -> Result<()> {
         if self.heartbeat_interval == 0 {
@@ -352,7 +355,7 @@ impl Args {
         }
         if !(LOG_SEGMENT_BYTES_MIN..=LOG_SEGMENT_BYTES_MAX).contains(&self.log_segment_bytes) {
             bail!(
-                "--log-segment-bytes of {} is not between {LOG_SEGMENT_BYTES_MIN} and {LOG_SEGMENT_BYTES_MAX}: choose a size within",
+                "--log-segment-bytes of {} is out of range: use {LOG_SEGMENT_BYTES_MIN} to {LOG_SEGMENT_BYTES_MAX}",
                 self.log_segment_bytes
             );
         }
@@ -367,7 +370,7 @@ impl Args {
         }
         self.compaction.retention()?;
         if self.max_batch_size == 0 {
-            bail!("--max-batch-size is 0: give at least 1, which is no waiting");
+            bail!("--max-batch-size is 0: give at least 1, which disables batching");
         }
         if self.max_batch_delay > BATCH_DELAY_MAX {
             bail!("--max-batch-delay of {:?} is above {BATCH_DELAY_MAX:?}: lower it", self.max_batch_delay);

@@ -1,4 +1,4 @@
-//! What people who know etcd give, and what becomes of it.
+//! Tests that etcd-style flags, variables and configuration files are handled correctly.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use std::path::Path;
 use super::etcd::{FLAGS, Here};
 use super::*;
 
-/// Reads flags, beside variables and one file.
+/// Parses and validates a command line, with the given variables and the contents of `etcd.yaml`.
 fn read(words: &[&str], variables: &[(&str, &str)], file: &str) -> Result<Args, String> {
     let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let words = std::iter::once("quorate-node").chain(words.iter().copied()).map(str::to_owned).collect();
@@ -29,7 +29,7 @@ fn by_variables(variables: &[(&str, &str)]) -> Args {
 }
 
 #[test]
-fn a_command_line_is_read_as_go_reads_it() {
+fn the_command_line_accepts_go_flag_syntax() {
     for words in [
         &["--name=a", "--client-cert-auth=true", "--listen-client-urls=http://h:1,http://h:2"][..],
         &["-name", "a", "-client-cert-auth", "-listen-client-urls", "http://h:1, http://h:2,"],
@@ -51,7 +51,7 @@ fn a_command_line_is_read_as_go_reads_it() {
 }
 
 #[test]
-fn variables_count_where_no_flag_speaks_and_where_they_say_something() {
+fn flags_override_variables_and_empty_variables_are_ignored() {
     let args = by_variables(&[("ETCD_NAME", "a"), ("ETCD_CLIENT_CERT_AUTH", "1"), ("ETCD_MAX_TXN_OPS", "5")]);
     assert_eq!((args.name.as_str(), args.tls.client_cert_auth, args.max_txn_ops), ("a", true, 5));
     assert_eq!(by_variables(&[("ETCD_NAME", "a"), ("QUORATE_NAME", "b")]).name, "b");
@@ -75,7 +75,7 @@ fn variables_count_where_no_flag_speaks_and_where_they_say_something() {
 }
 
 #[test]
-fn what_is_not_said_follows_from_what_is() {
+fn defaults_are_derived_from_other_flags() {
     let alone = by_words(&["--name=a"]);
     assert_eq!(alone.initial_cluster, "a=http://localhost:2380");
     assert_eq!((alone.data_dir.to_str(), alone.listen_admin_urls.len()), (Some("a.quorate"), 0));
@@ -94,8 +94,8 @@ fn what_is_not_said_follows_from_what_is() {
 }
 
 #[test]
-fn the_flags_that_installers_pass_are_taken() {
-    // A static pod as kubeadm writes it, but for its files.
+fn flags_from_common_installers_are_accepted() {
+    // The flags of kubeadm's static pod, without the certificate files.
     let args = by_words(&[
         "--advertise-client-urls=https://10.0.0.2:2379",
         "--client-cert-auth=true",
@@ -130,7 +130,7 @@ fn the_flags_that_installers_pass_are_taken() {
 }
 
 #[test]
-fn a_file_has_flags_for_keys_and_stands_alone() {
+fn a_config_file_replaces_flags_and_variables() {
     let file = "
 name: a
 wal-dir:
@@ -151,7 +151,7 @@ peer-transport-security: {cert-file: p.pem, allowed-cn: [m1, m2], auto-tls: fals
 }
 
 #[test]
-fn a_file_that_etcd_takes_is_taken() {
+fn an_etcd_config_file_is_accepted_with_warnings() {
     let file = "
 debug: false
 extra: {a: {b: 1}}
@@ -171,7 +171,7 @@ peer-transport-security: {peer-client-cert-auth: true, trusted-ca-file: ca.pem}
 }
 
 #[test]
-fn a_member_starts_without_what_it_can_do_without() {
+fn nonessential_unsupported_values_only_cause_warnings() {
     let args = by_words(&[
         "--max-request-bytes=104857600",
         "--listen-client-urls=https://10.0.0.1:2379,unixs://10.0.0.1:0",
@@ -185,7 +185,7 @@ fn a_member_starts_without_what_it_can_do_without() {
 }
 
 #[test]
-fn what_is_refused_names_itself_its_value_and_a_remedy() {
+fn errors_name_the_flag_the_value_and_a_remedy() {
     let refused = |words: &[&str], variables: &[(&str, &str)], file: &str| {
         read(words, variables, file).expect_err(&format!("{words:?} {variables:?} must be refused"))
     };
@@ -233,7 +233,7 @@ fn the_etcd_flag_reference_is_current() {
     for flag in FLAGS {
         let here = match flag.here {
             Here::Same(differs) => {
-                assert!(ours.contains(flag.name), "--{} is no flag of ours", flag.name);
+                assert!(ours.contains(flag.name), "--{} is listed as supported but is not defined", flag.name);
                 if differs.is_empty() { "as in etcd".to_owned() } else { format!("as in etcd; {differs}") }
             }
             Here::NoEffect(why) => format!("no effect: {why}"),

@@ -1,4 +1,4 @@
-//! Values of flags that are neither plain words nor plain numbers.
+//! Parsers for flag values that have their own syntax.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     quorate_duration::parse(text).map_err(|error| error.to_string())
 }
 
-/// `0.1`, or a release name such as `v0.1.3`. An unknown version is an error because it would hold nothing back.
+/// Parses `0.1` or a release name such as `v0.1.3`. An unknown version is rejected, because it would not limit anything.
 pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
     let numbers: Result<Vec<u16>, _> = text.strip_prefix('v').unwrap_or(text).split('.').map(str::parse).collect();
     let version = match numbers.as_deref() {
@@ -21,14 +21,15 @@ pub(super) fn cluster_version(text: &str) -> Result<ClusterVersion, String> {
     known.ok_or_else(|| format!("use a cluster version from {FIRST_RELEASE} to {newest}"))
 }
 
-/// A level by any name that etcd or syslog have for it, or a filter by module. Anything else would silence the log.
+/// Parses a log level, including etcd's and syslog's names, or a per-module filter. Anything else is rejected, because
+/// the logger would treat it as a module name and log nothing.
 pub(super) fn log_filter(text: &str) -> Result<String, String> {
     let level = |word: &str| match word.trim().to_ascii_lowercase().as_str() {
         "trace" => Some("trace"),
         "debug" => Some("debug"),
         "info" => Some("info"),
         "warn" | "warning" => Some("warn"),
-        // Nothing here is worse than an error.
+        // `error` is the most severe level here.
         "error" | "dpanic" | "panic" | "fatal" => Some("error"),
         "off" => Some("off"),
         _ => None,
@@ -39,7 +40,7 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
     };
     let parts: Option<Vec<String>> = text.split(',').map(part).collect();
     parts.map(|parts| parts.join(",")).ok_or_else(|| {
-        format!("{text:?} is no level: give trace, debug, info, warn or error, or a filter as info,quorate_node=debug")
+        format!("{text:?} is not a log level: use trace, debug, info, warn or error, or a filter such as info,quorate_node=debug")
     })
 }
 
@@ -48,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_has_many_names_and_no_word_silences_the_log() {
+    fn level_aliases_are_accepted_and_unknown_levels_are_rejected() {
         for (text, filter) in [
             ("INFO", "info"),
             ("warning", "warn"),

@@ -1,4 +1,4 @@
-//! The thread that answers for this member's registers: whatever waits shares one flush.
+//! The worker thread for this member's register replica. Queued requests share one flush.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -15,20 +15,20 @@ use tokio::sync::oneshot;
 
 use super::RegisterCallError;
 
-/// Questions that share a flush, and their bytes.
+/// Limits on the number and total size of the requests that share a flush.
 const BATCH_MAX: usize = 256;
 const BATCH_BYTES_MAX: usize = 8 << 20;
-/// Registers may take this part of the memory, twice for a moment while their file is written anew.
+/// Registers may use 1/`MEMORY_PART` of the memory, and briefly twice that while their file is rewritten.
 const MEMORY_PART: u64 = 16;
 const BYTES_MAX: u64 = 256 << 20;
-/// Clients are refused above this part, so that there is room for what others have taken already.
+/// Client writes are refused above this fraction of the quota, which leaves space for writes that other members have accepted.
 const CLIENTS_PART: (u64, u64) = (3, 4);
 
-/// Where registers are, in a data directory.
+/// The paths of the register files in a data directory.
 #[derive(Clone, Debug)]
 pub(crate) struct DeskFiles {
     dir: PathBuf,
-    /// Beside them: that there are some. Should they be lost, this member knows that it may have promised something.
+    /// A marker file outside `dir`. If it exists and the register file does not, the member has lost acknowledged state.
     mark: PathBuf,
 }
 
@@ -38,7 +38,8 @@ impl DeskFiles {
     }
 
     fn open(&self, owner: RegisterOwner, bytes_max: u64) -> Result<Keeper<RealDisk>> {
-        let is_marked = self.mark.try_exists().with_context(|| format!("cannot look for {}", self.mark.display()))?;
+        let is_marked =
+            self.mark.try_exists().with_context(|| format!("cannot check whether {} exists", self.mark.display()))?;
         let disk = RealDisk::open_dir(&self.dir).with_context(|| format!("cannot use {}", self.dir.display()))?;
         let keeper = Keeper::open(disk, owner, bytes_max, !is_marked)?;
         if !is_marked {
@@ -56,19 +57,19 @@ pub(crate) struct RegisterDesk {
     told: Arc<DeskStatus>,
 }
 
-/// What the thread tells others.
+/// The state that the worker publishes to other threads.
 #[derive(Debug)]
 struct DeskStatus {
     epoch: ArcSwap<Epoch>,
     count: AtomicUsize,
     bytes: AtomicU64,
     bytes_max: u64,
-    /// Why this member answers no question about its registers.
+    /// The error that made this member stop serving registers.
     why_silent: OnceLock<String>,
 }
 
 impl RegisterDesk {
-    /// Reads the registers and answers from then on, in a thread of its own.
+    /// Starts the worker thread, which loads the registers and then serves requests.
     pub(crate) fn start(files: DeskFiles, owner: RegisterOwner, memory_bytes: u64) -> Result<RegisterDesk> {
         let bytes_max = (memory_bytes / MEMORY_PART).min(BYTES_MAX);
         let (questions, waiting) = channel();
@@ -87,14 +88,14 @@ impl RegisterDesk {
         Ok(desk)
     }
 
-    /// None: this member is silent.
+    /// Sends a request to the local replica. Returns `None` if it has stopped serving.
     pub(crate) async fn ask(&self, asked: Asked) -> Option<Reply> {
         let (sender, reply) = oneshot::channel();
         self.questions.send((asked, sender)).ok()?;
         reply.await.ok()
     }
 
-    /// The newest epoch that was heard of here.
+    /// The latest epoch that this member knows.
     pub(crate) fn epoch(&self) -> Arc<Epoch> {
         self.told.epoch.load_full()
     }
@@ -119,7 +120,7 @@ impl RegisterDesk {
         self.told.why_silent.get().map(String::as_str)
     }
 
-    /// Whether there is room for so much more of clients.
+    /// Checks that a client write of `more_bytes` fits in the quota.
     pub(super) fn check_room(&self, more_bytes: u64) -> Result<(), RegisterCallError> {
         let (used_bytes, (part, of)) = (self.size_bytes(), CLIENTS_PART);
         let bytes_max = self.bytes_max() / of * part;
@@ -136,9 +137,9 @@ impl DeskStatus {
         self.epoch.rcu(|known| if epoch.number > known.number { epoch.clone() } else { known.clone() });
     }
 
-    /// Whoever asks from now on hears nothing, as from a member that is down.
+    /// Records why the worker stops. Later requests get no reply, as if the member were down.
     fn fall_silent(&self, why: &str) {
-        tracing::error!("this member does not answer for registers: {why}");
+        tracing::error!("this member has stopped serving registers: {why}");
         let _ = self.why_silent.set(why.to_owned());
     }
 
@@ -148,7 +149,7 @@ impl DeskStatus {
             let (asked, senders) = batch(first, waiting);
             match keeper.answer(&asked) {
                 Ok(replies) => {
-                    // Whoever asked may have given up.
+                    // The caller may have stopped waiting.
                     senders.into_iter().zip(replies).for_each(|(sender, reply)| drop(sender.send(reply)));
                     self.tell(&keeper);
                 }
@@ -165,7 +166,7 @@ impl DeskStatus {
     }
 }
 
-/// What has arrived, as far as it fits one write.
+/// Collects queued requests up to the batch limits.
 fn batch((asked, sender): Waiting, waiting: &Receiver<Waiting>) -> (Vec<Asked>, Vec<oneshot::Sender<Reply>>) {
     let mut bytes = asked.size_bytes();
     let (mut batch, mut senders) = (vec![asked], vec![sender]);
@@ -185,17 +186,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_new_key_needs_room_even_without_a_value() {
+    async fn a_new_key_needs_space_even_without_a_value() {
         let dir = tempfile::tempdir().expect("a directory");
         let owner = RegisterOwner { cluster_id: 1, member_id: 1, salt: 1 };
-        let desk = RegisterDesk::start(DeskFiles::of(dir.path()), owner, 4_000 * MEMORY_PART).expect("a desk");
+        let desk =
+            RegisterDesk::start(DeskFiles::of(dir.path()), owner, 4_000 * MEMORY_PART).expect("the worker starts");
         assert!(desk.check_room(3_000).is_ok());
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: vec![0_u8; 2_900].into() };
         let question = RegisterQuestion::Store { key: "k".into(), stamped };
         let epoch = Arc::new(Epoch { number: 1, ..Epoch::default() });
         let stored = desk.ask(Asked { epoch: epoch.clone(), question }).await;
         assert_eq!(stored, Some(Reply::Done));
-        // What it holds is told after the reply, and before the next one.
+        // The worker publishes its size after replying, so wait for a second reply.
         desk.ask(Asked { epoch, question: RegisterQuestion::Epoch }).await;
         let new_bytes = quorate_register::register_bytes(b"new", b"");
         assert!(matches!(desk.check_room(new_bytes), Err(RegisterCallError::Full { bytes_max: 3_000, .. })));

@@ -1,5 +1,5 @@
-//! Epochs follow the voters and the quorums that were fixed. The leader proposes them and brings registers to new members; every
-//! member makes durable which one it knows, so that it knows it without a leader.
+//! Keeps the register epoch in line with the voters and the fixed quorums. The leader proposes epochs and runs
+//! handovers. Every member persists the latest epoch, so that it can serve registers without a leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,18 +21,18 @@ use super::{RegisterCallError, Registers};
 use crate::config::settings::{REGISTER_QUORUM, REGISTERS_LOST};
 use crate::replica::handle::{CallError, Handle};
 
-/// How often a member looks whether the epoch is still right.
+/// How often a member checks whether the epoch needs to change.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Registers brought over at one time.
+/// The number of registers that a handover copies concurrently.
 const CARRIED_AT_ONCE: usize = 16;
-/// Between two looks of a change that waits for registers.
+/// The polling interval of a membership change that waits for a handover.
 const CHANGE_POLL: Duration = Duration::from_millis(20);
 
-/// As the log has it, as far as it is applied here.
+/// Returns the latest epoch that this member has applied.
 pub(super) fn epoch_of(overview: &Overview) -> Epoch {
     let Some((number, bytes)) = overview.catalog().register_epoch() else { return Epoch::default() };
     epoch::decode_whole(number, bytes).unwrap_or_else(|error| {
-        // A later release may say it otherwise; then it agreed on a version that ends this program.
+        // Only a newer release could write another format, and its cluster version would stop this binary.
         tracing::error!(number, "the epoch of the registers cannot be read: {error}");
         Epoch::default()
     })
@@ -43,12 +43,12 @@ fn fixed_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed.filter_map(|(name, text)| FixedQuorum::parse(name.strip_prefix(REGISTER_QUORUM)?, text).ok())
 }
 
-/// Those for which there is no room: two were set at the same time through different members.
+/// Returns the fixed quorums beyond the limit, which are ignored. Concurrent changes through different members can exceed it.
 pub(crate) fn surplus_quorums(overview: &Overview) -> impl Iterator<Item = FixedQuorum> {
     fixed_quorums(overview).skip(FIXED_MAX)
 }
 
-/// Members of which a person said that their disks are gone.
+/// Returns the members that an administrator has declared permanently lost.
 fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
     let said = overview.catalog().settings(REGISTERS_LOST);
     said.filter_map(|(name, _)| u64::from_str_radix(name.strip_prefix(REGISTERS_LOST)?, 16).ok())
@@ -57,7 +57,7 @@ fn lost_members(overview: &Overview) -> BTreeSet<MemberId> {
 }
 
 impl Registers {
-    /// For as long as the member lives.
+    /// Persists new epochs and, on the leader, proposes epochs and runs handovers. Never returns.
     pub(crate) async fn follow(self) {
         let mut told = 0;
         loop {
@@ -82,10 +82,7 @@ impl Registers {
                 None if newest.is_moving() => match self.hand_over(&newest, lost_members(&overview)).await {
                     Ok(()) => newest.arrived(),
                     Err(error) => {
-                        tracing::warn!(
-                            epoch = newest.number,
-                            "registers have not all arrived at their members: {error}"
-                        );
+                        tracing::warn!(epoch = newest.number, "the register handover is incomplete: {error}");
                         continue;
                     }
                 },
@@ -96,16 +93,16 @@ impl Registers {
     }
 
     async fn begin_epoch(&self, follows: u64, next: &Epoch) {
-        tracing::info!(follows, old = ?next.old, new = ?next.new, "the registers get a new epoch");
+        tracing::info!(follows, old = ?next.old, new = ?next.new, "proposing a new register epoch");
         let mut epoch = BytesMut::new();
         next.encode(&mut epoch);
         let command = Command::RegisterEpoch { follows, epoch: Bytes::from(epoch) };
         if let Err(error) = self.0.handle.propose(&command).await {
-            tracing::debug!("the epoch of the registers stays as it is: {error}");
+            tracing::debug!("cannot propose the register epoch: {error}");
         }
     }
 
-    /// Brings every register to a majority of the new members.
+    /// Copies every register to a majority of the new members.
     async fn hand_over(&self, epoch: &Arc<Epoch>, lost: BTreeSet<MemberId>) -> Result<(), RegisterCallError> {
         let mut handover = Handover::begin(lost);
         let mut under_way = FuturesUnordered::new();
@@ -115,7 +112,7 @@ impl Registers {
             {
                 under_way.push(self.carry_out(task, epoch.clone()));
             }
-            let (done, _) = under_way.next().await.expect("what is not over has something under way")?;
+            let (done, _) = under_way.next().await.expect("an unfinished handover has a running task")?;
             handover.ended(done);
         }
         self.counts().handovers.fetch_add(1, Ordering::Relaxed);
@@ -123,8 +120,8 @@ impl Registers {
     }
 }
 
-/// Carries out a change of the members once the registers survive it: those that are still on their way from the members of an
-/// earlier configuration must not lose too many of these.
+/// Performs a membership change once the registers can survive it. During a handover, enough of the old members must
+/// remain to complete it.
 pub(crate) async fn change_members(
     handle: &Handle,
     expect: Option<ConfigId>,
@@ -139,7 +136,7 @@ pub(crate) async fn change_members(
         left.remove(&leaving);
         let is_late = began.elapsed() >= handle.request_timeout();
         if epoch_of(&overview).outlives(&left) {
-            // What was looked at must be what is changed.
+            // Make the change conditional on the configuration that was just checked.
             let changed = handle.change_now(Some(expect.unwrap_or(newest.at)), change.clone()).await;
             let has_moved = matches!(&changed, Err(CallError::Refused(Refusal::ConfigMismatch { .. })));
             if expect.is_some() || !has_moved || is_late {

@@ -1,7 +1,7 @@
-//! Registers as a member has them: a desk that answers for its own, calls to all members by quorum, and the epochs that follow the
-//! configuration. What is right is decided in [`quorate_register`].
+//! A member's register service: a worker for the local replica, a coordinator for quorum calls, and epochs that follow
+//! the membership. The protocol itself is in [`quorate_register`].
 //!
-//! Nothing here waits for the driver or a leader, but for epochs: those are entries of the log.
+//! Only epoch changes, which are log entries, need the driver or a leader.
 
 mod desk;
 mod epochs;
@@ -24,11 +24,11 @@ use crate::transport::{Local, RegisterLinks};
 pub(crate) use desk::{DeskFiles, RegisterDesk};
 pub(crate) use epochs::{change_members, surplus_quorums};
 
-/// A call that has reached no quorum by then will not.
+/// The time limit for a call to reach its quorums.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// What one call may have in memory: the largest value from each of three members, and some.
+/// Estimated peak memory per call: the largest value from each of three members, plus overhead.
 const CALL_BYTES: u64 = 4 << 20;
-/// Calls under way have this part of the memory.
+/// Calls in flight may use 1/`CALLS_PART` of the memory.
 const CALLS_PART: u64 = 16;
 const CALLS_MAX: u64 = 1_024;
 const CALLS_MIN: u64 = 8;
@@ -40,16 +40,17 @@ pub(crate) enum RegisterCallError {
     #[error("there are no registers yet: they begin with the cluster's first leader")]
     NotBegun,
     #[error(
-        "the registers on this member take {used_bytes} bytes of {bytes_max}: write shorter or empty values to registers that are there; nothing was written"
+        "the registers on this member use {used_bytes} of {bytes_max} bytes: free space by writing shorter or empty \
+         values to existing registers; nothing was written"
     )]
     Full { used_bytes: u64, bytes_max: u64 },
-    #[error("too many calls to registers are under way: try again; nothing was done")]
+    #[error("too many register calls are in progress: try again; nothing was done")]
     Overloaded,
     #[error("{0}; nothing was done")]
     NoChance(anyhow::Error),
 }
 
-/// Since the start of this process.
+/// Counters since the process started.
 #[derive(Debug, Default)]
 pub(crate) struct RegisterCounts {
     pub reads_failed: AtomicU64,
@@ -73,7 +74,7 @@ impl Registers {
     pub(crate) fn new(handle: Handle, local: Arc<Local>, desk: RegisterDesk) -> Registers {
         local.handlers.registers.set(desk.clone(), |desk, asked| async move { desk.ask(asked).await });
         let calls = (handle.memory().bounds().memory_bytes / CALLS_PART / CALL_BYTES).clamp(CALLS_MIN, CALLS_MAX);
-        let calls = Semaphore::new(usize::try_from(calls).expect("a few"));
+        let calls = Semaphore::new(usize::try_from(calls).expect("the limit is at most CALLS_MAX"));
         let links = RegisterLinks::new(local);
         Registers(Arc::new(RegistersInner { handle, desk, links, calls, counts: RegisterCounts::default() }))
     }
@@ -86,7 +87,8 @@ impl Registers {
         &self.0.counts
     }
 
-    /// A client's call, in the newest epoch this member knows. Also gives the number of the epoch it ended in.
+    /// Runs a client's call, starting in the latest known epoch. Returns the result and the number of the epoch in
+    /// which it completed.
     pub(crate) async fn call(&self, task: Task) -> Result<(Done, u64), RegisterCallError> {
         if self.desk().epoch().number == 0 {
             self.0.handle.initialized().await;
@@ -112,8 +114,8 @@ impl Registers {
         called
     }
 
-    /// Refuses a write before anybody is asked to hold it, so that nothing of it is there. What takes no more than the register has already
-    /// is how room is made.
+    /// Rejects a write that exceeds the quota before any member stores it. A write that does not grow its register is
+    /// allowed, because that is how clients free space.
     async fn check_room(&self, task: &Task, epoch: &Arc<Epoch>) -> Result<(), RegisterCallError> {
         let Task::Write { key, value } = task else { return Ok(()) };
         let Err(full) = self.desk().check_room(register_bytes(key, value)) else { return Ok(()) };
@@ -148,7 +150,7 @@ impl Registers {
         }
     }
 
-    /// None: no answer came.
+    /// Sends a request to one member. Returns `None` if there is no reply.
     async fn ask(&self, to: MemberId, asked: Asked) -> Option<Reply> {
         if to == self.0.handle.identity().member_id {
             self.desk().ask(asked).await

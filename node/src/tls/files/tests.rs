@@ -1,4 +1,4 @@
-//! Certificates as how-tos make them, in whole handshakes.
+//! Full handshakes with the kinds of certificates that tutorials produce.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, SanType,
@@ -15,16 +15,16 @@ use super::*;
 
 type Authority = CertifiedIssuer<'static, KeyPair>;
 
-/// An authority that could serve by itself: `openssl req -x509 -addext subjectAltName=…` makes such ones.
+/// Returns a CA that can also serve as a leaf, like one from `openssl req -x509 -addext subjectAltName=…`.
 fn authority(name: &str) -> Authority {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
-    CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("an authority")
+    CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a CA")
 }
 
-/// What a member with this certificate makes of it.
+/// Loads the certificate as a member's client listener would.
 fn loaded(cert: &str, key: &KeyPair, trusted: &Authority, args: &TlsArgs) -> Result<Loaded> {
     let content = Content {
         cert: cert.as_bytes().to_vec(),
@@ -41,12 +41,12 @@ fn handshake(server: &Loaded, client: Arc<ClientConfig>) -> Result<(), rustls::E
     let mut client = ClientConnection::new(client, "127.0.0.1".try_into().expect("an address"))?;
     while server.is_handshaking() || client.is_handshaking() {
         let mut sent = Vec::new();
-        client.write_tls(&mut sent).expect("memory takes all");
-        server.read_tls(&mut &sent[..]).expect("it is read");
+        client.write_tls(&mut sent).expect("writing to a Vec succeeds");
+        server.read_tls(&mut &sent[..]).expect("reading from a slice succeeds");
         server.process_new_packets()?;
         let mut sent = Vec::new();
-        server.write_tls(&mut sent).expect("memory takes all");
-        client.read_tls(&mut &sent[..]).expect("it is read");
+        server.write_tls(&mut sent).expect("writing to a Vec succeeds");
+        client.read_tls(&mut &sent[..]).expect("reading from a slice succeeds");
         client.process_new_packets()?;
     }
     Ok(())
@@ -58,14 +58,14 @@ fn der(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     [&[tag, 0x82][..], &length, &content].concat()
 }
 
-/// A certificate without extensions, as `openssl x509 -req` makes it where it is told nothing more.
+/// Builds an X.509 v1 certificate, as `openssl x509 -req` does when it is given no extensions.
 fn version_1(issuer: &Authority, key: &KeyPair, last_year: &str) -> CertificateDer<'static> {
     const SEQUENCE: u8 = 0x30;
     const ECDSA_WITH_SHA256: &[u8] = &[0x30, 0x0a, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "client");
     let model = params.signed_by(key, issuer).expect("a certificate");
-    let (_, model) = X509Certificate::from_der(model.der()).expect("it can be read");
+    let (_, model) = X509Certificate::from_der(model.der()).expect("the certificate parses");
     let time = |year: &str| der(0x18, &[format!("{year}0101000000Z").as_bytes()]);
     let validity = der(SEQUENCE, &[&time("2019"), &time(last_year)]);
     let (issued_by, subject) = (model.issuer().as_raw(), model.subject().as_raw());
@@ -74,7 +74,7 @@ fn version_1(issuer: &Authority, key: &KeyPair, last_year: &str) -> CertificateD
     der(SEQUENCE, &[&signed, ECDSA_WITH_SHA256, &der(3, &[&[0], &signature])]).into()
 }
 
-/// Shows a certificate without a look at it, as clients in other languages do.
+/// Presents a certificate without validating it, as clients in other languages do.
 #[derive(Debug)]
 struct Shows(Arc<CertifiedKey>);
 
@@ -88,34 +88,35 @@ impl ResolvesClientCert for Shows {
 }
 
 #[test]
-fn certificates_of_how_tos_are_taken_from_those_who_are_trusted_themselves() {
+fn self_signed_and_v1_certificates_need_a_directly_trusted_ca() {
     let (ours, theirs) = (authority("ours"), authority("theirs"));
-    let member = loaded(&ours.pem(), ours.key(), &ours, &TlsArgs::default()).expect("one file for all");
-    let dialling = member.client.clone().expect("authorities are known");
-    handshake(&member, dialling.clone()).expect("one certificate for all, shown by both sides");
+    let member =
+        loaded(&ours.pem(), ours.key(), &ours, &TlsArgs::default()).expect("the CA certificate loads as a leaf");
+    let dialling = member.client.clone().expect("CAs are configured");
+    handshake(&member, dialling.clone()).expect("both sides can present the CA certificate");
 
     let stranger = loaded(&theirs.pem(), theirs.key(), &ours, &TlsArgs::default()).expect("valid files");
-    let strange = stranger.client.clone().expect("authorities are known");
-    assert!(handshake(&member, strange).is_err(), "an authority that nobody trusts");
-    assert!(handshake(&stranger, dialling.clone()).is_err(), "a server that nobody trusts");
+    let strange = stranger.client.clone().expect("CAs are configured");
+    assert!(handshake(&member, strange).is_err(), "an untrusted client is rejected");
+    assert!(handshake(&stranger, dialling.clone()).is_err(), "an untrusted server is rejected");
 
     let key = KeyPair::generate().expect("a key");
     let shown = |certificate: CertificateDer<'static>, key: &KeyPair| {
         let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
-        let key = rustls::crypto::ring::sign::any_supported_type(&key).expect("a usual key");
+        let key = rustls::crypto::ring::sign::any_supported_type(&key).expect("a supported key type");
         let mut client = ClientConfig::clone(&dialling);
         client.client_auth_cert_resolver = Arc::new(Shows(Arc::new(CertifiedKey::new(vec![certificate], key))));
         handshake(&member, Arc::new(client))
     };
-    shown(version_1(&ours, &key, "2099"), &key).expect("version 1 by the authority itself");
-    assert!(shown(version_1(&theirs, &key, "2099"), &key).is_err(), "version 1 by another authority");
+    shown(version_1(&ours, &key, "2099"), &key).expect("v1 signed by the trusted CA");
+    assert!(shown(version_1(&theirs, &key, "2099"), &key).is_err(), "v1 signed by an untrusted CA");
     assert!(shown(version_1(&ours, &key, "2020"), &key).is_err(), "version 1, expired");
     let other = KeyPair::generate().expect("a key");
-    assert!(shown(version_1(&ours, &key, "2099"), &other).is_err(), "version 1 with somebody else's key");
+    assert!(shown(version_1(&ours, &key, "2099"), &other).is_err(), "v1 with the wrong private key");
 
-    // The authority's name alone is no signature, and who is no authority signs nobody.
+    // A matching issuer name is not enough: the signature must verify.
     let namesake = authority("ours");
-    assert!(shown(version_1(&namesake, &key, "2099"), &key).is_err(), "version 1 by a namesake");
+    assert!(shown(version_1(&namesake, &key, "2099"), &key).is_err(), "v1 signed by another CA with the same name");
     let mut params = CertificateParams::default();
     params.not_after = date_time_ymd(2099, 1, 1);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -124,14 +125,14 @@ fn certificates_of_how_tos_are_taken_from_those_who_are_trusted_themselves() {
     let trusting = loaded(&ours.pem(), ours.key(), &server_only, &TlsArgs::default()).expect("valid files");
     let mut client = ClientConfig::clone(&dialling);
     let signing = PrivateKeyDer::try_from(server_only.key().serialize_der()).expect("a key");
-    let signing = rustls::crypto::ring::sign::any_supported_type(&signing).expect("a usual key");
+    let signing = rustls::crypto::ring::sign::any_supported_type(&signing).expect("a supported key type");
     let chain = vec![server_only.der().clone()];
     client.client_auth_cert_resolver = Arc::new(Shows(Arc::new(CertifiedKey::new(chain, signing))));
     assert!(handshake(&trusting, Arc::new(client)).is_err(), "a trusted certificate that is for servers only");
 }
 
 #[test]
-fn older_tls_is_spoken_unless_it_is_ruled_out() {
+fn tls_1_2_is_accepted_unless_flags_exclude_it() {
     let ours = authority("ours");
     let with = |oldest, newest, suites: &[&str]| TlsArgs {
         tls_min_version: oldest,
@@ -142,11 +143,15 @@ fn older_tls_is_spoken_unless_it_is_ruled_out() {
     let load = |args: &TlsArgs| loaded(&ours.pem(), ours.key(), &ours, args);
     let suite = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
     let old = load(&with(None, Some(Version::Tls12), &[suite])).expect("valid").client.expect("authorities");
-    handshake(&load(&TlsArgs::default()).expect("valid"), old.clone()).expect("1.2 as in etcd");
+    handshake(&load(&TlsArgs::default()).expect("valid"), old.clone())
+        .expect("TLS 1.2 is accepted by default, as in etcd");
     let both = load(&with(Some(Version::Tls12), None, &[suite, "TLS_RSA_WITH_AES_128_CBC_SHA"])).expect("valid");
-    handshake(&both, old.clone()).expect("1.2 where asked");
+    handshake(&both, old.clone()).expect("TLS 1.2 is accepted when configured");
     for args in [with(Some(Version::Tls13), None, &[]), with(None, None, &["TLS_AES_128_GCM_SHA256"])] {
-        assert!(handshake(&load(&args).expect("valid"), old.clone()).is_err(), "1.3 alone: {args:?}");
+        assert!(
+            handshake(&load(&args).expect("valid"), old.clone()).is_err(),
+            "only TLS 1.3 should be accepted: {args:?}"
+        );
     }
     for (args, words) in [
         (with(Some(Version::Tls13), Some(Version::Tls12), &[]), "--tls-max-version"),

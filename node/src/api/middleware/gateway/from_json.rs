@@ -28,7 +28,8 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 type GrpcFrame = Result<Frame<Bytes>, Status>;
 
-/// What the caller asks, as gRPC sends it. The first message is read before anything is done; an empty body is an empty message.
+/// Converts a JSON body to a stream of gRPC frames. The first message is parsed before the call starts. An empty body
+/// is an empty message.
 pub(crate) async fn asked(
     body: Body,
     method: &MethodDescriptor,
@@ -38,7 +39,8 @@ pub(crate) async fn asked(
     let (kind, is_single) = (method.input(), !method.is_client_streaming());
     let mut objects = JsonObjects::new(body, message_bytes_max(method, json_bytes_max), account);
     let first = objects.next_message(&kind).await?.unwrap_or_else(|| grpc_frame(&DynamicMessage::new(kind.clone())));
-    // curl has said all that it will say, and waits for events. Nor does a slip at the end stop what is watched already.
+    // A watch outlives its request body, because clients such as curl send everything and then wait for events. A
+    // malformed later message does not cancel existing watches either.
     let stays_open = method.full_name() == WATCH;
     let rest = stream::unfold((!is_single).then_some((objects, kind)), move |state| async move {
         let (mut objects, kind) = state?;
@@ -57,7 +59,7 @@ pub(super) fn message_bytes_max(method: &MethodDescriptor, json_bytes_max: usize
     if method.is_client_streaming() { PART_BYTES_MAX } else { json_bytes_max }
 }
 
-/// JSON objects that follow each other in a body. Each byte is looked at once, however small the parts are in which it comes.
+/// Splits a body into consecutive JSON objects. Each byte is scanned once, however the body is fragmented.
 pub(super) struct JsonObjects {
     body: Body,
     read: BytesMut,
@@ -77,7 +79,7 @@ struct JsonPlace {
 }
 
 impl JsonPlace {
-    /// Whether this byte ends an object, or is none of one.
+    /// Scans one byte. Returns whether it ends a top-level value or is a stray byte outside of one.
     fn ends_at(&mut self, byte: u8) -> bool {
         if self.in_text {
             self.in_text = self.is_escaped || byte != b'"';
@@ -127,7 +129,7 @@ impl JsonObjects {
             match self.body.frame().await {
                 Some(frame) => self.read.extend(frame?.into_data().ok()),
                 None if self.read.iter().all(u8::is_ascii_whitespace) => return Ok(None),
-                // It ends in the middle: whoever reads it says where.
+                // The body is truncated. Return what there is, so that the parser reports the position.
                 None => return self.take().map(Some),
             }
         }
@@ -142,7 +144,7 @@ impl JsonObjects {
 
 fn message(kind: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let value = serde_json::from_slice(json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json));
-    let value = value.map_err(|error| Status::invalid_argument(format!("this is no JSON: {error}")))?;
+    let value = value.map_err(|error| Status::invalid_argument(format!("invalid JSON: {error}")))?;
     let message =
         fields::decode(kind, value).map_err(|error| Status::invalid_argument(format!("{}{error}", kind.name())))?;
     Ok(grpc_frame(&message))
@@ -152,8 +154,8 @@ fn grpc_frame(message: &DynamicMessage) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
     frame.put_u8(0);
-    frame.put_u32(u32::try_from(length).expect("its JSON was shorter than 4 GiB"));
-    message.encode(&mut frame).expect("a buffer that grows takes everything");
+    frame.put_u32(u32::try_from(length).expect("a message is smaller than 4 GiB"));
+    message.encode(&mut frame).expect("the buffer grows as needed");
     frame.freeze()
 }
 
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_told_apart_byte_by_byte() {
+    fn object_boundaries_are_found_byte_by_byte() {
         let ends = |text: &str| {
             let mut place = JsonPlace::default();
             text.bytes().enumerate().filter(|(_, byte)| place.ends_at(*byte)).map(|(at, _)| at).collect::<Vec<_>>()

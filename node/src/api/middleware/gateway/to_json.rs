@@ -23,7 +23,7 @@ const CONVERSION_FACTOR: usize = 5;
 const CONVERSION_WAIT: Duration = Duration::from_secs(10);
 const CONVERSION_POLL: Duration = Duration::from_millis(20);
 
-/// What is long is written on a thread where nobody waits for it.
+/// Converts a message to JSON. Large messages are converted on a blocking thread, so that they do not delay other calls.
 pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<String, Status> {
     if bytes.len() <= BRIEF_BYTES {
         return as_json(&kind, bytes);
@@ -32,8 +32,8 @@ pub(super) async fn in_json(kind: MessageDescriptor, bytes: Bytes) -> Result<Str
     writing.await.map_err(|error| Status::internal(error.to_string()))?
 }
 
-/// Fields come in the order in which they are declared, as from etcd. Of a list, one element is taken apart at a time: all of them would need
-/// many times the memory that the keys have.
+/// Converts a message to JSON with fields in declaration order, as etcd does. Repeated messages are decoded one element
+/// at a time, because decoding all at once would take many times their encoded size.
 pub(crate) fn as_json(kind: &MessageDescriptor, mut bytes: Bytes) -> Result<String, Status> {
     let broken = |error: prost::DecodeError| Status::internal(error.to_string());
     let mut json = JsonObject::default();
@@ -60,11 +60,11 @@ pub(crate) fn as_json(kind: &MessageDescriptor, mut bytes: Bytes) -> Result<Stri
 
 #[derive(Default)]
 struct JsonObject {
-    /// Without its outermost braces.
+    /// The JSON so far, without the outer braces.
     text: Vec<u8>,
-    /// The list that is open.
+    /// The name of the array that is currently open, or empty.
     list: String,
-    /// Other fields, not written yet.
+    /// Encoded non-list fields that have not been converted yet.
     fields: Vec<u8>,
 }
 
@@ -88,7 +88,7 @@ impl JsonObject {
         self.end_list();
         let mut written = Vec::new();
         write_message(kind, std::mem::take(&mut self.fields).into(), &mut written)?;
-        // Of what is there by default, nothing is written.
+        // Fields with default values are omitted, so the object may be empty.
         if let Some(inner) = written.get(1..written.len() - 1).filter(|inner| !inner.is_empty()) {
             self.begin_field();
             self.text.extend_from_slice(inner);
@@ -116,7 +116,8 @@ fn write_message(kind: &MessageDescriptor, bytes: Bytes, out: &mut Vec<u8>) -> R
     written.map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Each message in JSON, and nothing now and then: only who writes learns that a client is gone. The last one may say why there are no more.
+/// Converts a gRPC response stream to JSON messages. Yields `None` periodically as a keepalive, because only a write
+/// detects a disconnected client. A final error carries the gRPC status.
 pub(super) fn answers(
     body: Body,
     kind: MessageDescriptor,
@@ -192,16 +193,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_written_field_by_field_as_if_at_once() {
-        let kind = described("etcdserverpb.KV/Range").expect("it is there").output();
+    fn incremental_conversion_equals_whole_message_conversion() {
+        let kind = described("etcdserverpb.KV/Range").expect("the method exists").output();
         let kv = |key: &'static str| mvccpb::KeyValue { key: key.into(), version: 7, ..Default::default() };
         let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
         for kvs in [vec![], vec![kv("a")], vec![kv("a"), kv(""), kv("c")]] {
             let answer = pb::RangeResponse { header, kvs, more: true, count: 9 }.encode_to_vec();
             let mut at_once = Vec::new();
-            write_message(&kind, answer.clone().into(), &mut at_once).expect("it can be written");
-            assert_eq!(as_json(&kind, answer.into()).expect("it can be written").as_bytes(), at_once);
+            write_message(&kind, answer.clone().into(), &mut at_once).expect("the message converts");
+            assert_eq!(as_json(&kind, answer.into()).expect("the message converts").as_bytes(), at_once);
         }
-        assert_eq!(as_json(&kind, Bytes::new()).expect("it can be written"), "{}");
+        assert_eq!(as_json(&kind, Bytes::new()).expect("the message converts"), "{}");
     }
 }
