@@ -1,14 +1,14 @@
-//! Certificates that the operator issues: what is to be made, exchanged or dropped next. Knows times and digests, never a key.
+//! Decides when the operator issues, renews and rotates certificates. Works with times and digests, never with keys.
 //!
-//! An authority is exchanged in three phases, so that at no time anybody meets a certificate it does not trust: the new one is
-//! trusted beside the old one; certificates by the new one are issued; the old one is dropped. A phase ends when every member
-//! that runs has said that it uses what the phase gave it, and when clients have had time to.
+//! A CA is rotated in three phases, so that every certificate in use is always trusted: add the new CA to the trust bundle, reissue the
+//! certificates with it, and remove the old CA. A phase ends when every running member reports that it has loaded the change and the grace
+//! period for clients has passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::TlsMode;
 
-/// What is known of one certificate. Times in seconds since the Unix epoch.
+/// The digest and validity of a certificate. Times are in seconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateInfo {
     pub sha256: String,
@@ -17,36 +17,36 @@ pub struct CertificateInfo {
 }
 
 impl CertificateInfo {
-    /// Past two thirds of its life.
+    /// Whether two thirds of the lifetime have passed.
     fn is_due(&self, now: i64) -> bool {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 3 * 2
     }
 
-    /// A certificate cannot outlive its issuer, so one that already ends with it is not renewed.
+    /// A certificate cannot outlive its issuer, so one that already expires with its issuer is not renewed.
     pub fn needs_renewal(&self, issuer: &CertificateInfo, now: i64) -> bool {
         self.is_due(now) && self.not_after < issuer.not_after
     }
 
-    /// It was to be renewed at two thirds of its life, and has a tenth left: whoever is to do it does not.
+    /// Whether only a tenth of the lifetime is left, which means that the renewal at two thirds did not happen.
     pub fn is_overdue(&self, now: i64) -> bool {
         now.saturating_sub(self.not_before) >= (self.not_after - self.not_before) / 10 * 9
     }
 }
 
-/// The authorities of one cluster.
+/// The CAs of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authorities {
-    /// Issues.
+    /// The CA that issues certificates.
     pub issuer: CertificateInfo,
-    /// Trusted already, issues next.
+    /// During a rotation, the new CA: already trusted, but not issuing yet.
     pub next: Option<CertificateInfo>,
-    /// Trusted still, issues no more.
+    /// During a rotation, the old CA: still trusted, but no longer issuing.
     pub previous: Option<CertificateInfo>,
-    /// Of the file that holds all of them.
+    /// The digest of the trust bundle, which contains all of these CAs.
     pub trust_sha256: String,
 }
 
-/// Who holds a certificate.
+/// The party to which a certificate is issued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CertificateHolder {
     Member(String),
@@ -55,52 +55,52 @@ pub enum CertificateHolder {
     Client,
 }
 
-/// What a holder was given.
+/// The certificates and trust bundle in a holder's Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IssuedCertificate {
-    /// Of the one that ends first, where it has several.
+    /// The certificate that expires first, if the holder has several.
     pub leaf: CertificateInfo,
     pub leaf_sha256s: BTreeSet<String>,
     pub issuer_sha256: String,
     pub trust_sha256: String,
 }
 
-/// What a member says it uses, on the ports that use our certificates.
+/// The digests that a member reports for its listeners with operator-issued certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InUse {
     pub leaf_sha256s: BTreeSet<String>,
     pub trust_sha256s: BTreeSet<String>,
 }
 
-/// Everything there is.
+/// The observed state of a cluster's certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CertificateInventory {
     pub authorities: Option<Authorities>,
     pub held: BTreeMap<CertificateHolder, IssuedCertificate>,
-    /// Of each member that runs: what it uses, if it could be asked.
+    /// The certificates that each running member uses, or `None` if it did not report them.
     pub running: BTreeMap<String, Option<InUse>>,
-    /// By what members of other clusters know those of this one: see `trust_sha256` of `Authorities`.
+    /// The digests of the bundles with which other clusters verify this one. Compared with `Authorities::trust_sha256`.
     pub trusted_elsewhere: BTreeSet<String>,
 }
 
-/// One thing to do. Each may be repeated.
+/// A change to a cluster's certificates. Each is safe to repeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertificateChange {
     CreateAuthority,
-    /// First phase: another authority is trusted.
+    /// Rotation phase 1: create a new CA and add it to the trust bundle.
     TrustNext,
-    /// Second phase: it issues from now on.
+    /// Rotation phase 2: issue certificates with the new CA.
     IssueByNext,
-    /// Third phase: the old one is trusted no more.
+    /// Rotation phase 3: remove the old CA from the trust bundle.
     DropPrevious,
-    /// A new certificate, and what is trusted now.
+    /// Give the holder a new certificate and the current trust bundle.
     Issue(CertificateHolder),
-    /// What is trusted now; the certificate stays.
+    /// Update the holder's trust bundle and keep its certificate.
     Trust(CertificateHolder),
 }
 
 impl CertificateChange {
-    /// Whom it is for; nobody when it is about the authority.
+    /// The affected holder, or `None` for a change to the CA.
     pub fn holder(&self) -> Option<&CertificateHolder> {
         match self {
             CertificateChange::Issue(holder) | CertificateChange::Trust(holder) => Some(holder),
@@ -111,14 +111,14 @@ impl CertificateChange {
         }
     }
 
-    /// Part of an exchange of authorities, which waits for everybody.
+    /// Whether this is a phase of CA rotation, which must wait for all holders.
     pub fn is_phase(&self) -> bool {
         matches!(self, CertificateChange::TrustNext | CertificateChange::IssueByNext | CertificateChange::DropPrevious)
     }
 }
 
-/// What is to be done now, all of it, in order. `wanted` is everybody who needs a certificate; `grace_seconds` is what
-/// clients get to take what changed; `rotate` is the authority that a person wants exchanged before its time.
+/// Returns the changes to apply now, in order. `wanted` lists the holders that need a certificate. `grace_seconds` is the time that clients
+/// get to load a change. `rotate` is the digest of a CA that the user asked to rotate early.
 pub fn changes(
     inventory: &CertificateInventory,
     wanted: &[CertificateHolder],
@@ -152,10 +152,11 @@ fn due(
     }
 }
 
-/// Other clusters may be paused, or broken: the exchange goes on without them after this. Transactions with them pause until they are told.
+/// How long a rotation waits for other clusters, which may be paused or broken. After that, transactions with them stall until they receive
+/// the new CA.
 const ELSEWHERE_SECONDS_MAX: i64 = 3_600;
 
-/// Everybody holds what they should; whether they use it decides about the next phase.
+/// Decides whether CA rotation can advance. Called once all Secrets are up to date, so it depends on what members have loaded.
 fn next_phase(
     inventory: &CertificateInventory,
     authorities: &Authorities,
@@ -182,17 +183,17 @@ fn next_phase(
             && (inventory.trusted_elsewhere.iter().all(|trust| trust == trust_sha256)
                 || now >= next.not_before.saturating_add(ELSEWHERE_SECONDS_MAX));
         let is_time = now >= next.not_before.saturating_add(grace_seconds);
-        // Nobody believes an authority that has ended, nor can members be asked with its certificates: there is nothing to wait for.
+        // Do not wait if the CA has expired: its certificates are rejected, so the members cannot be queried.
         let is_over = issuer.not_after <= now;
         return ((all && is_time) || is_over).then_some(CertificateChange::IssueByNext);
     }
-    // Moot once another one issues: who asks need not take it back.
+    // The request stops matching once another CA issues, so the user does not have to withdraw it.
     let is_asked = rotate == Some(issuer.sha256.as_str());
     (is_asked || issuer.is_due(now)).then_some(CertificateChange::TrustNext)
 }
 
-/// The mode to give members now, so that those who run one mode and those who run another still understand each other: between
-/// plain text only and TLS only there is both.
+/// Returns the TLS mode to roll out next. A change between `Disabled` and `Required` passes through `Preferred`, so that updated members
+/// can still communicate with the rest.
 pub fn mode_now(wanted: TlsMode, running: impl IntoIterator<Item = TlsMode>) -> TlsMode {
     let opposite = match wanted {
         TlsMode::Disabled => TlsMode::Required,
@@ -212,7 +213,7 @@ mod tests {
         CertificateInfo { sha256: name.to_owned(), not_before, not_after: not_before + 3_000 }
     }
 
-    /// Carries changes out, as the shell does.
+    /// Applies a change to the inventory, as the controller would.
     fn carry_out(inventory: &mut CertificateInventory, change: &CertificateChange, now: i64) {
         let fresh = certificate(&format!("ca{now}"), now);
         let trust = |a: &Authorities| {
@@ -225,7 +226,7 @@ mod tests {
             }
             (CertificateChange::TrustNext, Some(a)) => a.next = Some(fresh),
             (CertificateChange::IssueByNext, Some(a)) => {
-                let next = a.next.take().expect("there is a next one");
+                let next = a.next.take().expect("a next CA exists");
                 a.previous = Some(std::mem::replace(&mut a.issuer, next));
             }
             (CertificateChange::DropPrevious, Some(a)) => a.previous = None,
@@ -241,23 +242,24 @@ mod tests {
                 inventory.held.insert(holder.clone(), held);
             }
             (CertificateChange::Trust(holder), Some(a)) => {
-                inventory.held.get_mut(holder).expect("it holds one").trust_sha256 = a.trust_sha256.clone();
+                inventory.held.get_mut(holder).expect("the holder has a certificate").trust_sha256 =
+                    a.trust_sha256.clone();
             }
-            (change, _) => panic!("{change:?} makes no sense now"),
+            (change, _) => panic!("{change:?} is invalid in this state"),
         }
         if let Some(a) = &mut inventory.authorities {
             a.trust_sha256 = trust(a);
         }
     }
 
-    /// A member takes what it holds.
+    /// Simulates a member loading its current Secret.
     fn take(inventory: &mut CertificateInventory, name: &str) {
         let held = inventory.held[&CertificateHolder::Member(name.to_owned())].clone();
         let used = InUse { leaf_sha256s: held.leaf_sha256s, trust_sha256s: BTreeSet::from([held.trust_sha256]) };
         inventory.running.insert(name.to_owned(), Some(used));
     }
 
-    /// Every certificate in use is trusted by everybody else, at every step, whoever is slow.
+    /// Asserts that all members trust every certificate in use, even if some are slow to reload.
     fn assert_understood(inventory: &CertificateInventory) {
         let issuer_of = |leaf: &String| {
             inventory.held.values().find(|h| h.leaf_sha256s.contains(leaf)).map(|h| h.issuer_sha256.clone())
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_exchanged_in_three_phases_and_nobody_meets_a_stranger() {
+    fn ca_rotates_in_three_phases_without_breaking_trust() {
         let wanted = [
             CertificateHolder::Member("a".to_owned()),
             CertificateHolder::Member("b".to_owned()),
@@ -290,7 +292,7 @@ mod tests {
                 }
                 carry_out(&mut inventory, &change, now);
             }
-            // One takes at once what it is given, the other late.
+            // Member a reloads immediately, and member b with a delay.
             if inventory.held.len() == 4 {
                 take(&mut inventory, "a");
                 if now % 300 == 0 || !inventory.running.contains_key("b") {
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_cannot_be_asked_holds_up_the_exchange_and_not_the_renewal() {
+    fn unreachable_member_blocks_ca_rotation_but_not_renewal() {
         let wanted = [CertificateHolder::Member("a".to_owned()), CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1, 2] {
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_that_does_not_know_the_next_authority_yet_holds_up_the_exchange() {
+    fn ca_rotation_waits_until_other_clusters_trust_the_new_ca() {
         let wanted = [CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1] {
@@ -351,21 +353,25 @@ mod tests {
             }
             seen
         };
-        assert_eq!(phases(&mut inventory, 2..100), [CertificateChange::TrustNext], "nobody else knows it yet");
+        assert_eq!(
+            phases(&mut inventory, 2..100),
+            [CertificateChange::TrustNext],
+            "the other cluster does not trust the new CA yet"
+        );
         inventory.trusted_elsewhere = BTreeSet::from([inventory.authorities.clone().unwrap().trust_sha256]);
         let rest = [CertificateChange::IssueByNext, CertificateChange::DropPrevious];
         assert_eq!(phases(&mut inventory, 100..200), rest);
     }
 
     #[test]
-    fn an_authority_that_has_ended_is_replaced_though_nobody_can_be_asked() {
+    fn expired_ca_is_replaced_even_if_members_are_unreachable() {
         let wanted = [CertificateHolder::Member("a".to_owned()), CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1, 2] {
             changes(&inventory, &wanted, now, GRACE, None).iter().for_each(|c| carry_out(&mut inventory, c, now));
         }
         let ends = inventory.authorities.as_ref().map(|a| a.issuer.not_after).unwrap();
-        // Leaves by it end with it, and nothing better can be made of it.
+        // Certificates expire with their CA, so renewal cannot extend them.
         inventory.held.values_mut().for_each(|held| held.leaf.not_after = ends);
         inventory.running.insert("a".to_owned(), None);
         let mut seen = Vec::new();
@@ -380,13 +386,13 @@ mod tests {
         assert_eq!(
             phases,
             [&CertificateChange::TrustNext, &CertificateChange::IssueByNext],
-            "the old one is dropped when members say so"
+            "the old CA stays until members report the new certificates"
         );
-        assert_eq!(issued, 2, "each once: {seen:?}");
+        assert_eq!(issued, 2, "each certificate is reissued once: {seen:?}");
     }
 
     #[test]
-    fn an_authority_is_exchanged_before_its_time_when_a_person_names_it() {
+    fn ca_is_rotated_early_on_request() {
         let wanted = [CertificateHolder::Admin];
         let mut inventory = CertificateInventory::default();
         for now in [0, 1] {
@@ -406,12 +412,12 @@ mod tests {
         assert_eq!(
             phases,
             [&CertificateChange::TrustNext, &CertificateChange::IssueByNext, &CertificateChange::DropPrevious],
-            "once, and no more"
+            "the CA is rotated exactly once"
         );
     }
 
     #[test]
-    fn between_plain_text_and_tls_there_is_both() {
+    fn switching_tls_on_or_off_passes_through_preferred() {
         use TlsMode::{Disabled, Preferred, Required};
         assert_eq!(mode_now(Required, []), Required);
         assert_eq!(mode_now(Required, [Preferred, Required]), Required);

@@ -1,4 +1,4 @@
-//! The manifest file, read again whenever it changed. What an API server would refuse is refused here.
+//! Reads the manifest file in local mode and parses it again when it changes. Rejects the same manifests as an API server.
 
 use std::path::{Path, PathBuf};
 
@@ -21,10 +21,10 @@ impl Manifest {
         Manifest { file: file.to_path_buf(), known: None }
     }
 
-    /// Says whether a cluster could be made of it, whoever that would be.
+    /// Validates the manifest with a placeholder identity, before a cluster exists.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails if the file cannot be read or is invalid.
     pub fn check(&self) -> Result<()> {
         let text = read(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
         let intent = parse(&text).map(|cluster| {
@@ -39,10 +39,10 @@ impl Manifest {
         bail!("{} is refused: {}", self.file.display(), problems.join("; "))
     }
 
-    /// What the file asks for now. A file that is not there, or makes no sense, is a refused spec, not an error.
+    /// Returns the intent for the file's current content. A missing or malformed file yields `Intent::Refused`, not an error.
     ///
     /// # Errors
-    /// The generation could not be written down.
+    /// Fails if the generation cannot be saved.
     pub fn intent(&mut self, platform: &LocalPlatform) -> Result<Intent> {
         let text = read(&self.file).with_context(|| format!("cannot read {}: put it back", self.file.display()));
         let key = text.as_ref().map_or_else(|error| format!("{error:#}"), Clone::clone);
@@ -76,11 +76,11 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &
     let is_asked = |mode: Option<TlsMode>| mode.is_some_and(|mode| mode != TlsMode::Disabled);
     if let Some((listener, _)) = listeners.into_iter().find(|(_, listener)| is_asked(listener.mode)) {
         let problem =
-            format!("spec.tls.{listener}.mode: local mode speaks plain text only; set it to Disabled, or leave it out");
+            format!("spec.tls.{listener}.mode: local mode does not support TLS; set it to Disabled, or leave it out");
         return Intent::Refused(RefusedSpec { identity: identity.clone(), problems: vec![problem], certified: None });
     }
     if !cluster.spec.transactions.is_default() {
-        let problem = "spec.transactions: in local mode a cluster knows no other one; remove it, and tell the members by the setting \
+        let problem = "spec.transactions: local mode cannot refer to other clusters; remove it, and configure the members with the setting \
                        participant/NAME"
             .to_owned();
         return Intent::Refused(RefusedSpec { identity: identity.clone(), problems: vec![problem], certified: None });
@@ -106,7 +106,7 @@ fn intent_of(mut cluster: ConsistentCluster, identity: &ClusterIdentity, file: &
 fn parse(text: &str) -> Result<ConsistentCluster, Vec<String>> {
     let (_, cluster) = manifest::parse(text)?;
     if cluster.metadata.deletion_timestamp.is_some() {
-        return Err(vec!["metadata.deletionTimestamp is not yours to set; remove it".to_owned()]);
+        return Err(vec!["metadata.deletionTimestamp must not be set; remove it".to_owned()]);
     }
     if cluster.spec.authentication.as_ref().is_some_and(|spec| spec.enabled)
         || manifest::has_kind(text, "ConsistentUser")
@@ -122,7 +122,7 @@ fn read(file: &Path) -> Result<String> {
     manifest::decode(&std::fs::read(file)?).map_err(anyhow::Error::msg)
 }
 
-/// The incarnation local clusters are born with, and keep.
+/// The incarnation in a local cluster's token. It never changes.
 pub(super) const INCARNATION: u64 = names::FIRST_INCARNATION;
 
 #[cfg(test)]
@@ -134,13 +134,13 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_manifest_is_taken() {
+    fn minimal_manifest_is_accepted() {
         let cluster = parse(&manifest("  replicas: 5\n")).unwrap();
         assert_eq!(cluster.spec.replicas, 5);
     }
 
     #[test]
-    fn a_file_is_checked_before_there_is_a_cluster() {
+    fn manifest_is_validated_before_the_cluster_exists() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("orders.yaml");
         let check = |text: &str| {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_api_server_would_take_is_named() {
+    fn invalid_manifest_errors_name_the_problem() {
         let problem = |text: &str| parse(text).unwrap_err().join("; ");
         assert!(problem(&manifest("  replica: 5\n")).contains("spec.replica is not a field"));
         assert!(problem(&manifest("  replicas: three\n")).contains("three"));

@@ -1,10 +1,10 @@
-//! Ports of a member: three in a row, found free once and kept in its record.
+//! Allocates three consecutive ports for a member. They are chosen once and stored in its record.
 
 use std::net::TcpListener;
 
 use serde::{Deserialize, Serialize};
 
-/// Below the range from which systems take ports for outgoing connections, so that a stopped member finds its ports free again.
+/// Below the ephemeral port range, so that outgoing connections do not take the ports of a stopped member.
 const FIRST: u16 = 20_000;
 const SPAN: u16 = 10_000;
 const PORTS: u16 = 3;
@@ -17,7 +17,7 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// The first three free ports in a row from a place that `seed` names, none of them in `taken`.
+    /// Finds three consecutive free ports that are not in `taken`. `seed` determines where the search starts.
     pub fn free(seed: u64, taken: &[Ports]) -> Option<Ports> {
         let slots = SPAN / PORTS;
         let start = u16::try_from(seed % u64::from(slots)).expect("a remainder is below its divisor");
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn taken_and_busy_ports_are_passed_over() {
+    fn reserved_and_bound_ports_are_skipped() {
         let first = Ports::free(7, &[]).unwrap();
         let second = Ports::free(7, &[first]).unwrap();
         assert_ne!(first, second);

@@ -1,4 +1,4 @@
-//! What local mode keeps: one file for the cluster, one for each record, one directory for each volume.
+//! The on-disk state of local mode: one file for the cluster, one for each member record, and one directory for each volume.
 //!
 //! ```text
 //! DIR/lock                    held while a command runs the cluster
@@ -9,7 +9,7 @@
 //! DIR/status.json, endpoints  for people and scripts; read back for the history only
 //! ```
 //!
-//! Files are replaced whole (written, flushed, renamed), so that a crash leaves the old or the new one.
+//! Files are replaced atomically (write, flush, rename), so a crash leaves either the old or the new version.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -24,34 +24,34 @@ use serde::{Deserialize, Serialize};
 use super::ports::Ports;
 use crate::clock;
 
-/// The cluster's own objects.
+/// Cluster-wide state, which Kubernetes would store in the resource and its shared objects.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(super) struct ClusterFile {
     pub name: String,
     pub uid: String,
     pub generation: i64,
-    /// The manifest of that generation, as text.
+    /// The manifest text of `generation`.
     pub manifest: String,
     pub has_finalizer: bool,
     pub objects_hash: Option<String>,
     #[serde(default)]
     pub policy_hash: Option<String>,
     pub budget_min_available: Option<u32>,
-    /// The cluster's id, once it durably exists.
+    /// The cluster ID, set once bootstrap is durable.
     pub bootstrapped: Option<u64>,
 }
 
-/// What a process is started from; changed by the planner only.
+/// The settings with which a member process starts, like a pod template. Only the planner changes them.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 pub(super) struct Template {
     pub hash: String,
     pub image: String,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
-    /// Of records that have no `flags` yet.
+    /// Set only in older records, which have no `flags`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quota_bytes: Option<u64>,
-    /// What `spec.options` sets.
+    /// The flags from `spec.options`.
     #[serde(default)]
     pub flags: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -137,24 +137,26 @@ pub(super) struct LocalStore {
     _lock: File,
 }
 
-/// A data directory that nobody else uses.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub(super) struct Taken {
     dir: PathBuf,
     lock: File,
 }
 
+/// Locks a data directory.
+///
 /// # Errors
-/// Another command holds it.
+/// Fails if another process holds the lock.
 pub(super) fn take(dir: &Path) -> Result<Taken> {
     Ok(Taken { dir: dir.to_path_buf(), lock: lock(dir)? })
 }
 
 impl Taken {
-    /// Reads it, or begins anew. Nothing may run on what is thrown away.
+    /// Loads the directory, after clearing it if `fresh` is set. In that case, no member may still be running in it.
     ///
     /// # Errors
-    /// A file in it cannot be read, or not be removed.
+    /// Fails if a file cannot be read or removed.
     pub fn open(self, fresh: bool) -> Result<LocalStore> {
         let Taken { dir, lock } = self;
         if fresh {
@@ -196,7 +198,7 @@ impl LocalStore {
         self.dir.join("volumes").join(record)
     }
 
-    /// Every volume that is whole. One whose directory somebody took away is gone.
+    /// Lists the volumes. A volume whose data directory was deleted counts as missing.
     pub fn volumes(&self) -> Result<Vec<VolumeFile>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(self.dir.join("volumes"))? {
@@ -236,7 +238,7 @@ impl LocalStore {
         Ok(fs::remove_dir_all(self.volume_dir(record))?)
     }
 
-    /// Out of the cluster's care, data and all.
+    /// Moves a volume and its data to `released/`, where the cluster no longer manages it.
     pub fn release_volume(&self, record: &str) -> Result<()> {
         let released = self.dir.join("released");
         fs::create_dir_all(&released)?;
@@ -257,7 +259,7 @@ fn lock(dir: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// Removes what local mode makes, and nothing else that may lie there.
+/// Removes the files that local mode creates and leaves all others.
 fn clear(dir: &Path) -> Result<()> {
     for part in ["records", "volumes", "logs", "released"] {
         let path = dir.join(part);
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn records_and_volumes_come_back_after_a_restart() {
+    fn records_and_volumes_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut store = open(dir.path(), false).unwrap();
         store.save_record(record("a")).unwrap();
@@ -358,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn one_command_at_a_time() {
+    fn data_directory_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let _held = open(dir.path(), false).unwrap();
         let error = open(dir.path(), false).unwrap_err().to_string();
@@ -366,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_whose_data_was_taken_away_is_gone() {
+    fn volume_without_a_data_directory_is_missing() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path(), false).unwrap();
         store.create_volume(&record("a"), 7).unwrap();
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn fresh_leaves_strangers_alone() {
+    fn fresh_keeps_unrelated_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("mine.txt"), "keep").unwrap();
         let mut store = open(dir.path(), false).unwrap();
@@ -387,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_named() {
+    fn error_names_the_damaged_file() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("cluster.json"), "{").unwrap();
         let error = format!("{:#}", open(dir.path(), false).unwrap_err());

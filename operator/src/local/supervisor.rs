@@ -1,7 +1,7 @@
-//! Processes of members, as a kubelet keeps containers: started from the record's template, started again when they end, stopped
-//! with patience.
+//! Supervises member processes as a kubelet does containers: starts them from the record's template, restarts them when they exit, and
+//! stops them gracefully.
 //!
-//! Must not decide who runs: records say so. A process keeps the template it was made from until it is made anew.
+//! The records decide which members run. A process keeps its original template until it is recreated.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,18 +17,18 @@ use tokio::process::{Child, Command};
 use super::store::{LocalStore, RecordFile, StartMode};
 use crate::clock;
 
-/// A member hands leadership over and flushes within this, or is killed.
+/// Time for a member to transfer leadership and flush before it is killed.
 const GRACE: Duration = Duration::from_secs(10);
-/// A process that ran this long did not fail at its start.
+/// A process that runs this long resets its restart backoff.
 const RAN_WELL: Duration = Duration::from_secs(10);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A log that grew beyond this makes way for a new one at the next start, in bytes.
+/// A larger log is rotated at the next start.
 const LOG_BYTES_MAX: u64 = 16 << 20;
-/// Of a log's end, to find its last line.
+/// How much of a log's tail is read to find its last line.
 const LAST_WORD_BYTES: u64 = 4096;
 const STRAY_LOOK: Duration = Duration::from_millis(100);
 
-/// The process of a record, or the place for it while it is being started again.
+/// A member's process and its restart state. Like a pod, it outlives restarts of the child process.
 #[derive(Debug)]
 pub(super) struct MemberProcess {
     pub uid: String,
@@ -40,12 +40,12 @@ pub(super) struct MemberProcess {
     log: PathBuf,
     child: Option<Child>,
     started: Instant,
-    /// Ends in a row soon after a start.
+    /// The number of consecutive exits soon after a start.
     failures: u32,
     restart_at: Instant,
-    /// How it ended last.
+    /// The last exit status, with the error from the log.
     pub ended: Option<String>,
-    /// Since when it was told to stop for good.
+    /// When the process was asked to stop. It is not restarted after that.
     stopping: Option<Instant>,
     was_killed: bool,
 }
@@ -53,7 +53,7 @@ pub(super) struct MemberProcess {
 #[derive(Debug)]
 pub(super) struct Supervisor {
     node_bin: PathBuf,
-    /// The backup that a seed starts from.
+    /// The backup from which the seed member restores.
     pub restore_from: Option<String>,
     processes: BTreeMap<String, MemberProcess>,
 }
@@ -67,7 +67,7 @@ impl Supervisor {
         self.processes.get(record)
     }
 
-    /// Makes processes follow the records.
+    /// Starts and stops processes to match the records.
     pub fn tend(&mut self, store: &LocalStore) {
         for process in self.processes.values_mut() {
             process.reap();
@@ -89,7 +89,7 @@ impl Supervisor {
     }
 
     fn run(&mut self, store: &LocalStore, record: &RecordFile, start: StartMode) -> Result<()> {
-        // No disk, no start: a member that lost its disk must not come back under its old id with an empty one.
+        // Do not start without the original volume: a member that lost its disk must not rejoin under its old ID with an empty one.
         if store.volume(&record.name)?.is_none_or(|v| v.record_uid != record.uid) {
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl Supervisor {
             };
             self.processes.insert(record.name.clone(), process);
         }
-        let process = self.processes.get_mut(&record.name).expect("just put there");
+        let process = self.processes.get_mut(&record.name).expect("the process was inserted above");
         if process.child.is_none() && process.stopping.is_none() && process.restart_at <= Instant::now() {
             process.spawn(
                 &self.node_bin,
@@ -122,14 +122,14 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Makes the process of a record anew, if it still is the one that was seen.
+    /// Stops a record's process so that `tend` recreates it. Returns false if there is no process with this UID.
     pub fn recreate(&mut self, record: &str, uid: &str) -> bool {
         let Some(process) = self.processes.get_mut(record).filter(|p| p.uid == uid) else { return false };
         process.stop();
         true
     }
 
-    /// Tells the named ones to stop; all but them when `except` names one.
+    /// Asks all processes to stop, apart from the one named by `except`.
     pub fn stop_all(&mut self, except: Option<&str>) {
         for (name, process) in &mut self.processes {
             if Some(name.as_str()) != except {
@@ -138,7 +138,7 @@ impl Supervisor {
         }
     }
 
-    /// Says whether any process still runs that was told to stop.
+    /// Whether any process that was asked to stop is still running.
     pub fn is_stopping(&mut self) -> bool {
         for process in self.processes.values_mut() {
             process.reap();
@@ -163,12 +163,12 @@ impl MemberProcess {
         self.stopping.is_some()
     }
 
-    /// Why it does not stay up, once it failed more than once in a row.
+    /// Describes the crash loop, if the process has failed more than once in a row.
     pub fn waiting_reason(&self) -> Option<String> {
         let failing = self.failures > 1 && self.child.is_none();
         failing.then(|| {
             let ended = self.ended.as_deref().unwrap_or("unknown");
-            format!("it ends again and again ({ended}); its log is {}; --fresh starts over", self.log.display())
+            format!("the process keeps exiting ({ended}); its log is {}; --fresh starts over", self.log.display())
         })
     }
 
@@ -178,7 +178,7 @@ impl MemberProcess {
         command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(self.max_cluster_version.iter().map(|version| (crate::flags::MAX_CLUSTER_VERSION, version)));
         command.args(restore_from.map(|path| format!("--restore-from={path}")));
-        // Not in our group, so that Ctrl-C reaches this command alone and members stop in order.
+        // Use a separate process group, so that Ctrl-C reaches only the operator, which then stops the members in order.
         command.process_group(0).kill_on_drop(true);
         let spawned = command.spawn().with_context(|| format!("cannot start {}", node_bin.display()));
         self.restart_at = Instant::now() + RESTART_PAUSE_MAX;
@@ -218,7 +218,7 @@ impl MemberProcess {
     fn signal(&self, signal: Signal) {
         let pid = self.child.as_ref().and_then(Child::id).and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         if let Some(pid) = pid {
-            // It may have ended by itself, which is what was wanted.
+            // The process may have exited already.
             let _ = kill_process(pid, signal);
         }
     }
@@ -234,7 +234,7 @@ pub(super) fn admin_url(record: &RecordFile) -> String {
     format!("http://127.0.0.1:{}", record.ports.admin)
 }
 
-/// The member program's flags. A seed founds a cluster of itself; everybody else asks the other members.
+/// Builds the flags of `quorate-node`. The seed bootstraps a one-member cluster; other members join the existing one.
 fn arguments(store: &LocalStore, record: &RecordFile, start: StartMode) -> Vec<String> {
     let own = format!("{}={}", record.name, peer_url(record));
     let token = store
@@ -277,7 +277,7 @@ fn open_log(path: &Path) -> Result<File> {
     File::options().create(true).append(true).open(path).with_context(|| format!("cannot open {}", path.display()))
 }
 
-/// Why a member ended by its own word: the error at the end of its log. None if its last line is something else.
+/// Returns the error in the last line of a member's log, or `None` if that line is not an error.
 fn last_error(log: &Path) -> Option<String> {
     let mut file = File::open(log).ok()?;
     let tail = file.metadata().ok()?.len().min(LAST_WORD_BYTES);
@@ -289,7 +289,7 @@ fn last_error(log: &Path) -> Option<String> {
     Some(word.trim().to_owned())
 }
 
-/// Ends members that a killed command left behind in this directory: they hold its volumes.
+/// Stops members that a killed operator left running in this directory, because they still use its volumes.
 pub(super) async fn end_strays(dir: &Path) -> Result<()> {
     let volumes = format!("--data-dir={}/", dir.join("volumes").display());
     let since = Instant::now();
@@ -300,16 +300,16 @@ pub(super) async fn end_strays(dir: &Path) -> Result<()> {
         }
         let patience = since.elapsed() < GRACE;
         for pid in strays {
-            tracing::info!(pid = pid.as_raw_nonzero().get(), "ending a member that an earlier run left behind");
-            // It may end between the look and the signal.
+            tracing::info!(pid = pid.as_raw_nonzero().get(), "stopping a member that an earlier run left behind");
+            // The process may exit between the scan and the signal.
             let _ = kill_process(pid, if patience { Signal::TERM } else { Signal::KILL });
         }
         tokio::time::sleep(STRAY_LOOK).await;
-        anyhow::ensure!(since.elapsed() < 2 * GRACE, "members of an earlier run do not end; end them by hand");
+        anyhow::ensure!(since.elapsed() < 2 * GRACE, "members of an earlier run did not exit; kill them manually");
     }
 }
 
-/// Processes with an argument that starts so. None where there is no /proc.
+/// Finds processes that have an argument with this prefix. Finds none on systems without /proc.
 fn with_argument(start: &str) -> Vec<Pid> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let found = entries.flatten().filter_map(|entry| {
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_word_of_a_log_is_its_error_and_nothing_else() {
+    fn last_error_reads_only_the_last_log_line() {
         let dir = tempfile::tempdir().expect("a directory");
         let log = dir.path().join("a.log");
         let says = |text: &str| {

@@ -9,7 +9,7 @@ use crate::model::member::TlsModes;
 use crate::model::observation::Observation;
 
 impl Intent {
-    /// Fills in what the spec leaves open, and chooses TLS modes that all running members understand. Doing so twice changes nothing more.
+    /// Fills in unset fields and chooses TLS modes that are compatible with all running members. Idempotent.
     #[must_use]
     pub fn with_defaults(&self, observed: &Observation) -> Intent {
         match self {
@@ -20,7 +20,7 @@ impl Intent {
 }
 
 impl StorageIntent {
-    /// Volumes that were grown by hand, or by a tool that watches how full they are, get successors that hold what they hold.
+    /// If a volume was expanded manually or by an autoscaler, makes new volumes equally large, so that the data fits.
     fn fit_new_volumes(&mut self, observed: &Observation, lineage: &str) {
         let claims = observed.inventory.iter().flat_map(|inventory| &inventory.claims);
         let superseded = claims.filter(|claim| claim.group.lineage == lineage).map(|claim| &claim.volume);
@@ -45,7 +45,8 @@ impl ValidatedCluster {
         self
     }
 
-    /// No operator that comes later changes anybody's image: what was written down at the founding goes first, then what runs.
+    /// Chooses the image if the spec has none. The image recorded at bootstrap takes precedence, then that of the oldest pod, so that an
+    /// operator upgrade never changes a cluster's image.
     fn fill_image(&mut self, observed: &Observation) {
         let objects = &observed.objects;
         let own = Some(&objects.operator_image).filter(|image| !image.is_empty());
@@ -56,7 +57,7 @@ impl ValidatedCluster {
         if self.is_image_open {
             let image = founding.or(runs).or(own).cloned();
             self.image = image.unwrap_or_else(|| DEFAULT_IMAGE.to_owned());
-            // Written down from now on.
+            // Record the choice, so that later passes keep it.
             self.founding_image = Some(self.image.clone());
         } else {
             self.founding_image = founding.cloned();
@@ -65,7 +66,8 @@ impl ValidatedCluster {
 }
 
 impl Defaults {
-    /// What a cluster was founded under. When the Service that says it is gone, members tell how they were started.
+    /// Returns the defaults with which the cluster was bootstrapped. If the Service that records them was deleted, infers them from the
+    /// members' TLS modes.
     pub(crate) fn of(observed: &Observation) -> Defaults {
         if let Some(defaults) = observed.objects.defaults {
             return defaults;
@@ -108,16 +110,16 @@ mod tests {
     }
 
     #[test]
-    fn an_open_spec_means_what_it_meant_when_the_cluster_was_founded() {
+    fn unset_fields_keep_the_defaults_from_bootstrap() {
         for (defaults, spoken, mode, has_policy) in [
-            // A new cluster, before anything of it is there, and after.
+            // A new cluster, before and after its objects are created.
             (None, &[][..], TlsMode::Required, true),
             (Some(Defaults::V3), &[TLS], TlsMode::Required, true),
             (Some(Defaults::V2), &[TLS], TlsMode::Required, true),
-            // One of an operator that knew nothing of this, before and after this one came.
+            // A cluster from an operator that predates versioned defaults.
             (Some(Defaults::V1), &[PLAIN], TlsMode::Disabled, false),
             (Some(Defaults::V1), &[], TlsMode::Disabled, false),
-            // Somebody deleted the Service that says it: nobody is changed.
+            // The Service that records the defaults was deleted. The members' modes must not change.
             (None, &[PLAIN], TlsMode::Disabled, false),
             (None, &[TLS], TlsMode::Required, true),
         ] {
@@ -129,19 +131,19 @@ mod tests {
                 records: spoken.iter().map(|speaks| record(*speaks)).collect(),
                 ..Observation::default()
             });
-            assert_eq!(again, cluster, "recording it changes nothing");
+            assert_eq!(again, cluster, "recording the defaults does not change the result");
         }
     }
 
     #[test]
-    fn what_the_spec_says_goes_before_any_default() {
+    fn spec_overrides_defaults() {
         let cluster = with_defaults(Some(TlsMode::Disabled), None, &[]);
         assert_eq!((cluster.tls.admin(), cluster.defaults), (TlsMode::Disabled, Defaults::NEWEST));
         assert_eq!(with_defaults(Some(TlsMode::Required), Some(Defaults::V1), &[]).tls.admin(), TlsMode::Required);
     }
 
     #[test]
-    fn new_clusters_ask_for_a_part_of_a_processor_and_older_ones_are_not_restarted_for_it() {
+    fn default_cpu_request_applies_only_to_new_clusters() {
         let asked =
             |defaults: Option<Defaults>, spoken: &[TlsModes]| with_defaults(None, defaults, spoken).requests.cpu;
         assert_eq!(asked(None, &[]).as_deref(), Some(CPU_REQUEST));
@@ -155,12 +157,12 @@ mod tests {
             Defaults::V3.reserve(&mut requests, &amounts(limits));
             requests.cpu
         };
-        assert_eq!(with(Some("1m"), None).as_deref(), Some("1m"), "what the spec says goes before");
-        assert_eq!(with(None, Some("50m")), None, "Kubernetes makes a limit the request");
+        assert_eq!(with(Some("1m"), None).as_deref(), Some("1m"), "the spec overrides the default");
+        assert_eq!(with(None, Some("50m")), None, "Kubernetes defaults the request to the limit");
     }
 
     #[test]
-    fn a_mode_moves_over_preferred_and_says_that_it_moves() {
+    fn tls_mode_change_passes_through_preferred_and_is_reported() {
         let now = |spoken: &[TlsModes]| {
             let tls = with_defaults(Some(TlsMode::Required), Some(Defaults::V1), spoken).tls;
             (tls.client.mode, tls.is_moving())
@@ -172,15 +174,15 @@ mod tests {
     }
 
     #[test]
-    fn the_hashes_of_clusters_that_were_there_before_stay() {
+    fn hashes_of_existing_clusters_are_stable() {
         let old = with_defaults(None, Some(Defaults::V1), &[PLAIN]);
         let old = ValidatedCluster { image: "registry.example/node:1".to_owned(), is_image_open: false, ..old };
-        // As the operator of that time computed them: another value restarts members, or writes objects anew.
+        // An earlier operator computed these values. If they change, an upgrade restarts members or rewrites objects.
         assert_eq!(old.template_hash(), "c3fb928ec21eb37a");
         assert_eq!(old.objects_hash(), "79b0edd67d2d4e4a");
         assert_eq!(old.policy_hash("quorate-system"), None);
         let new = with_defaults(None, None, &[]);
-        assert_ne!(new.objects_hash(), old.objects_hash(), "the mark of the defaults is part of what is applied");
+        assert_ne!(new.objects_hash(), old.objects_hash(), "the hash covers the version of the defaults");
         assert_ne!(new.policy_hash("quorate-system"), new.policy_hash("elsewhere"));
     }
 }

@@ -1,8 +1,8 @@
-//! Hashes of what objects are rendered from. They stand on the objects of running clusters, and another hash restarts members:
-//! so none depends on what this program calls its types, or on how many fields they have.
+//! Hashes of the inputs from which objects are rendered. They are stored on the objects of running clusters, and a changed hash restarts
+//! members. They must therefore not depend on Rust type names or on the number of fields.
 //!
-//! What was hashed first keeps the text that it had then, spelt out in `first`. A field that came later is hashed by its name in
-//! the spec, and only where it is set: see `Text::field`.
+//! The original fields keep their original text form, which module `first` spells out. A newer field is hashed under its name in the spec,
+//! and only if it is set; see `Text::field`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,7 +16,7 @@ impl ValidatedCluster {
     /// Hash of everything that changes a member's pod: image, timing, resources. Labels, budgets and sizes restart nothing.
     pub fn template_hash(&self) -> String {
         let apart = match self.apart {
-            // Spelt as before there was a choice: nobody is restarted for the sake of a default.
+            // The default keeps the text from before this field existed, so that existing members do not restart.
             PodAntiAffinity::Preferred => "template/1",
             PodAntiAffinity::Required => "template/1/apart",
         };
@@ -24,7 +24,7 @@ impl ValidatedCluster {
         text.part(apart).part(&self.image);
         text.part(&self.timing.heartbeat_ms.to_string()).part(&self.timing.election_ms.to_string());
         text.part(&first::amounts(&self.requests)).part(&first::amounts(&self.limits));
-        // Members that never heard of TLS are not restarted for it.
+        // TLS is hashed only if enabled, so that members from before TLS support do not restart.
         if self.tls.admin() != TlsMode::Disabled {
             text.part(&first::tls(&self.tls));
         }
@@ -45,7 +45,7 @@ impl ValidatedCluster {
         text.field("resources.limits.ephemeral-storage", &json!(self.limits.ephemeral_storage));
         text.fields("options", json!(self.options), &["quotaBackendBytes"]);
         text.fields("podTemplate", json!(self.pods), &["nodeSelector", "tolerations", "priorityClassName"]);
-        // Empty is not absent here: it leaves users to the platform.
+        // An empty security context differs from an absent one: it lets the platform assign the user and group IDs.
         if self.pods.security_context.as_ref().is_some_and(|context| json!(context) == json!({})) {
             text.part("podTemplate.securityContext={}");
         }
@@ -61,14 +61,14 @@ impl ValidatedCluster {
             text.part(number);
         }
         text.field("network.clientService", &json!(self.network.client_service));
-        // It is written down as soon as it decides about anybody.
+        // Hash the founding image once it is in effect, so that it gets recorded on the Service.
         if self.is_image_open {
             text.field("foundingImage", &json!(self.founding_image));
         }
         text.hash()
     }
 
-    /// Hash of what the NetworkPolicy is rendered from, where there is to be one. `home` is the operator's namespace.
+    /// Hash of the NetworkPolicy's inputs, or `None` if no policy is wanted. `home` is the operator's namespace.
     pub fn policy_hash(&self, home: &str) -> Option<String> {
         let mut text = Text::default();
         text.part("policy/1").part(&self.identity.name).part(&self.identity.lineage).part(home);
@@ -88,8 +88,8 @@ impl ValidatedCluster {
         self.network.has_policy.then(|| text.hash())
     }
 
-    /// Names one intended change, so that a person can allow it: the edit, what is done about it, and to whom if it is a
-    /// replacement, which comes without an edit.
+    /// Identifies a planned change, so that a user can approve it. Covers the spec generation, the operation and the member, because a
+    /// replacement can happen without a spec edit.
     pub fn plan_hash(&self, operation: &str, member: &str) -> String {
         let mut text = Text::default();
         text.part("plan/1").part(&self.identity.uid).part(&self.identity.generation.to_string());
@@ -97,19 +97,19 @@ impl ValidatedCluster {
     }
 }
 
-/// What a hash is made of.
+/// The input of a hash.
 #[derive(Debug, Default)]
 struct Text(String);
 
 impl Text {
-    /// Lengths keep ("ab", "c") apart from ("a", "bc").
+    /// Appends a length-prefixed part, so that ("ab", "c") differs from ("a", "bc").
     fn part(&mut self, part: &str) -> &mut Text {
-        write!(self.0, "{}:{part}", part.len()).expect("a String takes everything");
+        write!(self.0, "{}:{part}", part.len()).expect("writing to a String cannot fail");
         self
     }
 
-    /// A field by its name in the spec. What is not set is not hashed, so that clusters which are older than the field keep their
-    /// hash; the fields of a nested type must therefore be left out of its JSON where they are not set.
+    /// Appends a field under its name in the spec. Unset fields are skipped, so that clusters older than the field keep their hash. For the
+    /// same reason, nested types must omit unset fields from their JSON.
     fn field(&mut self, name: &str, value: &Value) -> &mut Text {
         let is_set = match value {
             Value::Null | Value::Bool(false) => false,
@@ -121,10 +121,10 @@ impl Text {
         if is_set { self.part(&format!("{name}={}", canonical(value))) } else { self }
     }
 
-    /// Every field of a part of the spec but those that are hashed as before.
+    /// Appends all fields of an object except those in `before`, which module `first` covers.
     fn fields(&mut self, name: &str, value: Value, before: &[&str]) {
         let Value::Object(fields) = value else { return };
-        // In the order of their names, however the type has them.
+        // Sort by name, so that the declaration order does not affect the hash.
         let fields: BTreeMap<String, Value> = fields.into_iter().collect();
         for (field, value) in fields.iter().filter(|(field, _)| !before.contains(&field.as_str())) {
             self.field(&format!("{name}.{field}"), value);
@@ -136,7 +136,7 @@ impl Text {
     }
 }
 
-/// JSON with its fields in the order of their names, however the type has them.
+/// Serializes JSON with sorted keys and without null fields.
 fn canonical(value: &Value) -> String {
     match value {
         Value::Object(fields) => {
@@ -151,7 +151,7 @@ fn canonical(value: &Value) -> String {
     }
 }
 
-/// The text of the fields that were there first. It must never change: running members carry its hash.
+/// The text form of the original fields. It must never change, because running members carry its hash.
 mod first {
     use std::collections::BTreeMap;
 
@@ -277,7 +277,7 @@ mod tests {
         }
     }
 
-    /// Every field that there was when hashes were first written down, with every kind of value.
+    /// A spec with all of the original fields and every kind of value.
     fn everything() -> Value {
         json!({
             "image": "registry.example/node:1",
@@ -305,8 +305,8 @@ mod tests {
         })
     }
 
-    /// As they stand on objects of clusters that run. A value that differs restarts all their members with the next operator: put the
-    /// text that is hashed back, never the value here.
+    /// Running clusters carry these values, and a change would restart all their members after an operator upgrade. If this test fails,
+    /// restore the hashed text. Never update the expected values.
     #[test]
     fn the_hashes_of_running_clusters_never_change() {
         let plain = json!({"image": "registry.example/node:1"});
@@ -321,24 +321,24 @@ mod tests {
     }
 
     #[test]
-    fn what_members_forget_is_theirs_from_the_beginning_or_by_an_edit() {
+    fn compaction_retention_changes_the_template_hash() {
         let of = |spec: Value, defaults| hashes(&spec, Some(defaults))[0].clone();
         let (plain, edited) = (json!({}), json!({"options": {"autoCompactionRetention": "1h"}}));
         for defaults in [Defaults::V1, Defaults::V3, Defaults::V4] {
             assert_ne!(of(plain.clone(), defaults), of(edited.clone(), defaults), "{defaults:?}");
         }
         let never = json!({"options": {"autoCompactionRetention": "0"}});
-        assert_ne!(of(never, Defaults::V4), of(plain, Defaults::V4), "a new cluster keeps 30m");
+        assert_ne!(of(never, Defaults::V4), of(plain, Defaults::V4), "new clusters default to a retention of 30m");
     }
 
     #[test]
-    fn leaving_users_to_the_platform_changes_pods() {
+    fn empty_security_context_changes_the_template_hash() {
         let of = |pods: Value| hashes(&json!({"podTemplate": pods}), None)[0].clone();
         assert_ne!(of(json!({"securityContext": {}})), of(json!({})));
     }
 
     #[test]
-    fn a_later_field_is_hashed_where_it_is_set_by_its_value_and_nothing_else() {
+    fn newer_fields_are_hashed_by_value_and_only_if_set() {
         let hash = |value: &Value| Text::default().part("template/1").field("podTemplate.metadata", value).hash();
         let without = Text::default().part("template/1").hash();
         for unset in [json!(null), json!({}), json!([]), json!(""), json!(false)] {
@@ -346,10 +346,14 @@ mod tests {
         }
         let (one, other) = (r#"{"b": {"x": 1, "y": null}, "a": [true]}"#, r#"{"a": [true], "b": {"x": 1}}"#);
         let read = |text: &str| serde_json::from_str::<Value>(text).expect("JSON");
-        assert_eq!(hash(&read(one)), hash(&read(other)), "the order of fields and absent ones say nothing");
+        assert_eq!(hash(&read(one)), hash(&read(other)), "field order and null fields are ignored");
         assert_ne!(hash(&read(one)), without);
         assert_ne!(hash(&json!({"a": "b"})), hash(&json!({"a": "c"})));
         assert_ne!(hash(&json!(["a", "b"])), hash(&json!(["b", "a"])), "the order of a list counts");
-        assert_ne!(hash(&json!({"a": {}})), hash(&json!({"a": null})), "an empty selector is everybody");
+        assert_ne!(
+            hash(&json!({"a": {}})),
+            hash(&json!({"a": null})),
+            "an empty selector matches everything, unlike an absent one"
+        );
     }
 }

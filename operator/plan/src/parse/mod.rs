@@ -27,26 +27,26 @@ use repository::check_location;
 
 const LAN: TimingIntent = TimingIntent { heartbeat_ms: 50, election_ms: 150 };
 const WAN: TimingIntent = TimingIntent { heartbeat_ms: 100, election_ms: 1_000 };
-/// Members take no more; slower is a mistake in the unit.
+/// The largest election timeout that members accept. A larger value probably has the wrong unit.
 const ELECTION_MS_MAX: u64 = 50_000;
-/// Less holds no more than a few requests of the largest size.
+/// A smaller quota would hold only a few requests of the maximum size.
 const QUOTA_BYTES_MIN: u64 = 16 << 20;
-/// Members take no larger request, and with less etcd's own tools do not work.
+/// Members reject a higher request limit, and etcd's own tools fail with a lower one.
 const REQUEST_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=8 << 20;
-/// Of entries and operations.
+/// Upper limit for the options that count log entries or operations.
 const COUNT_MAX: i64 = 100_000_000;
-/// A pod that is made anew is silent for a while, and a copy of everything is dear.
+/// A recreated pod is briefly unreachable, and replacing its member would needlessly copy all data.
 const REPLACE_AFTER_MS_MIN: u64 = 60_000;
 /// Faster than this, scheduling noise alone starts elections.
 const HEARTBEAT_MS_MIN: u64 = 5;
 
 impl Intent {
-    /// Parses the resource. Never fails: what is wrong is an intent of its own.
+    /// Parses the resource. Never fails: an invalid spec yields `Intent::Refused`.
     pub fn of(cluster: &ConsistentCluster) -> Intent {
         let (meta, identity) = (&cluster.metadata, ClusterIdentity::of(cluster));
         if let Some(since) = &meta.deletion_timestamp {
             let since_ms = u64::try_from(since.0.as_millisecond()).unwrap_or_default();
-            // Volumes that this resource found but never used are not its to delete.
+            // Never delete volumes that this resource found but did not use.
             let volumes = if identity.origin == DataOrigin::Copies {
                 ReclaimPolicy::Retain
             } else {
@@ -83,11 +83,11 @@ impl Intent {
 /// Parses a spec.
 ///
 /// # Errors
-/// Every problem of the spec at once, each naming field, value and remedy.
+/// Returns all problems of the spec, each with field, value and remedy.
 #[allow(clippy::too_many_lines, reason = "a list of checks")]
 #[allow(clippy::result_large_err, reason = "the validated cluster is larger still")]
 pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Result<ValidatedCluster, RefusedSpec> {
-    // Without `..`: a new field is validated or does not compile.
+    // No `..` here, so that a new field does not compile until it is handled.
     let ConsistentClusterSpec {
         replicas,
         image,
@@ -211,7 +211,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
     })
 }
 
-/// The part of a refused spec that says who issues certificates; what else it says is not asked for.
+/// Validates only `spec.tls` of a rejected spec, so that certificates can still be renewed.
 fn certified(identity: &ClusterIdentity, spec: &ConsistentClusterSpec) -> Option<ValidatedCluster> {
     let tls = ConsistentClusterSpec { tls: spec.tls.clone(), ..ConsistentClusterSpec::default() };
     validate(identity.clone(), &tls).ok()
@@ -242,7 +242,7 @@ fn check_topology(topology: &Topology, problems: &mut Vec<String>) -> Vec<Failur
     domains
 }
 
-/// The quota and the largest request, in bytes.
+/// Validates `spec.options`. Returns the quota and the maximum request size, in bytes.
 fn check_options(options: &Options, problems: &mut Vec<String>) -> (Option<u64>, Option<u64>) {
     let Options {
         quota_backend_bytes,
@@ -289,7 +289,7 @@ fn check_options(options: &Options, problems: &mut Vec<String>) -> (Option<u64>,
 
 fn check_compaction(options: &Options, problems: &mut Vec<String>) {
     let mode = options.auto_compaction_mode.unwrap_or_default();
-    // As in etcd, a number alone is hours, or revisions.
+    // As in etcd, a bare number means hours in periodic mode and revisions in revision mode.
     let is_number = |text: &String| text.parse::<u32>().is_ok();
     let (text, such_as) = (&options.auto_compaction_retention, "such as 1000, or 0 for never");
     let (fits, remedy) = match mode {
@@ -309,7 +309,7 @@ fn check_compaction(options: &Options, problems: &mut Vec<String>) {
     }
 }
 
-/// Nothing for never.
+/// Returns the delay in milliseconds, or `None` if automatic replacement is disabled.
 fn check_replace_after(text: &str, problems: &mut Vec<String>) -> Option<u64> {
     let after_ms = units::duration_ms(text);
     if after_ms.is_none_or(|ms| ms > 0 && ms < REPLACE_AFTER_MS_MIN) {
@@ -386,7 +386,7 @@ fn check_resources(amounts: &ResourceAmounts, kind: &str, problems: &mut Vec<Str
     }
 }
 
-/// Kubernetes would refuse the pod, long after the edit.
+/// Without this check, Kubernetes would reject the pod only later, during the rollout.
 fn check_requests_within_limits(requests: &ResourceAmounts, limits: &ResourceAmounts, problems: &mut Vec<String>) {
     let parse: fn(&str) -> Option<u64> = units::cpu_millis;
     let pairs = [
@@ -410,7 +410,7 @@ mod tests {
     use crate::model::observation::Observation;
     use crate::model::observation::SharedObjects;
 
-    /// What runs, in a world where nothing but images matters.
+    /// Returns the chosen image and the founding image, given the spec's image and the images of the running pods.
     fn image(spec: &str, records: &[&str], objects: SharedObjects) -> (String, Option<String>) {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         spec.clone_into(&mut cluster.spec.image);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_or_else_the_annotation_holds_the_cluster_version() {
+    fn max_cluster_version_field_overrides_the_annotation() {
         let held = |field: Option<&str>, annotation: &str| {
             let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
             cluster.spec.max_cluster_version = field.map(str::to_owned);
@@ -440,24 +440,24 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_operator_changes_nobodys_image() {
+    fn operator_upgrade_keeps_the_member_image() {
         let by = |operator: &str, founding: Option<&str>| SharedObjects {
             operator_image: operator.to_owned(),
             founding_image: founding.map(str::to_owned),
             ..SharedObjects::default()
         };
         let is = |image: &str, founding: Option<&str>| (image.to_owned(), founding.map(str::to_owned));
-        // Founded: by the operator's own image, which is written down with the first object.
+        // A new cluster uses the operator's own image, which is recorded with the first object.
         assert_eq!(image("", &[], by("q:1", None)), is("q:1", Some("q:1")));
         assert_eq!(image("", &["q:1"], by("q:2", Some("q:1"))), is("q:1", Some("q:1")), "a newer operator");
         assert_eq!(
             image("", &["q:1"], by("q:2", None)),
             is("q:1", Some("q:1")),
-            "what was written is lost, what runs is not"
+            "without a recorded image, the running one is kept"
         );
-        // The spec goes before, and the founding is written down in case it is left out later.
+        // The spec takes precedence. The founding image is still recorded, in case `spec.image` is removed later.
         assert_eq!(image("q:7", &[], by("q:1", None)), is("q:7", Some("q:1")));
-        assert_eq!(image("q:7", &["q:7"], by("q:2", None)), is("q:7", None), "nobody knows who founded it");
+        assert_eq!(image("q:7", &["q:7"], by("q:2", None)), is("q:7", None), "the founding image is unknown");
         assert_eq!(image("", &["q:7"], by("q:2", Some("q:1"))), is("q:1", Some("q:1")));
         assert_eq!(image("", &[], by("", None)).0, DEFAULT_IMAGE, "without a chart");
     }

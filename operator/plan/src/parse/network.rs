@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_that_name_nobody_or_too_much_are_refused() {
+    fn empty_ambiguous_and_malformed_peers_are_rejected() {
         let problems = |peer: NetworkPeer| {
             let mut problems = Vec::new();
             NetworkIntent::of(&Network { allow_from: vec![peer], ..Network::default() }, &mut problems);

@@ -1,13 +1,13 @@
-//! Checks `spec.podTemplate`: what Kubernetes would refuse long after the edit, or what would take from members what they need.
+//! Validates `spec.podTemplate`. Rejects values that Kubernetes would reject only during the rollout, and values that would break members.
 
 use std::collections::BTreeMap;
 
 use quorate_api::pods::{EnvVar, EnvVarSource};
 use quorate_api::{PodTemplate, TaintEffect, Toleration, TolerationOperator, names};
 
-/// Entries of each list about where pods may be placed.
+/// Maximum number of entries in `nodeSelector` and in `tolerations`.
 const PLACEMENTS_MAX: usize = 16;
-/// Labels that the operator, or the controller of StatefulSets, puts on pods and Services itself.
+/// Labels that the operator or the StatefulSet controller sets on pods and Services.
 const RESERVED_LABELS: [&str; 6] = [
     "app.kubernetes.io/name",
     names::LABEL_INSTANCE,
@@ -16,11 +16,11 @@ const RESERVED_LABELS: [&str; 6] = [
     "controller-revision-hash",
     "statefulset.kubernetes.io/pod-name",
 ];
-/// Keys below this one are the operator's.
+/// Label and annotation keys with this prefix are reserved for the operator.
 const RESERVED_PREFIX: &str = "quorate.dev/";
 
 pub(crate) fn check_pods(pods: &PodTemplate, problems: &mut Vec<String>) {
-    // Without `..`: a new field is checked, or named as one that the schema checks well enough.
+    // No `..` here: a new field must be checked, or explicitly ignored if the CRD schema is enough.
     let PodTemplate {
         metadata,
         node_selector,
@@ -100,7 +100,7 @@ fn check_toleration(toleration: &Toleration, problems: &mut Vec<String>) {
     }
 }
 
-/// Labels that a person gives to an object of ours.
+/// Validates user-supplied labels for an object that the operator manages.
 pub(crate) fn check_labels(field: &str, labels: &BTreeMap<String, String>, problems: &mut Vec<String>) {
     check_keys(field, labels, problems);
     for (key, value) in labels.iter().filter(|(_, value)| !value.is_empty() && !is_word(value)) {
@@ -159,7 +159,7 @@ fn is_plain(text: &str) -> bool {
     text.len() <= 316 && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
 }
 
-/// A name as Kubernetes gives to most objects: a DNS subdomain.
+/// Whether `text` is a DNS subdomain, as Kubernetes requires for most object names.
 pub(crate) fn is_name(text: &str) -> bool {
     let part = |part: &str| {
         let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -168,7 +168,7 @@ pub(crate) fn is_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(part)
 }
 
-/// The name in a label's key, or its value.
+/// Whether `text` is valid as a label value or as the name part of a label key.
 fn is_word(text: &str) -> bool {
     let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);

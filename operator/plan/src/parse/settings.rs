@@ -7,10 +7,10 @@ use quorate_member::ReplicationPolicy;
 
 pub(crate) const OVERRIDES: &str = "replication-overrides";
 
-/// Members take no longer time, and refuse every setting that comes with one.
+/// The longest timeout that members accept. They reject the whole settings update if it is exceeded.
 const TIMEOUT_MS_MAX: u64 = 600_000;
 
-/// What the spec decides. Other settings are none of the operator's business.
+/// The settings that the spec controls. The operator leaves all others alone.
 pub(crate) const OF_SPEC: [&str; 8] = [
     "synchronous",
     "synchronous-commit",
@@ -22,7 +22,7 @@ pub(crate) const OF_SPEC: [&str; 8] = [
     OVERRIDES,
 ];
 
-/// By name, without those that the spec leaves at their default.
+/// Returns the settings by name, omitting those that the spec leaves unset.
 pub(crate) fn of_spec(
     replication: &Replication,
     consistency: &ReadGuarantees,
@@ -75,7 +75,7 @@ pub(crate) fn of_spec(
     OF_SPEC.into_iter().zip(texts).filter_map(|(name, text)| Some((name, text?))).collect()
 }
 
-/// As members read it. What needs a token of its client is no default for all.
+/// Whether `text` is a valid cluster-wide read level. Levels that need a client's session token cannot be the default.
 fn is_level(text: &str) -> bool {
     match text.strip_prefix("bounded=") {
         Some(age) => units::duration_ms(age).is_some_and(|ms| ms > 0),

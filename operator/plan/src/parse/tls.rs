@@ -18,7 +18,7 @@ impl TlsIntent {
 
     pub(crate) fn apply_defaults(&mut self, defaults: Defaults, observed: &Observation) {
         let records = observed.records.iter();
-        // What never ran speaks nothing.
+        // Consider only members that are started or still have a pod.
         let started = records.clone().filter(|r| r.running == Running::Started).map(|r| r.tls_modes);
         let spoken: Vec<TlsModes> = started.chain(records.filter_map(|r| Some(r.pod.as_ref()?.tls_modes))).collect();
         self.client.apply_defaults(defaults, spoken.iter().map(|s| s.client));
@@ -73,14 +73,14 @@ impl ListenerIntent {
             ));
         }
         let asked = *mode;
-        // Until the defaults are known, only what the spec says is.
+        // Provisional: `apply_defaults` sets the final mode.
         let known = asked.unwrap_or_default();
         let key_algorithm = cert_manager.as_ref().and_then(|source| source.private_key_algorithm).unwrap_or_default();
         ListenerIntent { asked, key_algorithm, goal: known, mode: known, source, extra_names: extra_names.clone() }
     }
 }
 
-/// What a certificate can be good for: a name, perhaps with a wildcard in front, or an address.
+/// Whether `text` is valid in a certificate: a DNS name with an optional wildcard prefix, or an IP address.
 fn is_host(text: &str) -> bool {
     text.parse::<core::net::IpAddr>().is_ok() || is_name(text.strip_prefix("*.").unwrap_or(text))
 }

@@ -6,7 +6,7 @@ use quorate_api::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
 use super::pods::is_name;
 use crate::model::intent::{ClusterIdentity, ClusterKey, ParticipantSettings, TransactionsIntent};
 
-/// What members take as a setting.
+/// The largest setting value that members accept.
 const SETTING_BYTES_MAX: usize = 4_096;
 
 impl TransactionsIntent {
@@ -39,13 +39,13 @@ impl TransactionsIntent {
             if !is_name(name) || name.contains('.') || !is_name(&key.namespace) {
                 refuse("write the name of a cluster, with lower-case letters, digits and '-', and of its namespace");
             } else if key.name == identity.name && key.namespace == identity.namespace {
-                refuse("that is this cluster itself, which always takes part; remove it");
+                refuse("that is this cluster itself, which always participates; remove it");
             } else if !endpoints.is_empty() && namespace.is_some() {
                 refuse("it has both a namespace and endpoints; remove the namespace if it is outside Kubernetes");
             } else if endpoints.is_empty() && tls.is_some() {
                 refuse("tls is only for a cluster with endpoints; remove it");
             } else if found.clusters.contains(&key) || (namespace.is_none() && found.external.contains_key(name)) {
-                refuse("it is there twice; keep one of them");
+                refuse("it is listed twice; keep one of them");
             } else if endpoints.is_empty() {
                 found.clusters.insert(key);
             } else {
@@ -65,16 +65,16 @@ fn external(endpoints: &[String], tls: Option<&ParticipantCertificates>) -> Resu
         rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', ' ', ',', '?', '#', '@']))
     };
     if let Some(url) = endpoints.iter().find(|url| !is_url(url)) {
-        return Err(format!("its endpoint {url:?} is no client URL; write one such as https://10.0.0.1:2379"));
+        return Err(format!("its endpoint {url:?} is not a client URL; write one such as https://10.0.0.1:2379"));
     }
     if tls.is_none() && endpoints.iter().any(|url| url.starts_with("https://")) {
-        return Err("its endpoints speak TLS; set tls, so that its members are known".to_owned());
+        return Err("its endpoints use TLS; set tls, so that its members can be verified".to_owned());
     }
     let certificates = tls.map(|ParticipantCertificates { cluster, authorities }| format!("{cluster} {authorities}"));
     let settings = ParticipantSettings { urls: endpoints.join(","), certificates };
     let longest = settings.urls.len().max(settings.certificates.as_ref().map_or(0, String::len));
     if longest > SETTING_BYTES_MAX {
-        return Err(format!("its description has {longest} bytes; use fewer endpoints, or fewer authorities"));
+        return Err(format!("its description has {longest} bytes; use fewer endpoints, or fewer CA certificates"));
     }
     match tls {
         Some(tls) if !is_name(&tls.cluster) || !tls.authorities.trim_start().starts_with("-----BEGIN CERTIFICATE") => {

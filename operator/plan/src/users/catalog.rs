@@ -8,7 +8,7 @@ use super::spec::{RoleGrants, ValidatedUser, combined, grants};
 
 /// Kubernetes names have no underscore, so derived names are unambiguous.
 const PREFIX: &str = "k8s_";
-/// With a namespace UID, an empty role that records which namespace declared a login.
+/// Prefix of the marker role: an empty role that ends in a namespace UID and records which namespace declared a login.
 const MARKER: &str = "k8s_namespace_";
 const ANY_CALLER: &str = "*";
 

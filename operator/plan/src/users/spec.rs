@@ -83,7 +83,7 @@ impl ValidatedUser {
     }
 }
 
-/// Access by etcd's `key` and `range_end`.
+/// Permissions by key range, given as etcd's `key` and `range_end`.
 pub type RoleGrants = BTreeMap<(Vec<u8>, Vec<u8>), DeclaredAccess>;
 
 pub(crate) fn combined(access: DeclaredAccess, other: Option<&DeclaredAccess>) -> DeclaredAccess {

@@ -1,5 +1,5 @@
-//! Certificates that cert-manager issues: what it is asked for, and what it says of it. Its definition of `cert-manager.io/v1`
-//! is the contract; only the part of it that is used here is known. The keys stay in Secrets that are not read.
+//! Requests certificates from cert-manager and reports their status. The types model only the fields of `cert-manager.io/v1` that the
+//! operator uses. This module never reads the Secrets that hold the keys.
 
 use kube::api::{ApiResource, Object, Patch, PatchParams, TypeMeta};
 use kube::core::GroupVersionKind;
@@ -13,7 +13,7 @@ use crate::kubernetes::act::orphans;
 use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::render::objects;
 
-/// What is asked for. Lifetime and renewal are left to cert-manager and its issuer.
+/// The spec of a cert-manager Certificate. Lifetime and renewal are left to cert-manager and its issuer.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct CertificateSpec {
@@ -60,17 +60,17 @@ fn resource() -> ApiResource {
     ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate"), "certificates")
 }
 
-/// One certificate of a cluster.
+/// A certificate that the cluster needs from cert-manager.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestedCertificate {
-    /// Of the Certificate and of its Secret.
+    /// The name of both the Certificate and its Secret.
     pub name: String,
-    /// The record whose member uses it; clients' own has none.
+    /// The record of the member that uses the certificate. `None` for the client certificate.
     pub record: Option<String>,
     pub spec: CertificateSpec,
 }
 
-/// Everything that cert-manager is to issue for a cluster. Pure.
+/// Lists the certificates that cert-manager must issue for a cluster.
 pub fn wanted(identity: &ClusterIdentity, tls: &TlsIntent, records: &[String]) -> Vec<RequestedCertificate> {
     let mut all = Vec::new();
     if let CertificateSource::CertManager(issuer) = &tls.peer.source {
@@ -110,7 +110,7 @@ pub fn wanted(identity: &ClusterIdentity, tls: &TlsIntent, records: &[String]) -
     all
 }
 
-/// Adds the names that the spec has beside the member's own.
+/// Adds the spec's extra DNS names and IP addresses to the certificate.
 fn good_for(mut wanted: RequestedCertificate, extra: &[String]) -> RequestedCertificate {
     for name in extra {
         let is_address = name.parse::<std::net::IpAddr>().is_ok();
@@ -155,10 +155,11 @@ fn one(
     RequestedCertificate { name, record, spec }
 }
 
-/// Asks for what is wanted; `owner_of` tells a record's UID. Says what is not there yet, if anything.
+/// Creates or updates the Certificates, and returns a message about the first one that is not ready. `owner_of` returns the UID of a member
+/// record.
 ///
 /// # Errors
-/// Why it could not be asked for.
+/// Fails if an API request fails or a Certificate does not belong to this cluster.
 pub(crate) async fn ask(
     client: &Client,
     identity: &ClusterIdentity,
@@ -203,7 +204,7 @@ fn rendered(identity: &ClusterIdentity, wanted: &RequestedCertificate, owner: Op
     }
 }
 
-/// What cert-manager says of a certificate that cannot be used yet.
+/// Explains why a Certificate is not ready. Returns `None` if it is ready.
 fn not_ready(name: &str, status: Option<&CertificateStatus>) -> Option<String> {
     let ready = status.and_then(|status| status.conditions.iter().find(|c| c.kind == "Ready"));
     match ready {
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn each_plane_asks_for_its_own_and_for_one_role_each() {
+    fn each_listener_requests_certificates_with_a_single_role() {
         let records = ["orders-b7xk2".to_owned(), "orders-k4m2p".to_owned()];
         let mut tls = TlsIntent::default();
         assert_eq!(wanted(&identity(), &tls, &records), []);
@@ -251,7 +252,7 @@ mod tests {
         tls.client.source = CertificateSource::CertManager(issuer());
         for one in wanted(&identity(), &tls, &records) {
             let [uri] = one.spec.uris.as_slice() else { panic!("{one:?}") };
-            let role = uri.strip_prefix("quorate://2f1c/").expect("it names the cluster");
+            let role = uri.strip_prefix("quorate://2f1c/").expect("the URI identifies the cluster");
             assert_eq!(role, one.spec.common_name);
             assert_eq!(one.record.is_none(), role == "client", "{one:?}");
             assert_eq!(one.spec.dns_names.is_empty(), role == "client", "clients have no address");
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn extra_names_are_asked_for_on_the_plane_that_has_them() {
+    fn extra_names_apply_only_to_their_listener() {
         let mut tls = TlsIntent::default();
         (tls.peer.source, tls.client.source) =
             (CertificateSource::CertManager(issuer()), CertificateSource::CertManager(issuer()));
@@ -274,18 +275,19 @@ mod tests {
         }
     }
 
-    /// Words of cert-manager's published definition, kept here: one that is off is pruned or refused by an API server.
+    /// The lists come from cert-manager's published CRD. The API server would prune or reject any other name.
     #[test]
-    fn what_is_sent_is_what_the_definition_knows() {
+    fn rendered_certificate_matches_the_cert_manager_crd() {
         const FIELDS: [&str; 8] =
             ["secretName", "issuerRef", "commonName", "dnsNames", "ipAddresses", "uris", "usages", "privateKey"];
         const USAGES: [&str; 3] = ["digital signature", "server auth", "client auth"];
         let mut tls = TlsIntent::default();
         tls.peer.source = CertificateSource::CertManager(issuer());
         let asked = &wanted(&identity(), &tls, &["orders-b7xk2".to_owned()])[0];
-        let sent = serde_json::to_value(rendered(&identity(), asked, Some("uid-1"))).expect("plain data");
+        let sent =
+            serde_json::to_value(rendered(&identity(), asked, Some("uid-1"))).expect("the Certificate serializes");
         assert_eq!((&sent["apiVersion"], &sent["kind"]), (&"cert-manager.io/v1".into(), &"Certificate".into()));
-        let spec = sent["spec"].as_object().expect("it has a spec");
+        let spec = sent["spec"].as_object().expect("the Certificate has a spec");
         let unknown: Vec<_> = spec.keys().filter(|key| !FIELDS.contains(&key.as_str())).collect();
         assert!(unknown.is_empty(), "{unknown:?}");
         assert!(asked.spec.usages.iter().all(|usage| USAGES.contains(&usage.as_str())));
@@ -297,14 +299,14 @@ mod tests {
             spec["issuerRef"],
             serde_json::json!({"name": "house", "kind": "Issuer", "group": "cert-manager.io"})
         );
-        assert_eq!(sent["metadata"]["ownerReferences"][0]["uid"], "uid-1", "it goes with its record");
+        assert_eq!(sent["metadata"]["ownerReferences"][0]["uid"], "uid-1", "the member record owns the Certificate");
         assert!(asked.spec.common_name.len() <= 64);
         tls.peer.key_algorithm = PrivateKeyAlgorithm::Rsa;
         assert_eq!(wanted(&identity(), &tls, &["orders-b7xk2".to_owned()])[0].spec.private_key.algorithm, "RSA");
     }
 
     #[test]
-    fn what_is_missing_is_told_with_the_remedy() {
+    fn errors_include_a_remedy() {
         let answer = |code| kube::Error::Api(Box::new(kube::core::Status { code, ..kube::core::Status::default() }));
         assert!(refusal(&answer(404), "a").contains("install cert-manager"));
         assert!(refusal(&answer(403), "a").contains("certManager=true"));

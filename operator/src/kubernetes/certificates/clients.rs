@@ -16,7 +16,7 @@ use crate::kubernetes::render::objects::CLIENT_PORT;
 
 pub(super) const ENDPOINTS: &str = "endpoints";
 
-/// The client Service, whose address outlives the members.
+/// Returns the URL of the client Service, which stays the same when members are replaced.
 pub(super) fn endpoints(identity: &ClusterIdentity, uses_tls: bool) -> ByteString {
     let host = objects::host(identity, &names::client_service(&identity.name));
     ByteString(format!("{}://{host}:{CLIENT_PORT}", if uses_tls { "https" } else { "http" }).into_bytes())
@@ -56,7 +56,7 @@ impl<'a> ConnectionEntries<'a> {
                 let mut data = read(names::client_secret(&identity.name)).await?;
                 shared.extend([CA, &crt(LEAF), &key(LEAF)].into_iter().filter_map(|entry| data.remove_entry(entry)));
             }
-            // The key in this Secret is the members' own.
+            // The private key in this Secret belongs to the members, so only the CA is copied.
             CertificateSource::Secret(name) => shared.extend(read(name.clone()).await?.remove_entry(CA)),
         }
         Ok(ConnectionEntries { issuer: CertificateIssuer { cluster, lifetimes }, shared, authority })
@@ -95,7 +95,7 @@ mod tests {
     use crate::kubernetes::testing::cluster;
 
     #[test]
-    fn a_certificate_is_replaced_only_for_a_reason() {
+    fn certificate_is_reissued_only_when_stale() {
         let cluster = cluster();
         let with_new_authority = |leaf| {
             let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf, authority: 9_000 } };

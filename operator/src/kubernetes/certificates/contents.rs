@@ -1,4 +1,4 @@
-//! What the Secrets of certificates contain: the names of their entries, and how they are read. Pure.
+//! Entry names of the certificate Secrets, and functions that parse the entries. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use quorate_plan::certificates::{Authorities, CertificateInfo, IssuedCertificate
 use x509_parser::extensions::GeneralName;
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 
-/// Names of the entries. A member's two certificates are for its peers, and for clients and the operator.
+/// Entry names. A member has two certificates: `peer` for other members, and `server` for clients and the operator.
 pub(super) const CA: &str = "ca.crt";
 pub(super) const PEER: &str = "peer";
 pub(super) const SERVER: &str = "server";
@@ -20,7 +20,7 @@ pub(super) const LEAF: &str = "tls";
 pub(super) const ISSUER: &str = "issuer";
 pub(super) const NEXT: &str = "next";
 pub(super) const PREVIOUS: &str = "previous";
-/// Annotation: the digest of the authority that issued what the Secret holds.
+/// Annotation with the digest of the CA that issued the Secret's certificates.
 pub(super) const ANNOTATION_ISSUER: &str = "quorate.dev/issuer";
 
 pub(super) type SecretData = BTreeMap<String, ByteString>;
@@ -33,7 +33,7 @@ pub(super) fn key(name: &str) -> String {
     format!("{name}.key")
 }
 
-/// All authorities that are trusted, in the order that `Authorities` has.
+/// Concatenates the PEM of all trusted CAs, in the order of the fields of `Authorities`.
 pub(super) fn bundle(authority: &SecretData) -> Vec<u8> {
     [ISSUER, NEXT, PREVIOUS].iter().filter_map(|name| authority.get(&crt(name))).flat_map(|pem| pem.0.clone()).collect()
 }
@@ -44,13 +44,13 @@ fn sha256<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The certificates of a PEM text, as DER.
+/// Decodes the certificates in a PEM text to DER.
 pub(super) fn ders(pem: &[u8]) -> Vec<Vec<u8>> {
     let all = x509_parser::pem::Pem::iter_from_buffer(pem).filter_map(Result::ok);
     all.filter(|one| one.label == "CERTIFICATE").map(|one| one.contents).collect()
 }
 
-/// As members tell it: see `trust_sha256` of `TlsPlane`.
+/// Computes the digest of a trust bundle in the same way as members do for `TlsPlane::trust_sha256`.
 pub(super) fn trust_sha256(pem: &[u8]) -> String {
     let all = ders(pem);
     sha256(all.iter().map(Vec::as_slice))
@@ -76,12 +76,12 @@ pub(super) fn identifies_authority(secret: &Secret) -> bool {
     })
 }
 
-/// An address in the one way in which it is compared.
+/// Normalizes an IP address for comparison. DNS names are returned unchanged.
 pub(super) fn canonical(name: String) -> String {
     name.parse::<IpAddr>().map_or(name, |address| address.to_string())
 }
 
-/// The names and addresses that a certificate is good for.
+/// Returns the DNS names and IP addresses among a certificate's subject alternative names.
 pub(super) fn names_in(pem: &ByteString) -> Vec<String> {
     let Some(der) = ders(&pem.0).into_iter().next() else { return Vec::new() };
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(&der) else { return Vec::new() };
@@ -114,7 +114,7 @@ pub(super) fn authorities(data: &SecretData) -> Option<Authorities> {
     })
 }
 
-/// Whether this certificate was signed by the key of this authority.
+/// Whether the CA `authority` signed `leaf`.
 pub(super) fn is_by(leaf: &ByteString, authority: &ByteString) -> bool {
     let (leaves, authorities) = (ders(&leaf.0), ders(&authority.0));
     let (Some(leaf), Some(authority)) = (leaves.first(), authorities.first()) else { return false };
@@ -124,8 +124,8 @@ pub(super) fn is_by(leaf: &ByteString, authority: &ByteString) -> bool {
         && leaf.verify_signature(Some(authority.public_key())).is_ok()
 }
 
-/// Our metadata of a Secret that is written anew, and what others put beside it: controllers that copy Secrets find them by their
-/// annotations. The version is that which was read.
+/// Merges the operator's metadata into that of the existing Secret. Other labels and annotations are kept, because controllers that copy
+/// Secrets select them by annotation. The resource version is kept too, so the write fails if the Secret has changed.
 pub(super) fn beside_others(own: ObjectMeta, before: Option<&Secret>) -> ObjectMeta {
     let Some(mut kept) = before.map(|secret| secret.metadata.clone()) else { return own };
     kept.labels.get_or_insert_default().extend(own.labels.unwrap_or_default());
@@ -134,12 +134,13 @@ pub(super) fn beside_others(own: ObjectMeta, before: Option<&Secret>) -> ObjectM
     kept
 }
 
-/// Keys whose record was made anew under its name would stay for ever, or be taken away with the old one: new ones are made.
+/// Whether `owner` owns the Secret. If a record is recreated under the same name, its old Secret would either leak or be garbage collected
+/// with the old record, so the certificates must be reissued.
 pub(super) fn goes_with(secret: &Secret, owner: Option<&OwnerReference>) -> bool {
     owner.is_none_or(|owner| secret.owner_references().iter().any(|known| known.uid == owner.uid))
 }
 
-/// What a Secret of a holder has; nothing when it is not whole.
+/// Parses the Secret of a certificate holder. Returns `None` if an entry is missing or malformed.
 pub(super) fn held_in(secret: &Secret, authority: Option<&SecretData>) -> Option<IssuedCertificate> {
     let data = secret.data.as_ref()?;
     let entries: &[&str] = if data.contains_key(&crt(LEAF)) { &[LEAF] } else { &[PEER, SERVER] };
@@ -147,7 +148,7 @@ pub(super) fn held_in(secret: &Secret, authority: Option<&SecretData>) -> Option
         entries.iter().map(|entry| data.get(&key(entry)).and_then(|_| certificate(data.get(&crt(entry))?))).collect();
     let leaves = leaves?;
     let claimed = secret.annotations().get(ANNOTATION_ISSUER).cloned();
-    // Somebody else may have filled the Secret since: the annotation stays when the rest is overwritten.
+    // Verify the signatures: the annotation survives if another writer replaces the Secret's data.
     let issuer = authority.and_then(|authority| authority.get(&crt(ISSUER)));
     let is_own = issuer.is_some_and(|by| entries.iter().all(|e| data.get(&crt(e)).is_some_and(|leaf| is_by(leaf, by))));
     Some(IssuedCertificate {
@@ -163,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_wrote_on_a_secret_outlives_its_renewal() {
+    fn renewal_keeps_third_party_labels_and_annotations() {
         let meta = |text: serde_json::Value| serde_json::from_value::<ObjectMeta>(text).expect("metadata");
         let before = meta(serde_json::json!({
             "name": "orders-client-tls", "resourceVersion": "7", "labels": {"team": "shop", "quorate.dev/cluster": "old"},

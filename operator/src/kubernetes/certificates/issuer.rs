@@ -1,4 +1,4 @@
-//! Makes keys and certificates. Reads and writes no Secret.
+//! Generates keys and certificates. Does not access the API server.
 
 use std::collections::BTreeSet;
 
@@ -30,14 +30,14 @@ impl CertificateIssuer<'_> {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         (params.not_before, params.not_after) = validity(now, self.lifetimes.authority, i64::MAX)?;
-        let pair = KeyPair::generate().map_err(|error| format!("no key could be made: {error}"))?;
-        let made = params.self_signed(&pair).map_err(|error| format!("no authority could be made: {error}"))?;
+        let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
+        let made = params.self_signed(&pair).map_err(|error| format!("cannot create the CA certificate: {error}"))?;
         data.insert(crt(name), ByteString(made.pem().into_bytes()));
         data.insert(key(name), ByteString(pair.serialize_pem().into_bytes()));
         Ok(())
     }
 
-    /// What a holder's Secret is to have, and the digest of who issued it.
+    /// Issues a holder's certificates. Returns the Secret data and the digest of the issuing CA.
     pub fn made(
         &self,
         holder: &CertificateHolder,
@@ -57,14 +57,15 @@ impl CertificateIssuer<'_> {
         common_name: Option<&str>,
         authority: &SecretData,
     ) -> Result<(SecretData, String), CertificateFault> {
-        let by = certificate(authority.get(&crt(ISSUER)).ok_or("there is no authority")?)
-            .ok_or("the authority cannot be read")?;
+        let by = certificate(authority.get(&crt(ISSUER)).ok_or("the CA certificate is missing")?)
+            .ok_or("cannot parse the CA certificate")?;
         let text = |entry: String| {
-            let bytes = authority.get(&entry).ok_or_else(|| format!("the authority has no {entry}"))?;
-            String::from_utf8(bytes.0.clone()).map_err(|_| format!("the authority's {entry} is not PEM"))
+            let bytes = authority.get(&entry).ok_or_else(|| format!("the CA Secret has no entry {entry}"))?;
+            String::from_utf8(bytes.0.clone()).map_err(|_| format!("the CA's {entry} is not PEM"))
         };
-        let pair = KeyPair::from_pem(&text(key(ISSUER))?).map_err(|_| "the authority's key cannot be read")?;
-        let issuer = Issuer::from_ca_cert_pem(&text(crt(ISSUER))?, pair).map_err(|_| "the authority cannot be read")?;
+        let pair = KeyPair::from_pem(&text(key(ISSUER))?).map_err(|_| "cannot parse the CA's private key")?;
+        let issuer =
+            Issuer::from_ca_cert_pem(&text(crt(ISSUER))?, pair).map_err(|_| "cannot parse the CA certificate")?;
         let mut data = SecretData::from([(CA.to_owned(), ByteString(bundle(authority)))]);
         let leaves: Vec<(&str, &str)> = match holder {
             CertificateHolder::Member(_) => vec![(PEER, "peer"), (SERVER, "server")],
@@ -74,16 +75,16 @@ impl CertificateIssuer<'_> {
         for (entry, role) in leaves {
             let mut params = self.leaf(holder, role, by.not_after)?;
             params.distinguished_name.push(DnType::CommonName, common_name.unwrap_or(role));
-            let pair = KeyPair::generate().map_err(|error| format!("no key could be made: {error}"))?;
+            let pair = KeyPair::generate().map_err(|error| format!("cannot generate a key: {error}"))?;
             let made =
-                params.signed_by(&pair, &issuer).map_err(|error| format!("no certificate could be made: {error}"))?;
+                params.signed_by(&pair, &issuer).map_err(|error| format!("cannot sign the certificate: {error}"))?;
             data.insert(crt(entry), ByteString(made.pem().into_bytes()));
             data.insert(key(entry), ByteString(pair.serialize_pem().into_bytes()));
         }
         Ok((data, by.sha256))
     }
 
-    /// Names that the spec adds to those a member has in any case.
+    /// Returns the names that the spec adds to a member's default names.
     fn extra_names(&self, role: &str) -> &[String] {
         match role {
             "peer" => &self.cluster.tls.peer.extra_names,
@@ -116,7 +117,7 @@ impl CertificateIssuer<'_> {
             }
             CertificateHolder::Admin | CertificateHolder::Client => Vec::new(),
         };
-        let invalid = |error| format!("a name that no certificate can have: {error}");
+        let invalid = |error| format!("invalid subject alternative name: {error}");
         let mut params = CertificateParams::new(names).map_err(invalid)?;
         let uri = objects::role_uri(identity, role);
         params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(invalid)?));
@@ -138,7 +139,9 @@ fn validity(
     lifetime: i64,
     end: i64,
 ) -> Result<(time::OffsetDateTime, time::OffsetDateTime), CertificateFault> {
-    let at = |seconds| time::OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| "a lifetime beyond all dates");
+    let at = |seconds| {
+        time::OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| "the certificate lifetime is out of range")
+    };
     Ok((at(now - SKEW_SECONDS.min(lifetime / 10))?, at(now.saturating_add(lifetime).min(end))?))
 }
 
@@ -161,13 +164,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_is_by_the_authority_and_has_one_role() {
+    fn certificates_are_signed_by_the_ca_and_have_one_role() {
         let cluster = cluster();
         let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, authority: 9_000 } };
         let mut authority = SecretData::new();
-        issuer.put_authority(&mut authority, ISSUER).expect("an authority");
+        issuer.put_authority(&mut authority, ISSUER).expect("the CA is created");
         let mut other = SecretData::new();
-        issuer.put_authority(&mut other, ISSUER).expect("another authority, of the same name");
+        issuer.put_authority(&mut other, ISSUER).expect("a second CA with the same name is created");
         let root = ders(&authority[&crt(ISSUER)].0).remove(0);
         let (_, root) = x509_parser::parse_x509_certificate(&root).expect("a certificate");
         for (holder, entry, role, hosts) in [
@@ -186,19 +189,19 @@ mod tests {
             let uris: Vec<_> = names.general_names.iter().filter(|n| matches!(n, GeneralName::URI(_))).collect();
             assert_eq!(uris, [&GeneralName::URI(uri.as_str())], "{holder:?}");
             assert_eq!(names.general_names.len() - 1, hosts, "{holder:?}: {:?}", names.general_names);
-            let held = held_in(&secret(data, &by), Some(&authority)).expect("it is whole");
-            let known = authorities(&authority).expect("it is whole");
+            let held = held_in(&secret(data, &by), Some(&authority)).expect("the Secret is complete");
+            let known = authorities(&authority).expect("the CA Secret is complete");
             assert_eq!((held.issuer_sha256, held.trust_sha256), (known.issuer.sha256, known.trust_sha256));
             assert_eq!(held.leaf.not_after - held.leaf.not_before, 3_000 + SKEW_SECONDS);
-            // Whatever an annotation says.
+            // A certificate from another CA is detected even if the annotation names the cluster's CA.
             let foreign =
                 held_in(&secret(issuer.made(&holder, &other).expect("certificates").0, &by), Some(&authority));
-            assert_eq!(foreign.expect("it is whole").issuer_sha256, "");
+            assert_eq!(foreign.expect("the Secret is complete").issuer_sha256, "");
         }
     }
 
     #[test]
-    fn certificates_have_the_extra_names_that_the_spec_has_now() {
+    fn certificates_match_the_current_extra_names() {
         let holder = CertificateHolder::Member("orders-b7xk2".to_owned());
         let lifetimes = Lifetimes { leaf: 3_000, authority: 9_000 };
         let named = |client: &[&str]| {
@@ -209,8 +212,8 @@ mod tests {
         let mut authority = SecretData::new();
         CertificateIssuer { cluster: &cluster(), lifetimes }
             .put_authority(&mut authority, ISSUER)
-            .expect("an authority");
-        // A name that every member has anyway, and an address in another way of writing, are no reason to begin again and again.
+            .expect("the CA is created");
+        // Neither a default name nor a non-canonical IP address may cause endless reissuing.
         let specs = [
             named(&[]),
             named(&["db.example.com", "*.db.example.com", "192.0.2.7", "2001:db8:0::7", "orders"]),
@@ -221,21 +224,21 @@ mod tests {
             let secret = secret(data, &by);
             for (asked, cluster) in specs.iter().enumerate() {
                 let is_named = CertificateIssuer { cluster, lifetimes }.is_named(&holder, &secret);
-                assert_eq!(is_named, made == asked, "made for {made}, asked for {asked}");
+                assert_eq!(is_named, made == asked, "issued for spec {made}, checked against spec {asked}");
             }
-            let data = secret.data.expect("it was filled");
+            let data = secret.data.expect("the Secret has data");
             let has = |entry: &str| names_in(&data[&crt(entry)]).contains(&"db.example.com".to_owned());
             assert_eq!((has(SERVER), has(PEER)), (made > 0, false));
         }
     }
 
     #[test]
-    fn a_secret_that_is_not_whole_is_nothing() {
+    fn incomplete_or_malformed_secret_is_ignored() {
         let cluster = cluster();
         let issuer = CertificateIssuer { cluster: &cluster, lifetimes: Lifetimes { leaf: 3_000, authority: 9_000 } };
         let mut authority = SecretData::new();
         assert!(authorities(&authority).is_none());
-        issuer.put_authority(&mut authority, ISSUER).expect("an authority");
+        issuer.put_authority(&mut authority, ISSUER).expect("the CA is created");
         let (data, by) = issuer.made(&CertificateHolder::Member("a".to_owned()), &authority).expect("certificates");
         for entry in data.keys() {
             let mut less = data.clone();
@@ -246,16 +249,16 @@ mod tests {
         broken.insert(crt(PEER), ByteString(b"-----BEGIN".to_vec()));
         assert!(held_in(&secret(broken, &by), Some(&authority)).is_none());
         authority.insert(crt(NEXT), ByteString(Vec::new()));
-        assert!(authorities(&authority).is_none(), "an authority is not guessed at");
+        assert!(authorities(&authority).is_none(), "a malformed next CA invalidates the Secret");
     }
 
     #[test]
-    fn the_keys_of_a_record_that_was_made_anew_are_made_anew() {
+    fn recreated_record_does_not_own_the_old_secret() {
         let (old, new) = (objects::record_owner("a", "uid-1"), objects::record_owner("a", "uid-2"));
         let mut secret = Secret::default();
         secret.metadata.owner_references = Some(vec![old.clone()]);
         assert!(goes_with(&secret, Some(&old)) && goes_with(&secret, None));
-        assert!(!goes_with(&secret, Some(&new)), "it goes with the old one");
-        assert!(!goes_with(&Secret::default(), Some(&new)), "it goes with nobody");
+        assert!(!goes_with(&secret, Some(&new)), "the old record owns the Secret");
+        assert!(!goes_with(&Secret::default(), Some(&new)), "the Secret has no owner");
     }
 }

@@ -1,5 +1,5 @@
-//! Certificates of the members, of clients and of the operator itself: the controller that keeps them for every cluster, and what it
-//! remembers. `quorate_plan::certificates` decides what is issued or exchanged; `issuer` makes it, `secrets` reads and writes it.
+//! The controller for the certificates of members, clients and the operator. `quorate_plan::certificates` decides what to issue or rotate,
+//! `issuer` generates the certificates, and `secrets` stores them.
 
 pub mod cert_manager;
 mod clients;
@@ -30,42 +30,42 @@ use secrets::Secrets;
 pub(super) use clients::ConnectionEntries;
 pub use secrets::admin_access;
 
-/// Certificates are valid a little before they are made: clocks differ. In seconds.
+/// Certificates are backdated by this much to tolerate clock skew.
 const SKEW_SECONDS: i64 = 60;
-/// Most that clients get to take a new authority, in seconds; a tenth of a certificate's life where that is less.
+/// Maximum time that clients get to trust a new CA. The grace period is a tenth of the certificate lifetime, up to this limit.
 const GRACE_SECONDS_MAX: i64 = 3_600;
-/// What is done in one pass follows from what was done before it; more rounds than phases make no sense.
+/// Limits the read-and-apply rounds of one reconciliation, in case the Secrets never converge.
 const ROUNDS_MAX: usize = 3;
-/// Every cluster that answers is heard of more often.
+/// Older observations are ignored. A reachable cluster is observed more often than this.
 const HEARD_LATELY: Duration = Duration::from_secs(60);
 
-/// How long certificates live, in seconds.
+/// Certificate lifetimes, in seconds.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Lifetimes {
     pub leaf: i64,
     pub authority: i64,
 }
 
-/// By which authorities members of one cluster know those of others.
+/// The CA bundles that one cluster trusts for the other participants of its transactions.
 #[derive(Debug)]
 struct TrustHeard {
     at: Instant,
     lineage: String,
-    /// The lineage of the other cluster, and a digest of its authorities.
+    /// For each participant, its lineage and the digest of its CA bundle.
     digests: Vec<(String, String)>,
 }
 
-/// Reconciles the certificates of all clusters, and remembers how they stand.
+/// Reconciles the certificates of all clusters and keeps the latest results.
 #[derive(Debug)]
 pub(super) struct CertificateController {
     lifetimes: Lifetimes,
-    /// The certificates that members reported to use, by cluster UID and record.
+    /// The certificates that members reported as in use, by cluster UID and record.
     reported: Mutex<HashMap<String, BTreeMap<String, Vec<TlsPlane>>>>,
     /// The outcome of the last reconciliation, by cluster UID.
     states: Mutex<HashMap<String, CertificateState>>,
-    /// By the UID of the cluster whose members said so.
+    /// The CA bundles that each cluster trusts, by the UID of that cluster.
     trusted: Mutex<HashMap<String, TrustHeard>>,
-    /// The operator's credentials where no reconciliation has succeeded since the operator started, by cluster UID.
+    /// The operator's credentials for clusters without a successful reconciliation since the operator started, by cluster UID.
     loaded: Mutex<HashMap<String, Arc<AdminCredentials>>>,
 }
 
@@ -73,11 +73,11 @@ pub(super) struct CertificateController {
 pub(super) struct CertificateState {
     pub report: TlsReport,
     pub access: Option<Arc<AdminCredentials>>,
-    /// Those that sign for members, in PEM.
+    /// The CAs that sign member certificates, in PEM.
     authorities: Option<String>,
 }
 
-/// Why certificates could not be kept; the text holds nothing secret.
+/// Explains why certificate reconciliation failed. Never contains secret data.
 type CertificateFault = String;
 
 impl CertificateController {
@@ -91,8 +91,8 @@ impl CertificateController {
         }
     }
 
-    /// Reconciles the certificates of one cluster with its spec and with what was observed in this pass. One that is paused, or whose spec is
-    /// refused, is only kept running (`renew_only`): certificates are renewed, but no authority is created or exchanged.
+    /// Reconciles the certificates of one cluster. `renew_only` is set if the cluster is paused or its spec is invalid: certificates are
+    /// then renewed, but no CA is created or rotated.
     pub async fn reconcile(
         &self,
         client: &Client,
@@ -101,13 +101,13 @@ impl CertificateController {
         renew_only: bool,
     ) {
         let uid = cluster.identity.uid.clone();
-        // Nothing is decided from absences; what was known stays.
+        // If the members could not be observed, keep the previous state.
         if !observe::knows_members(observed) {
             return;
         }
         // A pod may still use TLS although the spec no longer asks for it, and then needs its certificates.
         if cluster.tls.admin() == TlsMode::Disabled && !any_pod_uses_tls(observed) {
-            self.states.lock().expect("no panic happens while this is written").remove(&uid);
+            self.states.lock().expect("the lock is not poisoned").remove(&uid);
             return;
         }
         let mut rotated = Vec::new();
@@ -119,7 +119,7 @@ impl CertificateController {
         let mut report = TlsReport { fault: None, waits: None, rotated, not_after: None };
         let before = self.state(&uid);
         let (mut access, mut authorities) = before.map_or((None, None), |kept| (kept.access, kept.authorities));
-        // Whatever went wrong, members say when theirs end.
+        // The expiry times that members report are available even if reconciliation failed.
         report.not_after = self.ends_in_use(&uid).into_iter().min();
         match outcome {
             Ok(InventoryPass { inventory, access: shown, authorities: signing, fault }) => {
@@ -140,14 +140,14 @@ impl CertificateController {
             Err(fault) => report.fault = Some(fault),
         }
         report.fault = report.fault.or(asked).or(missing).or_else(|| self.in_danger(&uid));
-        let mut kept = self.states.lock().expect("no panic happens while this is written");
+        let mut kept = self.states.lock().expect("the lock is not poisoned");
         kept.insert(uid, CertificateState { report, access, authorities });
     }
 
-    /// Reads the operator's own credentials where the certificates could not be reconciled: without them, the operator could not ask the members
-    /// for their state and would take all of them for down.
+    /// Loads the operator's credentials if the certificates could not be reconciled. Without them, the operator could not query the members
+    /// and would report all of them as down.
     pub async fn load_credentials(&self, client: &Client, identity: &ClusterIdentity, observed: &Observation) {
-        let loaded = || self.loaded.lock().expect("no panic happens while this is written");
+        let loaded = || self.loaded.lock().expect("the lock is not poisoned");
         let has_access = self.state(&identity.uid).is_some_and(|kept| kept.access.is_some());
         if has_access || !any_pod_uses_tls(observed) {
             loaded().remove(&identity.uid);
@@ -158,18 +158,18 @@ impl CertificateController {
         }
     }
 
-    /// Those that sign for members of this cluster, in PEM, where the operator issues certificates.
+    /// Returns the PEM of the CAs that sign this cluster's member certificates, if the operator issues them.
     pub fn authorities(&self, uid: &str) -> Option<String> {
         self.state(uid)?.authorities
     }
 
-    /// What the operator shows to members of this cluster.
+    /// Returns the client credentials that the operator presents to this cluster's members.
     pub fn credentials(&self, uid: &str) -> Option<Arc<AdminCredentials>> {
-        let loaded = || self.loaded.lock().expect("no panic happens while this is read").get(uid).cloned();
+        let loaded = || self.loaded.lock().expect("the lock is not poisoned").get(uid).cloned();
         self.state(uid).and_then(|kept| kept.access).or_else(loaded)
     }
 
-    /// What is wrong with, or still missing of, the certificates that cert-manager issues.
+    /// Requests certificates from cert-manager. Returns a message if that fails or a certificate is not ready.
     async fn ask_cert_manager(&self, secrets: &Secrets<'_>) -> Option<CertificateFault> {
         let Secrets { client, cluster, observed, .. } = secrets;
         let staying = observed.records.iter().filter(|record| record.deletion == Deletion::No);
@@ -186,12 +186,12 @@ impl CertificateController {
     }
 
     fn state(&self, uid: &str) -> Option<CertificateState> {
-        self.states.lock().expect("no panic happens while this is read").get(uid).cloned()
+        self.states.lock().expect("the lock is not poisoned").get(uid).cloned()
     }
 
-    /// How certificates stand. What was rotated is told once.
+    /// Returns the cluster's certificate status. Each rotation is reported only once.
     pub fn status(&self, uid: &str) -> Option<TlsReport> {
-        let mut kept = self.states.lock().expect("no panic happens while this is read");
+        let mut kept = self.states.lock().expect("the lock is not poisoned");
         let kept = kept.get_mut(uid)?;
         let mut shown = kept.report.clone();
         kept.report.rotated.clear();
@@ -199,66 +199,67 @@ impl CertificateController {
         Some(shown)
     }
 
-    /// The cluster is gone.
+    /// Drops the state of a deleted cluster.
     pub fn forget(&self, uid: &str) {
-        self.states.lock().expect("no panic happens while this is written").remove(uid);
-        self.reported.lock().expect("no panic happens while this is written").remove(uid);
-        self.loaded.lock().expect("no panic happens while this is written").remove(uid);
-        self.trusted.lock().expect("no panic happens while this is written").remove(uid);
+        self.states.lock().expect("the lock is not poisoned").remove(uid);
+        self.reported.lock().expect("the lock is not poisoned").remove(uid);
+        self.loaded.lock().expect("the lock is not poisoned").remove(uid);
+        self.trusted.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    /// Remembers what members said in a pass.
+    /// Records the certificates and CA bundles that members reported in this pass.
     pub fn note_in_use(&self, identity: &ClusterIdentity, seen: &ObservedCluster) {
         let uid = identity.uid.as_str();
-        let mut heard = self.reported.lock().expect("no panic happens while this is written");
+        let mut heard = self.reported.lock().expect("the lock is not poisoned");
         heard.insert(uid.to_owned(), seen.tls.clone());
         let newest = seen.observation.reports.iter().max_by_key(|report| report.applied_index);
         let trusted = newest.and_then(|report| report.settings.as_ref()).map(quorate_plan::authorities_by_cluster);
         let digests = trusted.into_iter().flatten().map(|(cluster, pem)| (cluster, trust_sha256(pem.as_bytes())));
-        let mut all = self.trusted.lock().expect("no panic happens while this is written");
+        let mut all = self.trusted.lock().expect("the lock is not poisoned");
         all.insert(
             uid.to_owned(),
             TrustHeard { at: Instant::now(), lineage: identity.lineage.clone(), digests: digests.collect() },
         );
     }
 
-    /// By which authorities members of this and of other clusters know the members of this one, as participants of transactions. Who was not
-    /// heard lately takes no part now, and is told before it does again.
+    /// Returns the digests of the CA bundles with which transaction participants, including this cluster, verify this cluster's members. A
+    /// cluster that was not observed recently is skipped: it is inactive, and is updated before it participates again.
     fn trusted_elsewhere(&self, uid: &str) -> BTreeSet<String> {
-        let all = self.trusted.lock().expect("no panic happens while this is read");
+        let all = self.trusted.lock().expect("the lock is not poisoned");
         let Some(TrustHeard { digests: participants, lineage, .. }) = all.get(uid) else { return BTreeSet::new() };
-        // Anybody can say that this cluster takes part in theirs. Those count that take part in its own.
+        // Any cluster can list this one as a participant, so count only those that this cluster lists too.
         let takes_part = |other: &str| participants.iter().any(|(cluster, _)| cluster == other);
         let heard = all.iter().filter(|(_, heard)| heard.at.elapsed() < HEARD_LATELY && takes_part(&heard.lineage));
         let trusted = heard.flat_map(|(_, heard)| &heard.digests).filter(|(cluster, _)| cluster == lineage);
         trusted.map(|(_, digest)| digest.clone()).collect()
     }
 
-    /// When the certificates end that members use, whoever issued them.
+    /// Returns the expiry times of the certificates that members use, from any issuer.
     fn ends_in_use(&self, uid: &str) -> Vec<i64> {
-        let heard = self.reported.lock().expect("no panic happens while this is read");
+        let heard = self.reported.lock().expect("the lock is not poisoned");
         let listeners = heard.get(uid).into_iter().flat_map(BTreeMap::values).flatten();
         listeners.filter(|listener| !listener.leaf_sha256.is_empty()).map(|listener| listener.not_after).collect()
     }
 
-    /// A certificate in use that has ended or soon will, whoever issues it.
+    /// Reports a certificate in use that has expired or is about to, from any issuer.
     fn in_danger(&self, uid: &str) -> Option<CertificateFault> {
-        let heard = self.reported.lock().expect("no panic happens while this is read");
+        let heard = self.reported.lock().expect("the lock is not poisoned");
         danger(heard.get(uid)?, now_seconds())
     }
 
-    /// What is wrong with one holder's Secret keeps nobody else from being served, but the authority is not exchanged meanwhile.
+    /// Applies certificate changes until none is left. A fault in one holder's Secret does not affect other holders, but pauses CA
+    /// rotation.
     async fn work(&self, secrets: &Secrets<'_>, rotated: &mut Vec<String>) -> Result<InventoryPass, CertificateFault> {
-        // What goes with a record that is being deleted would be taken away at once.
+        // Skip records that are being deleted: their Secrets would be garbage collected at once.
         let staying = secrets.observed.records.iter().filter(|record| record.deletion == Deletion::No);
         let members = staying.map(|record| CertificateHolder::Member(record.name.clone()));
-        // Clients are given a certificate by whoever issues those that members show them.
+        // Client certificates come from the same issuer as the members' server certificates.
         let client =
             (secrets.cluster.tls.client.source == CertificateSource::Operator).then_some(CertificateHolder::Client);
         let holders: Vec<CertificateHolder> = members.chain([CertificateHolder::Admin]).chain(client).collect();
         let rotate = secrets.cluster.rotate_authority.as_deref().filter(|_| !secrets.renew_only);
         let Lifetimes { leaf, .. } = secrets.issuer.lifetimes;
-        // Certificates say that they are older than they are.
+        // The grace period counts from `not_before`, so add the time by which certificates are backdated.
         let grace = (leaf / 10).min(GRACE_SECONDS_MAX) + SKEW_SECONDS.min(leaf / 10);
         let mut faults = BTreeMap::<CertificateHolder, CertificateFault>::new();
         for _ in 0..ROUNDS_MAX {
@@ -274,7 +275,7 @@ impl CertificateController {
             if changes.is_empty() {
                 let access = secrets.access().await?;
                 let pem = bundle(&authority.and_then(|secret| secret.data).unwrap_or_default());
-                let authorities = String::from_utf8(pem).map_err(|_| "the authority is not PEM")?;
+                let authorities = String::from_utf8(pem).map_err(|_| "the CA bundle is not PEM")?;
                 return Ok(InventoryPass { inventory, access, authorities, fault: faults.into_values().next() });
             }
             for change in &changes {
@@ -289,10 +290,10 @@ impl CertificateController {
             .to_owned())
     }
 
-    /// Of each pod that uses_tls TLS, what it said it uses of ours.
+    /// For each running pod that uses TLS, returns the operator-issued certificates and trust bundles that it reported.
     fn in_use(&self, secrets: &Secrets<'_>) -> BTreeMap<String, Option<InUse>> {
         let Secrets { cluster, observed, .. } = secrets;
-        let heard = self.reported.lock().expect("no panic happens while this is read");
+        let heard = self.reported.lock().expect("the lock is not poisoned");
         let said = heard.get(&cluster.identity.uid);
         let ours = |listener: &&TlsPlane| match listener.role.as_str() {
             "client" => cluster.tls.client.source == CertificateSource::Operator,
@@ -310,18 +311,18 @@ impl CertificateController {
     }
 }
 
-/// The same while it is the same: connections that show it stay.
+/// Reuses `known` if the credentials have not changed, so that existing connections stay open.
 fn newest(known: Option<Arc<AdminCredentials>>, shown: AdminCredentials) -> Arc<AdminCredentials> {
     known.filter(|known| known.sha256 == shown.sha256).unwrap_or_else(|| Arc::new(shown))
 }
 
-/// What became of a pass.
+/// The result of reconciling a cluster's Secrets.
 struct InventoryPass {
     inventory: CertificateInventory,
     access: AdminCredentials,
-    /// In PEM.
+    /// The trusted CAs, in PEM.
     authorities: String,
-    /// What could not be done for somebody.
+    /// The first fault that affected a single holder.
     fault: Option<CertificateFault>,
 }
 
@@ -356,16 +357,16 @@ fn now_seconds() -> i64 {
     i64::try_from(clock::now_ms() / 1_000).unwrap_or(i64::MAX)
 }
 
-/// A certificate that nobody renewed in time, though it is ours to do.
+/// Reports an operator-issued certificate that was not renewed in time.
 fn overdue(inventory: &CertificateInventory) -> Option<CertificateFault> {
     let now = now_seconds();
     let (holder, held) = inventory.held.iter().find(|(_, held)| held.leaf.is_overdue(now))?;
     let until = ends(held.leaf.not_after);
-    // By an authority that ends soon itself, nothing better can be made.
+    // This also happens if the CA is about to expire, because a certificate cannot outlive its issuer.
     Some(format!("the certificate of {holder:?} expires at {until} and was not renewed; the operator's log says why"))
 }
 
-/// What is wrong with certificates that members say they use.
+/// Reports a certificate in use by a member that has expired or is overdue for renewal.
 fn danger(heard: &BTreeMap<String, Vec<TlsPlane>>, now: i64) -> Option<CertificateFault> {
     let of_all = heard.iter().flat_map(|(record, listeners)| listeners.iter().map(move |p| (record, p)));
     let shown: Vec<_> = of_all.filter(|(_, listener)| !listener.leaf_sha256.is_empty()).collect();
@@ -375,7 +376,7 @@ fn danger(heard: &BTreeMap<String, Vec<TlsPlane>>, now: i64) -> Option<Certifica
     }
     let is_overdue = |listener: &TlsPlane| {
         let TlsPlane { not_before, not_after, .. } = *listener;
-        // Members of an older version do not say since when.
+        // Older members do not report `not_before`.
         not_before > 0 && CertificateInfo { sha256: String::new(), not_before, not_after }.is_overdue(now)
     };
     let (record, listener) = shown.iter().find(|(_, listener)| is_overdue(listener))?;
@@ -392,7 +393,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_rotated_is_told_once_and_the_rest_again() {
+    fn status_reports_each_rotation_once() {
         let controller = CertificateController::new(Lifetimes { leaf: 3_000, authority: 9_000 });
         let rotated = vec!["orders-x: a new certificate".to_owned()];
         let report =
@@ -410,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_nobody_renews_is_told_before_it_ends() {
+    fn overdue_certificate_is_reported_before_it_expires() {
         let told = |not_before: i64, now: i64| {
             let listener = TlsPlane {
                 role: "client".to_owned(),
@@ -422,15 +423,15 @@ mod tests {
             };
             danger(&BTreeMap::from([("orders-x".to_owned(), vec![listener])]), now).unwrap_or_default()
         };
-        assert_eq!(told(1, 850), "", "due is not overdue");
+        assert_eq!(told(1, 850), "", "the certificate is due for renewal but not overdue");
         assert!(told(1, 910).contains("client certificate that orders-x uses expires at 1970-01-01T00:16:40Z"));
         assert!(told(1, 1_000).contains("has expired"));
-        assert_eq!(told(0, 910), "", "an older member does not say since when");
+        assert_eq!(told(0, 910), "", "an older member does not report not_before");
         assert!(told(0, 1_000).contains("has expired"));
     }
 
     #[test]
-    fn a_key_is_not_shown() {
+    fn debug_output_omits_the_private_key() {
         let access = AdminCredentials::new(b"ca".to_vec(), b"cert".to_vec(), b"the-key".to_vec());
         assert!(!format!("{access:?}").contains("the-key"));
     }

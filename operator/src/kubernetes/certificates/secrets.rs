@@ -1,5 +1,4 @@
-//! The Secrets of one cluster's certificates: reads them, and writes what the controller decided. Never shows a key: not in an error, an Event,
-//! the status or a log.
+//! Reads and writes the certificate Secrets of one cluster. Private keys must never appear in errors, Events, the status or logs.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +30,7 @@ pub(super) struct Secrets<'a> {
     pub client: &'a Client,
     pub cluster: &'a ValidatedCluster,
     pub observed: &'a Observation,
-    /// Certificates are renewed, but no authority is created or exchanged.
+    /// If set, certificates are renewed, but no CA is created or rotated.
     pub renew_only: bool,
     pub issuer: CertificateIssuer<'a>,
 }
@@ -53,17 +52,17 @@ impl Secrets<'_> {
         self.observed.records.iter().find(|known| known.name == record).map(|known| known.uid.as_str())
     }
 
-    /// A member's keys go with its record; all others with the cluster.
+    /// A member's Secret is owned by its record. Returns `None` for Secrets that the cluster owns.
     fn owner_of(&self, holder: &CertificateHolder) -> Option<OwnerReference> {
         let CertificateHolder::Member(record) = holder else { return None };
         self.record_uid(record).map(|uid| objects::record_owner(record, uid))
     }
 
-    /// A Secret of this cluster; one that somebody else made under its name is a fault.
+    /// Reads a Secret. Fails if it exists but does not belong to this cluster.
     async fn read(&self, name: &str) -> Result<Option<Secret>, CertificateFault> {
         let found = timed(self.api().get_opt(name)).await.map_err(|error| refusal(&error, name))?;
         let Some(secret) = found else { return Ok(None) };
-        // Its record may have been taken away from over it; the label says whose it is.
+        // The Secret may have lost its owner reference, so its labels decide which cluster it belongs to.
         let identity = &self.cluster.identity;
         let is_adoptable = !self.renew_only
             && secret.labels().get(names::LABEL_CLUSTER) == Some(&identity.name)
@@ -76,8 +75,8 @@ impl Secrets<'_> {
         }
     }
 
-    /// A Secret of somebody else that the spec names and that is not there, for which pods wait. What is in it is not asked for, and
-    /// who may not ask does not know.
+    /// Reports a `secretRef` whose Secret does not exist, which keeps pods from starting. Reads only metadata, and reports nothing if the
+    /// read is forbidden.
     pub async fn missing(&self) -> Option<CertificateFault> {
         let tls = &self.cluster.tls;
         let is_mounted = tls.admin() != TlsMode::Disabled;
@@ -150,8 +149,8 @@ impl Secrets<'_> {
         self.read(name).await
     }
 
-    /// Everything there is, and the Secret with the authority as it was read for this: what is decided by it is written over
-    /// this version only. What cannot be read of a holder is among the faults.
+    /// Reads all certificates. Also returns the CA Secret, so that the resulting changes are written against that resource version. A
+    /// holder whose Secret cannot be read is added to `faults`.
     pub async fn inventory(
         &self,
         holders: &[CertificateHolder],
@@ -205,7 +204,7 @@ impl Secrets<'_> {
         endpoints(&self.cluster.identity, self.cluster.tls.serves_clients(self.observed))
     }
 
-    /// Keeps the certificate of the client Secret.
+    /// Updates the `endpoints` entry of the client Secret without reissuing its certificate.
     async fn update_endpoints(&self, secret: &Secret) -> Result<(), CertificateFault> {
         let data = secret.data.clone().unwrap_or_default();
         if self.renew_only || !self.observed.unread.is_empty() || data.get(ENDPOINTS) == Some(&self.endpoints()) {
@@ -227,10 +226,10 @@ impl Secrets<'_> {
             CertificateChange::CreateAuthority => self.issuer.put_authority(&mut data, ISSUER)?,
             CertificateChange::TrustNext => self.issuer.put_authority(&mut data, NEXT)?,
             CertificateChange::IssueByNext => {
-                let old = data.remove(&crt(ISSUER)).ok_or("there is no authority to follow")?;
+                let old = data.remove(&crt(ISSUER)).ok_or("cannot rotate the CA: the current CA is missing")?;
                 data.insert(crt(PREVIOUS), old);
                 for part in [crt, key] {
-                    let next = data.remove(&part(NEXT)).ok_or("there is no next authority")?;
+                    let next = data.remove(&part(NEXT)).ok_or("cannot rotate the CA: the next CA is missing")?;
                     data.insert(part(ISSUER), next);
                 }
             }
@@ -263,10 +262,10 @@ fn access_in(name: &str, secret: Secret) -> Result<AdminCredentials, Certificate
     Ok(AdminCredentials::new(entry(CA)?, entry(&crt(LEAF))?, entry(&key(LEAF))?))
 }
 
-/// What the operator shows to members, for others who act for a person with the right to read it.
+/// Reads the operator's client credentials, for tools whose user has permission to read the Secret.
 ///
 /// # Errors
-/// It is not there, may not be read, or is not whole; says nothing secret.
+/// Fails if the Secret is missing, unreadable or incomplete. The message contains no secret data.
 pub async fn admin_access(client: &Client, identity: &ClusterIdentity) -> Result<AdminCredentials, String> {
     let name = names::admin_secret(&identity.name);
     let api = Api::<Secret>::namespaced(client.clone(), &identity.namespace);

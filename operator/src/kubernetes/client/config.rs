@@ -1,6 +1,6 @@
-//! How the API server is reached: by a kubeconfig or the pod's own account, and through the proxy that kubectl would take.
+//! Configures the API server client from a kubeconfig or the pod's service account, with the same proxy that kubectl would use.
 //!
-//! The client library holds NO_PROXY against the proxy's address instead of the server's, so the proxy is chosen here.
+//! The client library matches `NO_PROXY` against the proxy's address instead of the server's, so this module selects the proxy.
 
 use std::path::Path;
 
@@ -10,16 +10,16 @@ use hyper_util::client::proxy::matcher::Matcher;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
-/// What a client of the API server is made from.
+/// Loads the client configuration.
 ///
 /// # Errors
-/// There is no kubeconfig and no account of a pod, or no such context; a proxy's address is none.
+/// Fails if there is neither a kubeconfig nor a service account, the context does not exist, or the proxy address is invalid.
 pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Config> {
     let known = match file {
         Some(path) => {
             Kubeconfig::read_from(path).with_context(|| format!("--kubeconfig {}: cannot be read", path.display()))?
         }
-        // In a pod there is no file, and none is needed.
+        // A pod has no kubeconfig and does not need one.
         None => Kubeconfig::read().unwrap_or_default(),
     };
     let mut config = if file.is_none() && context.is_none() {
@@ -27,9 +27,9 @@ pub async fn load(file: Option<&Path>, context: Option<&str>) -> Result<Config> 
     } else {
         let options = KubeConfigOptions { context: context.map(str::to_owned), ..KubeConfigOptions::default() };
         let made = Config::from_custom_kubeconfig(known.clone(), &options).await;
-        made.context("the kubeconfig leads to no cluster; see `kubectl config get-contexts`")?
+        made.context("cannot select a cluster from the kubeconfig; see `kubectl config get-contexts`")?
     };
-    // A pod reaches the API server of its own cluster without help.
+    // A pod connects to its own cluster's API server without a proxy.
     let is_pod = config.root_cert_file.is_some();
     if !is_pod {
         let variable = |name: &str| std::env::var(name).ok();
@@ -53,7 +53,8 @@ fn proxy_in(known: &Kubeconfig, context: Option<&str>) -> Option<String> {
         .filter(|url| !url.is_empty())
 }
 
-/// The kubeconfig's word comes first, and NO_PROXY is not about it. The variables are not about this machine.
+/// Selects the proxy. The kubeconfig's `proxy-url` takes precedence and ignores `NO_PROXY`. The environment variables do not apply to
+/// loopback addresses.
 fn proxy(server: &Uri, named: Option<&str>, variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Uri>> {
     if let Some(url) = named {
         return address("proxy-url of the kubeconfig", url).map(Some);
@@ -71,9 +72,11 @@ fn proxy(server: &Uri, named: Option<&str>, variable: &dyn Fn(&str) -> Option<St
 
 fn address(name: &str, url: &str) -> Result<Uri> {
     let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-    // The library knows one name for both; names are looked up by the proxy in any case.
+    // The library accepts only `socks5`, and lets the proxy resolve host names in any case.
     let whole = whole.replacen("socks5h://", "socks5://", 1);
-    whole.parse().with_context(|| format!("{name} is {url:?}, which is no address of a proxy; write http://HOST:PORT"))
+    whole
+        .parse()
+        .with_context(|| format!("{name} is {url:?}, which is not a valid proxy address; use http://HOST:PORT"))
 }
 
 fn is_this_machine(server: &Uri) -> bool {
@@ -81,7 +84,7 @@ fn is_this_machine(server: &Uri) -> bool {
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// Whether NO_PROXY names the server: by a domain, an address or a network, and by its port where one is given.
+/// Whether `NO_PROXY` matches the server by domain, address or network. An entry with a port must match the port too.
 fn is_excepted(server: &Uri, list: &str) -> bool {
     let port = server.port_u16().unwrap_or(if server.scheme_str() == Some("http") { 80 } else { 443 });
     let entry = |text: &str| {
@@ -93,7 +96,7 @@ fn is_excepted(server: &Uri, list: &str) -> bool {
         }
     };
     let list: Vec<String> = list.split(',').filter_map(entry).collect();
-    // It asks for a proxy to hold the exceptions against.
+    // The matcher evaluates exclusions only if it has a proxy, so give it a placeholder.
     Matcher::builder().all("http://proxy.invalid").no(list.join(",")).build().intercept(server).is_none()
 }
 
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_proxy_is_the_one_that_kubectl_takes() {
+    fn proxy_selection_matches_kubectl() {
         let far = "https://api.shop.example:6443";
         let corp = Some("http://proxy.corp:3128");
         for (server, variables, wanted) in [
@@ -113,7 +116,7 @@ mod tests {
             (far, "HTTP_PROXY=http://proxy.corp:3128", None),
             ("http://api.shop.example", "HTTP_PROXY=http://proxy.corp:3128", corp),
             (far, "HTTPS_PROXY=socks5h://proxy.corp:1080", Some("socks5://proxy.corp:1080")),
-            // Exceptions are about the server, never about the proxy.
+            // `NO_PROXY` is matched against the server, not the proxy.
             (far, "HTTPS_PROXY=http://proxy.corp:3128 NO_PROXY=proxy.corp", corp),
             (far, "HTTPS_PROXY=http://proxy.corp:3128 NO_PROXY=localhost,.shop.example,", None),
             (far, "HTTPS_PROXY=http://proxy.corp:3128 no_proxy=*.shop.example", None),
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_of_the_kubeconfig_comes_first() {
+    fn kubeconfig_proxy_overrides_the_environment() {
         let text = "{current-context: a, contexts: [{name: a, context: {cluster: c}}, {name: b, context: {cluster: d}}], \
                     clusters: [{name: c, cluster: {server: 'https://x', proxy-url: 'http://own:1'}}, {name: d, cluster: {server: 'https://x'}}]}";
         let known: Kubeconfig = serde_yaml_ng::from_str(text).unwrap();

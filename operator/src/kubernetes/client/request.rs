@@ -1,4 +1,4 @@
-//! Deadlines and verdicts of API server requests.
+//! Timeouts and error classification for API server requests.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use kube::core::Status;
 
 use crate::platform::ActError;
 
-/// A request that takes longer has failed; what it did is seen at the next observation.
+/// Request timeout. If a request times out, the next observation shows whether it took effect.
 const LIMIT: Duration = Duration::from_secs(10);
 pub const MANAGER: &str = "quorate-operator";
 
@@ -17,20 +17,22 @@ pub async fn timed<T>(request: impl Future<Output = Result<T, kube::Error>>) -> 
     }
 }
 
-/// A precondition that failed is news; everything else is told.
+/// Classifies an API error: a failed precondition is a conflict, and anything else is a failure.
 pub fn verdict(what: &str, error: &kube::Error) -> ActError {
     match error {
-        // Gone, changed or there already: the platform is not as it was read.
+        // The object was deleted, changed or created since it was observed.
         kube::Error::Api(status) if matches!(status.code, 404 | 409) => {
             ActError::Conflict(format!("{what}: {}", status.message))
         }
-        kube::Error::Api(status) if has_another_uid(status) => ActError::Conflict(format!("{what} is another one now")),
+        kube::Error::Api(status) if has_another_uid(status) => {
+            ActError::Conflict(format!("{what} was recreated with a different UID"))
+        }
         kube::Error::Api(status) => ActError::Failed(format!("{what}: {} ({})", status.message, status.code)),
         other => ActError::Failed(format!("{what}: {other}")),
     }
 }
 
-/// A patch that names the uid it is meant for is refused as invalid, not as a conflict, when the object was made anew.
+/// If an object was recreated, the API server rejects a patch with the old UID as invalid (422), not as a conflict (409).
 fn has_another_uid(status: &Status) -> bool {
     let causes = status.details.as_ref().map(|details| details.causes.as_slice()).unwrap_or_default();
     status.code == 422 && causes.iter().any(|cause| cause.field == "metadata.uid")
@@ -49,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_made_anew_is_news_and_another_invalid_field_is_a_failure() {
+    fn uid_mismatch_is_a_conflict_and_other_invalid_fields_are_failures() {
         assert!(matches!(verdict("pod", &refused(422, "metadata.uid")), ActError::Conflict(_)));
         assert!(matches!(verdict("pod", &refused(409, "")), ActError::Conflict(_)));
         assert!(matches!(verdict("pod", &refused(422, "metadata.labels")), ActError::Failed(_)));

@@ -1,6 +1,6 @@
-//! One of several operators works: whoever holds the Lease.
+//! Leader election among operator replicas, using a Lease.
 //!
-//! A convenience, not a safety net: two operators at once are harmless, since every step carries what it expects.
+//! Safety does not depend on it: two active operators are harmless, because every step carries its preconditions.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -16,10 +16,10 @@ use crate::args::RunArgs;
 use crate::clock;
 use crate::kubernetes::client::request::{MANAGER, timed};
 
-/// A holder that did not renew for this long has lost it.
+/// The Lease expires if it is not renewed for this long.
 const DURATION: Duration = Duration::from_secs(15);
 const RENEW_EVERY: Duration = Duration::from_secs(2);
-/// The holder gives up before others may take over.
+/// A holder that cannot renew stops after this time, before another replica may take over.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -27,8 +27,8 @@ pub struct Lease {
     api: Api<LeaseObject>,
     name: String,
     pub identity: String,
-    /// The version of the Lease that another holder wrote last, and when it was first seen: clocks of other machines are not
-    /// trusted.
+    /// The last resource version that another holder wrote, and when this process first saw it. Expiry is measured locally, because clocks
+    /// on other machines may differ.
     seen: Mutex<Option<(String, Instant)>>,
 }
 
@@ -62,7 +62,7 @@ impl Lease {
         }
     }
 
-    /// Renews; returns when the Lease is lost.
+    /// Renews the Lease periodically. Returns when it is lost.
     pub async fn keep(&self) -> anyhow::Error {
         let mut renewed = Instant::now();
         loop {
@@ -79,7 +79,7 @@ impl Lease {
         }
     }
 
-    /// Lets the next one go on at once.
+    /// Releases the Lease, so that another replica can take over immediately.
     pub async fn release(&self) {
         let Ok(Some(mut live)) = timed(self.api.get_opt(&self.name)).await else { return };
         let spec = live.spec.get_or_insert_default();
@@ -108,13 +108,13 @@ impl Lease {
             return Ok(LeaseHolder::By(holder));
         }
         live.spec = Some(self.taken(Some(&spec)));
-        // Under the version that was read: of two takers one gets a conflict.
+        // The write carries the resource version, so only one of two concurrent candidates succeeds.
         timed(self.api.replace(&self.name, &post_params(), &live)).await?;
         Ok(LeaseHolder::Mine)
     }
 
     fn has_expired(&self, version: &str) -> bool {
-        let mut seen = self.seen.lock().expect("no panic happens while the Lease is looked at");
+        let mut seen = self.seen.lock().expect("the lock is not poisoned");
         match &*seen {
             Some((known, since)) if known == version => since.elapsed() > DURATION,
             _ => {

@@ -1,23 +1,24 @@
-//! One operator looks after a cluster. Two installations that both may see it, of two namespaces, would shut each other out of its
-//! members for ever: whoever finds that another one keeps it steps back, and takes over when that one is heard of no more.
+//! Ensures that only one operator installation manages a cluster. Two installations in different namespaces would keep locking each other
+//! out of the members. An operator that finds another one's entry in the status backs off until that entry is no longer renewed.
 //!
-//! Pure: time is an argument. Clocks of two machines are not compared: what counts is whether the other one goes on renewing its entry.
+//! Time is an argument. Clocks of different machines are never compared: only changes to the entry count.
 
 use std::time::{Duration, Instant};
 
 use quorate_api::OperatorStatus;
 
-/// The entry is renewed at least once a minute.
+/// An entry that is unchanged for this long is abandoned. An active operator renews its entry at least once a minute.
 const GONE_AFTER: Duration = Duration::from_secs(90);
 
-/// The entry of another operator, and since when it has not changed.
+/// Another operator's status entry, and when it last changed.
 #[derive(Debug)]
 pub(crate) struct Other {
     entry: OperatorStatus,
     since: Instant,
 }
 
-/// Says who else keeps a cluster whose status says `told`, to the operator of the namespace `home`.
+/// Returns the namespace of another operator that manages the cluster, if any. `told` is the entry in the cluster's status, and `home` is
+/// this operator's namespace.
 pub(crate) fn other_keeper(
     known: &mut Option<Other>,
     told: Option<&OperatorStatus>,
@@ -42,12 +43,12 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_second_steps_back_until_the_first_is_heard_of_no_more() {
+    fn second_operator_waits_until_the_first_stops_renewing() {
         let (mut known, start) = (None, Instant::now());
         let mut asks = |told: Option<OperatorStatus>, seconds: u64| {
             other_keeper(&mut known, told.as_ref(), "new", start + Duration::from_secs(seconds))
         };
-        assert_eq!(asks(None, 0), None, "nobody keeps it");
+        assert_eq!(asks(None, 0), None, "no operator manages the cluster");
         assert_eq!(asks(Some(entry("new", 0)), 0), None, "its own entry");
         for renewed in 0..10 {
             assert_eq!(asks(Some(entry("old", renewed)), renewed * 60).as_deref(), Some("old"));
@@ -56,9 +57,9 @@ mod tests {
         assert_eq!(asks(Some(entry("old", 9)), 9 * 60 + 90), None);
     }
 
-    /// Both read before either has written. Each writes its own entry when it works, and the last entry stands.
+    /// Both operators read the status before either writes. Each then writes its own entry, and the last write wins.
     #[test]
-    fn of_two_that_come_at_once_one_goes_on() {
+    fn only_one_of_two_simultaneous_operators_continues() {
         let start = Instant::now();
         let (mut told, mut known, mut worked) = (None, [None, None], Vec::new());
         for second in 0..600u64 {

@@ -1,4 +1,4 @@
-//! The controller of ConsistentUsers. It reconciles all users of a cluster together, apart from the cluster's own loop.
+//! The ConsistentUser controller. It reconciles all users of a cluster together, independently of the cluster's reconcile loop.
 //!
 //! There is no finalizer. A login without a resource is revoked whenever it is found, which also covers one that a restore brought back.
 
@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// Secrets are not watched, so they are read at this interval. Failures are retried at the same interval.
 const RESYNC: Duration = Duration::from_secs(15);
 
-/// What the cluster's loop last observed. Any change triggers a reconciliation.
+/// The latest observation from the cluster's reconcile loop. Any change triggers a reconciliation of its users.
 #[derive(Debug, Clone)]
 struct UserTarget {
     cluster: ValidatedCluster,
@@ -91,7 +91,7 @@ struct UserController {
     client: Client,
     lifetimes: Lifetimes,
     members: MemberClients,
-    /// The inherited logins that were reported, with the UID of their cluster.
+    /// The logins from restored data that already caused a warning, each with its cluster's UID.
     warned: Mutex<BTreeSet<(String, String)>>,
 }
 
