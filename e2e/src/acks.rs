@@ -1,6 +1,6 @@
-//! The file in which a writer keeps its acknowledgements: flushed before the next write of that writer starts.
+//! The file in which a writer records its acknowledged writes. Each entry is flushed before that writer's next write starts.
 //!
-//! The form of a line and the judgement are the auditor's.
+//! `quorate-audit` defines the line format and checks the file.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -15,18 +15,18 @@ pub struct AckFile {
 }
 
 impl AckFile {
-    /// A file that must not exist yet: no line may follow one that a crash cut.
+    /// Creates the file. It must not exist, because nothing may be appended to a line that a crash truncated.
     pub fn create(path: &Path) -> Result<AckFile> {
         let file = OpenOptions::new().create_new(true).append(true).open(path);
         Ok(AckFile {
-            file: file.with_context(|| format!("cannot make the record of acknowledgements {}", path.display()))?,
+            file: file.with_context(|| format!("cannot create the acknowledgement file {}", path.display()))?,
         })
     }
 
-    /// Durable when this returns.
+    /// Appends an acknowledgement and flushes it.
     pub fn record(&mut self, ack: &Ack) -> Result<()> {
         self.file.write_all(ack.to_line().as_bytes())?;
-        self.file.sync_data().context("cannot fsync the record of acknowledgements")
+        self.file.sync_data().context("cannot fsync the acknowledgement file")
     }
 }
 
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_recorded_is_read_back() {
+    fn recorded_acks_are_read_back() {
         let path = std::env::temp_dir().join(format!("quorate-acks-{}", std::process::id()));
         let ack = Ack { key: "w/0/1".into(), value: "x".into(), revision: 7 };
         AckFile::create(&path).and_then(|mut f| f.record(&ack)).expect("temp dir is writable");

@@ -1,4 +1,4 @@
-//! The main job as local processes: one command, three members, a killed leader, five members and back, nothing lost.
+//! End-to-end test of local mode: starts three members, kills the leader, scales to five and back, and checks that no write is lost.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,28 +19,28 @@ const POLL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Debug, Clone)]
 pub struct LocalSuiteArgs {
-    /// The built quorate-operator
+    /// Path of the quorate-operator binary
     #[arg(long)]
     operator: PathBuf,
-    /// The built quorate-node
+    /// Path of the quorate-node binary
     #[arg(long)]
     node: PathBuf,
-    /// A real etcdctl
+    /// Path of etcdctl
     #[arg(long)]
     etcdctl: PathBuf,
     /// The manifest to run; a copy is edited
     #[arg(long)]
     manifest: PathBuf,
-    /// Keep the working directory for a look at logs and data
+    /// Keep the working directory with its logs and data
     #[arg(long)]
     pub(crate) keep: bool,
 }
 
-/// One run of `quorate-operator local` over a directory.
+/// A `quorate-operator local` process and its working directory.
 pub(crate) struct LocalCluster {
     args: LocalSuiteArgs,
     dir: PathBuf,
-    /// Further flags of the operator.
+    /// Extra flags for the operator.
     more: Vec<String>,
     child: Option<Child>,
 }
@@ -92,7 +92,7 @@ async fn etcdctl_tour(local: &LocalCluster) -> Result<String> {
         };
         expect(local.etcdctl(endpoint, &["put", &key, "one"], None).await?, "OK")?;
         expect(local.etcdctl(endpoint, &["get", &key], None).await?, "one")?;
-        // Asked twice, the second finds what the first wrote: only one of them may take the first branch.
+        // The transaction runs twice. The second run must see the first one's write and take the failure branch.
         let txn = format!("value(\"{key}\") = \"one\"\n\nput {key} two\n\nget {key}\n\n");
         local.etcdctl(endpoint, &["txn"], Some(&txn)).await?;
         expect(local.etcdctl(endpoint, &["get", &key, "--print-value-only"], None).await?, "two")?;
@@ -108,7 +108,7 @@ async fn etcdctl_tour(local: &LocalCluster) -> Result<String> {
     Ok(format!("{} members", endpoints.len()))
 }
 
-/// A lease from its grant to its end, and what rests on leases: a lock, and an election that is left for the next member's turn.
+/// Tests a lease from grant to revocation, then a lock and an election. Resigns, so that the test can be repeated on the next member.
 async fn etcdctl_leases(local: &LocalCluster, endpoint: &str) -> Result<()> {
     let says = async |args: &[&str], what: &str| -> Result<String> {
         let text = local.etcdctl(endpoint, args, None).await?;
@@ -116,7 +116,7 @@ async fn etcdctl_leases(local: &LocalCluster, endpoint: &str) -> Result<()> {
         Ok(text)
     };
     let granted = says(&["lease", "grant", "100"], "granted with TTL(100s)").await?;
-    let id = granted.split(' ').nth(1).context("no id of a lease")?;
+    let id = granted.split(' ').nth(1).context("the output has no lease ID")?;
     says(&["lease", "timetolive", id], "granted with TTL(100s), remaining(").await?;
     says(&["lease", "keep-alive", "--once", id], "keepalived with TTL(100)").await?;
     says(&["lease", "revoke", id], "revoked").await?;
@@ -124,12 +124,14 @@ async fn etcdctl_leases(local: &LocalCluster, endpoint: &str) -> Result<()> {
     let mut elected = local.etcdctl_start(endpoint, &["elect", "tour-election", "candidate"])?;
     heard(&mut elected, "candidate").await?;
     interrupt(&elected)?;
-    let ended = tokio::time::timeout(STOP_LIMIT, elected.wait()).await.context("it does not resign")??;
-    ensure!(ended.success(), "elect ended with {ended}");
+    let ended = tokio::time::timeout(STOP_LIMIT, elected.wait())
+        .await
+        .context("etcdctl elect did not exit after an interrupt")??;
+    ensure!(ended.success(), "elect exited with {ended}");
     Ok(())
 }
 
-/// A watch started on one member sees a put made through another.
+/// Checks that a watch on one member sees a put made through the last member.
 async fn watch(local: &LocalCluster, endpoint: &str, key: &str) -> Result<String> {
     let mut watcher = local.etcdctl_start(endpoint, &["watch", key, "--rev=1"])?;
     let writer = local.endpoints()?.last().cloned().context("no endpoint")?;
@@ -137,14 +139,14 @@ async fn watch(local: &LocalCluster, endpoint: &str, key: &str) -> Result<String
     heard(&mut watcher, "three").await
 }
 
-/// What a call that goes on has said once `what` is among it.
+/// Reads the output of a running command until it contains `what`.
 async fn heard(child: &mut Child, what: &str) -> Result<String> {
     let mut lines = tokio::io::BufReader::new(child.stdout.as_mut().context("etcdctl has no stdout")?);
     let mut text = String::new();
     let read = async {
         while !text.contains(what) {
             let length = tokio::io::AsyncBufReadExt::read_line(&mut lines, &mut text).await?;
-            ensure!(length > 0, "it ended before it said {what:?}: {text:?}");
+            ensure!(length > 0, "etcdctl exited before it printed {what:?}: {text:?}");
         }
         Ok(())
     };
@@ -152,10 +154,10 @@ async fn heard(child: &mut Child, what: &str) -> Result<String> {
     Ok(text)
 }
 
-/// As Ctrl-C does.
+/// Sends SIGINT.
 fn interrupt(child: &Child) -> Result<()> {
     let raw = child.id().and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
-    Ok(rustix::process::kill_process(raw.context("it has no pid")?, rustix::process::Signal::INT)?)
+    Ok(rustix::process::kill_process(raw.context("the process has already exited")?, rustix::process::Signal::INT)?)
 }
 
 async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> {
@@ -175,7 +177,10 @@ async fn leader_killed(local: &LocalCluster, writer: &Writer) -> Result<String> 
     .await?;
     local.ready(3).await?;
     let now = poll::until("a leader", READY_LIMIT, POLL, async || local.leader()).await?;
-    ensure!(now != leader || local.member_pid(&now)? != pid, "{leader} leads as the very process that was killed");
+    ensure!(
+        now != leader || local.member_pid(&now)? != pid,
+        "{leader} is still the leader, with the PID that was killed"
+    );
     Ok(format!("{leader} killed, {now} leads, write gap {gap} ms"))
 }
 
@@ -193,7 +198,7 @@ async fn invalid_edit(local: &LocalCluster, writer: &Writer) -> Result<String> {
     let message = poll::until("the invalid edit to be shown", READY_LIMIT, POLL, async || {
         let log = std::fs::read_to_string(local.dir.join("operator.log"))?;
         let line = log.lines().rev().find(|l| l.contains("replicas") && l.contains("4000"));
-        line.map(str::to_owned).context("no line of the operator names the field and the value")
+        line.map(str::to_owned).context("no line in the operator's log names the field and the value")
     })
     .await?;
     ensure!(local.status()?["replicas"] == 3, "the invalid edit had an effect: {}", local.status()?["replicas"]);
@@ -207,7 +212,7 @@ async fn restarted(local: &mut LocalCluster) -> Result<String> {
     let endpoint = local.endpoints()?.join(",");
     local.etcdctl(&endpoint, &["put", "kept", "over the restart"], None).await?;
     local.stop().await?;
-    ensure!(local.members_running() == 0, "members still run after the operator ended");
+    ensure!(local.members_running() == 0, "members still run after the operator exited");
     local.start()?;
     local.ready(3).await?;
     let endpoint = local.endpoints()?.join(",");
@@ -217,7 +222,7 @@ async fn restarted(local: &mut LocalCluster) -> Result<String> {
 }
 
 impl LocalCluster {
-    /// Makes the directory, with a copy of the manifest in it.
+    /// Creates the working directory and copies the manifest into it.
     pub(crate) fn new(args: LocalSuiteArgs, dir: &Path, more: Vec<String>) -> Result<LocalCluster> {
         std::fs::create_dir_all(dir)?;
         std::fs::copy(&args.manifest, dir.join("cluster.yaml")).context("cannot copy the manifest")?;
@@ -245,7 +250,7 @@ impl LocalCluster {
         let Some(mut child) = self.child.take() else { return Ok(()) };
         interrupt(&child)?;
         match tokio::time::timeout(STOP_LIMIT, child.wait()).await {
-            Ok(status) => ensure!(status?.success(), "the operator did not end cleanly after an interrupt"),
+            Ok(status) => ensure!(status?.success(), "the operator did not exit cleanly after an interrupt"),
             Err(_) => bail!("the operator still runs {} s after an interrupt", STOP_LIMIT.as_secs()),
         }
         Ok(())
@@ -270,7 +275,7 @@ impl LocalCluster {
         self.status()?["leader"]["term"].as_u64().context("the status names no leader")
     }
 
-    /// Waits until the status says Ready with this many voters, all of them ready.
+    /// Waits until the status is Ready with this many voters, all of them ready.
     pub(crate) async fn ready(&self, replicas: u64) -> Result<String> {
         poll::until(&format!("{replicas} ready members"), READY_LIMIT, POLL, async || {
             let status = self.status()?;
@@ -284,7 +289,7 @@ impl LocalCluster {
                 ready && counts == (Some(replicas), Some(replicas)),
                 "Ready={ready}, voters and ready members: {counts:?}"
             );
-            // Of the same reading: the next one may know of no leader.
+            // Use the same copy of the status, because a later one may have no leader.
             let leader = status["leader"]["name"].as_str().context("the status names no leader")?;
             Ok(format!("leader {leader}"))
         })
@@ -310,20 +315,20 @@ impl LocalCluster {
         })
     }
 
-    /// Rewrites lines of the manifest; a line for which `change` gives nothing stays.
+    /// Rewrites the manifest line by line. A line is kept if `change` returns `None`.
     pub(crate) fn edit(&self, change: &dyn Fn(&str) -> Option<String>) -> Result<()> {
         let text = std::fs::read_to_string(self.manifest())?;
         let lines: Vec<String> = text.lines().map(|l| change(l).unwrap_or_else(|| l.to_owned())).collect();
         Ok(std::fs::write(self.manifest(), lines.join("\n") + "\n")?)
     }
 
-    /// Repeats what fails for a while: an election may fall into any call, and no client may take one as final.
+    /// Runs etcdctl with retries, because any call can fail during an election.
     pub(crate) async fn etcdctl(&self, endpoints: &str, args: &[&str], stdin: Option<&str>) -> Result<String> {
         let limit = Duration::from_secs(20);
         poll::until("etcdctl", limit, POLL, async || self.etcdctl_once(endpoints, args, stdin).await).await
     }
 
-    /// A call that goes on until it is told to end.
+    /// Starts a long-running etcdctl command.
     fn etcdctl_start(&self, endpoint: &str, args: &[&str]) -> Result<Child> {
         let mut command = Command::new(&self.args.etcdctl);
         command.arg("--endpoints").arg(endpoint).args(args).stdout(Stdio::piped()).kill_on_drop(true);
@@ -339,7 +344,7 @@ impl LocalCluster {
             tokio::io::AsyncWriteExt::write_all(&mut pipe, text.as_bytes()).await?;
         }
         let output = tokio::time::timeout(Duration::from_secs(20), child.wait_with_output()).await;
-        let output = output.with_context(|| format!("etcdctl {args:?} did not end within 20 s"))??;
+        let output = output.with_context(|| format!("etcdctl {args:?} did not finish within 20 s"))??;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         ensure!(output.status.success(), "etcdctl {args:?} failed: {text}{}", String::from_utf8_lossy(&output.stderr));
         Ok(text)
@@ -358,7 +363,7 @@ impl LocalCluster {
         self.member_processes().len()
     }
 
-    /// Processes of the node program over our data directory.
+    /// Finds the `quorate-node` processes that use this data directory.
     fn member_processes(&self) -> Vec<(i32, Vec<String>)> {
         let data = self.data().display().to_string();
         let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };

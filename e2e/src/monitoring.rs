@@ -1,7 +1,7 @@
-//! What the chart gives to Prometheus and Grafana, tried on a real Prometheus that scrapes a cluster in local mode.
+//! Tests the chart's alert rules and dashboards against a real Prometheus that scrapes a cluster in local mode.
 //!
-//! Unit tests of the rules first; then a story that lets every metric show itself; then each dashboard query must return a series,
-//! and each metric an alert rule names must exist. A query that finds nothing is a dashboard that lies.
+//! Runs the rules' unit tests, then a scenario that populates every metric. Each dashboard query must then return a series, and each metric
+//! in an alert rule must exist. An empty result would make a dashboard misleading.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,20 +22,20 @@ use crate::scenario::ScenarioReport;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(500);
-/// What Grafana would put in place of its own variables.
+/// Substitutes for Grafana's template variables.
 const VARIABLES: [(&str, &str); 4] =
     [("$namespace", ".*"), ("$cluster", ".*"), ("$instance", ".*"), ("$__range", "10m")];
-/// Members of a local cluster have no certificates and no scheduled backups.
+/// Metrics that a local cluster lacks, because it has no certificates or scheduled backups.
 const NOT_LOCAL: [&str; 2] = ["quorate_tls_certificate_not_after_seconds", "quorate_operator_backup_"];
 
 #[derive(Args, Debug, Clone)]
 pub struct MonitoringArgs {
     #[command(flatten)]
     local: LocalSuiteArgs,
-    /// A real prometheus
+    /// Path of prometheus
     #[arg(long)]
     prometheus: PathBuf,
-    /// A real promtool
+    /// Path of promtool
     #[arg(long)]
     promtool: PathBuf,
     /// The chart with rules and dashboards
@@ -57,7 +57,7 @@ pub async fn run(args: MonitoringArgs) -> Result<()> {
     let mut report = ScenarioReport::default();
     let outcome = suite(&args, &mut local, &dir, operator_port, &mut report).await;
     if outcome.is_err() {
-        eprintln!("the last lines of the operator:\n{}", local.log_tail(40));
+        eprintln!("the last lines of the operator's log:\n{}", local.log_tail(40));
     }
     local.stop().await?;
     let printed = report.print();
@@ -96,7 +96,7 @@ async fn rules_tested(args: &MonitoringArgs) -> Result<String> {
     Ok(String::new())
 }
 
-/// A failover, a scale-out that waits for its learner, and a pause that blocks.
+/// Populates the metrics with a failover, a scale-out and scale-in, and a change that is blocked by a pause.
 async fn story(local: &LocalCluster) -> Result<String> {
     let endpoints = local.endpoints()?.join(",");
     for n in 0..20 {
@@ -136,17 +136,17 @@ async fn dashboards(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<St
         let path = entry?.path();
         let board: Value = serde_json::from_slice(&std::fs::read(&path)?)
             .with_context(|| format!("{} is not JSON", path.display()))?;
-        ensure!(board["uid"].is_string(), "{} has no uid, so links to it do not last", path.display());
+        ensure!(board["uid"].is_string(), "{} has no uid, so links to it are not stable", path.display());
         collect(&board, "expr", &mut queries);
         let variables = board["templating"]["list"].as_array().into_iter().flatten();
-        // `label_values(metric, label)` asks for the metric.
+        // Check the metric in each `label_values(metric, label)` too.
         let asked = variables.filter_map(|v| v["definition"].as_str()?.strip_prefix("label_values("));
         queries.extend(asked.filter_map(|text| Some(text.rsplit_once(',')?.0.to_owned())));
     }
     ensure!(queries.len() > 20, "only {} queries were found", queries.len());
     for query in &queries {
         let asked = VARIABLES.iter().fold(query.clone(), |text, (name, value)| text.replace(name, value));
-        ensure!(!asked.contains('$'), "a variable is not known in {query}");
+        ensure!(!asked.contains('$'), "unknown variable in {query}");
         poll::until(&format!("a series for {query}"), LIMIT, POLL, async || {
             let found = prometheus.query(&asked).await?;
             ensure!(!found.is_empty(), "no series");
@@ -183,12 +183,12 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     })
     .await?;
     let written = std::fs::read_to_string(args.chart.join("rules/quorate.yaml"))?.matches("- alert:").count();
-    ensure!(loaded == written, "{written} rules are written and {loaded} were loaded");
+    ensure!(loaded == written, "{written} rules are defined, but {loaded} were loaded");
     for name in names.iter().filter(|name| !NOT_LOCAL.iter().any(|prefix| name.starts_with(prefix))) {
-        // Some come and go with what they tell of, and the newest may not have been scraped yet.
+        // Some series exist only while their condition holds, and the newest may not have been scraped yet.
         poll::until(&format!("{name}, which an alert rule names"), LIMIT, POLL, async || {
             let seen = prometheus.query(&format!("last_over_time({name}[30m])")).await?;
-            ensure!(!seen.is_empty(), "nobody exports it");
+            ensure!(!seen.is_empty(), "no target exports it");
             Ok(())
         })
         .await?;
@@ -196,7 +196,7 @@ async fn alerts(args: &MonitoringArgs, prometheus: &Prometheus) -> Result<String
     Ok(format!("{loaded} rules, {} metrics", names.len()))
 }
 
-/// Words of an expression that begin as our metrics do. Labels that Prometheus makes of a pod's are none.
+/// Extracts Quorate's metric names from an expression. Skips `quorate_dev_*`, which are labels that Prometheus derives from pod labels.
 fn metric_names(expression: &str) -> Vec<String> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let words = expression.split(|c: char| !is_word(c));
@@ -216,13 +216,13 @@ impl Prometheus {
             "scrape_configs": [
                 {"job_name": "operator", "honor_labels": true,
                  "static_configs": [{"targets": [format!("127.0.0.1:{operator_port}")]}]},
-                // With the labels that the PodMonitor gives them.
+                // Add the labels that the PodMonitor would set.
                 {"job_name": "members", "static_configs": [
                     {"targets": members, "labels": {"namespace": "default", "quorate_dev_cluster": "orders"}},
                 ]},
             ],
         });
-        // JSON is YAML.
+        // JSON is valid YAML.
         let file = dir.join("prometheus.yaml");
         std::fs::write(&file, serde_json::to_vec_pretty(&config)?)?;
         let log = std::fs::File::create(dir.join("prometheus.log"))?;
@@ -252,7 +252,7 @@ impl Prometheus {
 
     async fn get(&self, path: &str) -> Result<Value> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await.context("prometheus does not listen")?;
-        // HTTP/1.0: the answer ends with the connection, and comes in one piece.
+        // With HTTP/1.0, the response is not chunked and ends when the connection closes.
         stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").as_bytes()).await?;
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).await?;

@@ -1,10 +1,10 @@
-//! Waiting for something to become true, with a limit and a sentence that says what was waited for.
+//! Polling with a timeout and a descriptive error.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-/// Asks `probe` every `every` until it gives a value; after `limit` fails with what was last seen.
+/// Calls `probe` at the interval `every` until it succeeds. After `limit`, fails with the last error.
 pub async fn until<T, F>(what: &str, limit: Duration, every: Duration, mut probe: F) -> Result<T>
 where
     F: AsyncFnMut() -> Result<T>,
@@ -14,7 +14,7 @@ where
         match probe().await {
             Ok(value) => return Ok(value),
             Err(error) if started.elapsed() > limit => {
-                bail!("waited {} s in vain for {what}: {error:#}", limit.as_secs())
+                bail!("timed out after {} s waiting for {what}: {error:#}", limit.as_secs())
             }
             Err(_) => tokio::time::sleep(every).await,
         }

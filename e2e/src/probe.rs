@@ -1,10 +1,9 @@
-//! The availability prober: how long nothing can be written when a leader goes away.
+//! Measures how long writes are unavailable when the leader fails or changes.
 //!
-//! Open loop: one write is due every 2 ms whatever became of those before. The gap is the longest time between two
-//! answered writes around the event; beside it stands the longest one of as long a time before the event, which is what
-//! this machine does to anybody. Three members of ours and three of etcd's stand side by side on loopback; events
-//! alternate between them, so that both meet the same machine. A write that never left this process goes to the next
-//! member, as client libraries do; one whose outcome is open has failed.
+//! The load is open-loop: a write starts every 2 ms, regardless of earlier ones. The gap is the longest time between two acknowledged
+//! writes around the event. The longest gap in an equally long period before the event shows the machine's background noise. Three Quorate
+//! members and three etcd members run side by side on loopback, and events alternate between them, so that both see the same conditions. A
+//! write that was never sent is retried on the next member, as client libraries do. A write with an unknown outcome counts as failed.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -23,35 +22,35 @@ use tonic::{Code, Status};
 
 use crate::chaos::members::{Kind, Members, Program};
 
-/// Shorter than what is measured: no gap can be seen that is smaller than a tick.
+/// The interval between writes, which is the resolution of the measurement.
 const TICK: Duration = Duration::from_millis(2);
-/// A write without an answer after this has failed.
+/// Timeout after which a write counts as failed.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
 const CONNECT_LIMIT: Duration = Duration::from_millis(300);
-/// A member that could not be reached is left out for this long.
+/// An unreachable member is skipped for this long.
 const LEFT_OUT: Duration = Duration::from_millis(200);
-/// Writes before those that count: connections are made.
+/// Warm-up time for establishing connections.
 const WARM: Duration = Duration::from_millis(200);
-/// The event's moment is drawn, so that it meets every phase of heartbeats.
+/// Maximum random delay before an event, so that events occur at all points of the heartbeat cycle.
 const PHASE_MS: u64 = 100;
 const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 const END_LIMIT: Duration = Duration::from_secs(15);
-/// Tries to meet a leader that stays until its event.
+/// Maximum attempts per event. An attempt is discarded if the leader changes before the event.
 const DISTURBED_MAX: usize = 20;
 /// Pause of a background client between two writes.
 const LOAD_PAUSE: Duration = Duration::from_millis(2);
-/// Ports of etcd's members, beside ours.
+/// Port offset of the etcd members.
 const ETCD_PORTS: u16 = 1_000;
 
 #[derive(Args, Debug, Clone)]
 pub struct ProbeArgs {
-    /// The built quorate-node
+    /// Path of the quorate-node binary
     #[arg(long)]
     node: PathBuf,
-    /// A real etcd, to stand beside
+    /// Path of an etcd binary to compare with
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Events of each kind on each side
+    /// Number of events of each kind, per system
     #[arg(long, default_value_t = 20)]
     events: usize,
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Incident::Kill, Incident::Move, Incident::Term])]
@@ -59,7 +58,7 @@ pub struct ProbeArgs {
     /// Clients that write in the background
     #[arg(long, default_value_t = 4)]
     load: usize,
-    /// Also append the table to this file
+    /// Also write the table to this file
     #[arg(long)]
     out: Option<PathBuf>,
 }
@@ -68,7 +67,7 @@ pub struct ProbeArgs {
 enum Incident {
     /// SIGKILL of the leader
     Kill,
-    /// A planned move of leadership
+    /// A leadership transfer
     Move,
     /// SIGTERM of the leader
     Term,
@@ -83,7 +82,7 @@ impl Incident {
         }
     }
 
-    /// Writes go on for this long after the event: beyond two elections, or a transfer's deadline.
+    /// How long writes continue after the event: longer than two elections, or than the deadline of a transfer.
     fn watched(self) -> Duration {
         Duration::from_millis(match self {
             Incident::Kill => 1_500,
@@ -91,7 +90,7 @@ impl Incident {
         })
     }
 
-    /// p50 and p99 of the gap in ms, and whether no request may fail.
+    /// The targets for the gap's p50 and p99 in ms, and whether all requests must succeed.
     fn goal(self) -> (u64, u64, bool) {
         match self {
             Incident::Kill => (200, 400, false),
@@ -100,11 +99,11 @@ impl Incident {
     }
 }
 
-/// One event's figures.
+/// The measurements of one event.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     gap: Duration,
-    /// The longest gap in as long a time before the event.
+    /// The longest gap in an equally long period before the event.
     quiet: Duration,
     probe_failed: u64,
     load_failed: u64,
@@ -129,7 +128,7 @@ pub async fn run(args: ProbeArgs) -> Result<()> {
     }
     for side in &mut sides {
         side.members.start_all()?;
-        side.members.ready().await.with_context(|| format!("{} does not come up", side.name))?;
+        side.members.ready().await.with_context(|| format!("{} did not become ready", side.name))?;
     }
     let result = all(&args, &mut sides).await;
     for side in &mut sides {
@@ -167,7 +166,7 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<String> {
     for &kind in &args.kinds {
         for n in 0..args.events {
             for k in 0..sides.len() {
-                // Which goes first alternates, too.
+                // Alternate which system goes first.
                 let at = (n + k) % sides.len();
                 let phase = WARM + kind.watched() + Duration::from_millis(rng.u64(..PHASE_MS));
                 let side = &mut sides[at];
@@ -178,10 +177,7 @@ async fn all(args: &ProbeArgs, sides: &mut [Side]) -> Result<String> {
         for side in sides.iter_mut() {
             if side.disturbed > 0 {
                 let times = std::mem::take(&mut side.disturbed);
-                eprintln!(
-                    "    {}: {times} events left out, because the leader changed by itself before them",
-                    side.name
-                );
+                eprintln!("    {}: {times} events discarded, because the leader changed before the event", side.name);
             }
             let row = row(kind, side.name, &std::mem::take(&mut side.samples));
             print!("{row}");
@@ -221,7 +217,7 @@ fn row(kind: Incident, name: &str, samples: &[Sample]) -> String {
     )
 }
 
-/// Runs an event until its leader did not change by itself before it: a machine that is too busy is no event of ours.
+/// Retries an event until the leader is stable beforehand. Elections caused by an overloaded machine must not be counted.
 async fn undisturbed(side: &mut Side, kind: Incident, before: Duration, load: usize) -> Result<Sample> {
     for _ in 0..DISTURBED_MAX {
         match event(side.name, &mut side.members, kind, before, load).await? {
@@ -229,10 +225,10 @@ async fn undisturbed(side: &mut Side, kind: Incident, before: Duration, load: us
             None => side.disturbed += 1,
         }
     }
-    bail!("the leader changed by itself {DISTURBED_MAX} times: this machine is too busy to measure on")
+    bail!("the leader changed unexpectedly {DISTURBED_MAX} times: this machine is too busy for a measurement")
 }
 
-/// Runs the prober around one event and puts the cluster back in order. None if the leader changed before it.
+/// Measures one event, then restores the cluster. Returns `None` if the leader changed before the event.
 async fn event(
     name: &str,
     members: &mut Members,
@@ -267,10 +263,10 @@ async fn event(
     Ok(Some(sample))
 }
 
-/// What all writes of a prober share.
+/// State shared by all writes of a prober.
 struct ProberState {
     channels: Vec<Channel>,
-    /// Milliseconds since `started` until which a member is left out.
+    /// For each member, the time until which it is skipped, in milliseconds since `started`.
     left_out: Vec<AtomicU64>,
     started: Instant,
     answered: Mutex<Vec<Instant>>,
@@ -306,7 +302,7 @@ impl Prober {
         Ok(Prober { shared, tasks })
     }
 
-    /// Waits for what is under way.
+    /// Stops the clients and waits for the writes in flight.
     async fn stop(self) -> Result<Arc<ProberState>> {
         self.shared.stop.store(true, Ordering::SeqCst);
         for task in self.tasks {
@@ -316,9 +312,9 @@ impl Prober {
     }
 }
 
-/// The longest gap that touches the time after `event`, and the longest one before it.
+/// Computes the longest gap that ends after `event`, and the longest one before it.
 fn sample(name: &str, shared: &ProberState, event: Instant, watched: Duration) -> Result<Sample> {
-    let mut answered = shared.answered.lock().expect("no holder of this lock panics").clone();
+    let mut answered = shared.answered.lock().expect("the lock is not poisoned").clone();
     answered.sort_unstable();
     let longest = |is_meant: &dyn Fn(Instant) -> bool| {
         let pairs = answered.windows(2).filter(|two| is_meant(two[1]));
@@ -326,7 +322,7 @@ fn sample(name: &str, shared: &ProberState, event: Instant, watched: Duration) -
     };
     let gap = longest(&|at| at >= event).context("no write was answered after the event")?;
     let quiet = longest(&|at| at < event && at + watched >= event).context("no write was answered before the event")?;
-    for reason in shared.reasons.lock().expect("no holder of this lock panics").iter().take(3) {
+    for reason in shared.reasons.lock().expect("the lock is not poisoned").iter().take(3) {
         eprintln!("    {name}: {reason}");
     }
     Ok(Sample {
@@ -338,7 +334,7 @@ fn sample(name: &str, shared: &ProberState, event: Instant, watched: Duration) -
     })
 }
 
-/// One write every tick, whatever became of the others.
+/// Starts one write per tick, without waiting for earlier ones.
 async fn tick(shared: Arc<ProberState>) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Burst);
@@ -350,10 +346,10 @@ async fn tick(shared: Arc<ProberState>) {
         let shared = shared.clone();
         writes.spawn(async move {
             match write(&shared, count, format!("probe/{}", count % 100)).await {
-                Ok(()) => shared.answered.lock().expect("no holder of this lock panics").push(Instant::now()),
+                Ok(()) => shared.answered.lock().expect("the lock is not poisoned").push(Instant::now()),
                 Err(status) => {
                     shared.probe_failed.fetch_add(1, Ordering::SeqCst);
-                    shared.reasons.lock().expect("no holder of this lock panics").push(reason(&status));
+                    shared.reasons.lock().expect("the lock is not poisoned").push(reason(&status));
                 }
             }
         });
@@ -373,7 +369,7 @@ async fn background(shared: Arc<ProberState>, n: usize) {
     }
 }
 
-/// One write, tried on the next member as long as it did not leave this process.
+/// Sends one write. Retries on the next member only if the request was never sent.
 async fn write(shared: &ProberState, first: usize, key: String) -> Result<(), Status> {
     let deadline = Instant::now() + WRITE_LIMIT;
     let mut at = first;
@@ -399,7 +395,7 @@ async fn write(shared: &ProberState, first: usize, key: String) -> Result<(), St
     }
 }
 
-/// The first member from `at` on that is not left out; `at` itself if all are.
+/// Returns the first member from `at` on that is not being skipped, or `at` if all are.
 fn next_member(shared: &ProberState, at: usize) -> usize {
     let now = u64::try_from(shared.started.elapsed().as_millis()).unwrap_or(0);
     let count = shared.channels.len();
@@ -407,7 +403,7 @@ fn next_member(shared: &ProberState, at: usize) -> usize {
     order.clone().find(|m| shared.left_out[*m].load(Ordering::SeqCst) <= now).unwrap_or(at % count)
 }
 
-/// Whether the request certainly reached no server: no connection, or one that ended before the request was taken.
+/// Whether the request definitely reached no server: the connection was refused, or closed before the request was sent.
 fn was_not_sent(status: &Status) -> bool {
     if status.code() != Code::Unavailable && status.code() != Code::Cancelled && status.code() != Code::Unknown {
         return false;
@@ -419,7 +415,7 @@ fn was_not_sent(status: &Status) -> bool {
         {
             return true;
         }
-        // hyper's own words for a request that it gave back unsent; its type is not ours to name.
+        // This is hyper's message for an unsent request. Match the text, because hyper's error type is not available here.
         if error.to_string() == "operation was canceled" {
             return true;
         }

@@ -1,7 +1,8 @@
-//! Money that moves between clusters, and a total that must not change.
+//! A bank workload: clients move money between clusters, and the total must never change.
 //!
-//! Each client reads accounts in two clusters or more and writes them by one transaction, which is aborted if anybody changed them meanwhile. What
-//! it does not hear the end of it calls again under the same id. All the time one more reads every account by a transaction of its own.
+//! Each client reads accounts in two or more clusters and updates them in one transaction, which aborts if they have changed meanwhile. If
+//! the outcome is unknown, the client retries with the same ID. Another client keeps reading all accounts in a single transaction to check
+//! the total.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -23,34 +24,34 @@ use uuid::Uuid;
 
 use crate::writer::ClientTlsArgs;
 
-/// What each account holds at first.
+/// The initial balance of each account.
 pub const START: i64 = 100;
-/// A transfer gives at most so much to each of those it pays.
+/// The maximum amount that a transfer pays to each recipient.
 const SUM_MAX: i64 = 10;
-/// On Kubernetes, in each cluster.
+/// Accounts per cluster in the Kubernetes tests.
 const ACCOUNTS: usize = 5;
-/// Each transfer leaves a note in every cluster that takes part, so that one can see whether it was made in all of them.
+/// Prefix of the record that each transfer writes in every participating cluster, which allows checking atomicity.
 pub const NOTES: &str = "noted/";
-/// A transaction is answered within 10 s for its votes and a request's time.
+/// Covers a transaction's 10 s vote timeout plus the request timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const LOCK_WAIT_MS: u64 = 1_000;
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
-/// What is under way when the writer is told to stop has this long to end.
+/// How long a call is retried once the workload is stopping.
 const LAST_CALL: Duration = Duration::from_secs(60);
 
 #[derive(Args, Debug, Clone)]
 pub struct TransfersArgs {
-    /// Client URL of the cluster that coordinates
+    /// Client URL of the coordinating cluster
     #[arg(long)]
     endpoint: String,
-    /// The clusters that have accounts, as the settings of that cluster call them
+    /// The clusters with accounts, by their participant names in the coordinator's settings
     #[arg(long, value_delimiter = ',', required = true)]
     participants: Vec<String>,
-    /// Ends when this file appears
+    /// Stop when this file appears
     #[arg(long)]
     stop_file: PathBuf,
-    /// Ends by itself after this many seconds
+    /// Stop after this many seconds
     #[arg(long, default_value_t = 1800)]
     seconds_max: u64,
     #[arg(long, default_value_t = 3)]
@@ -63,7 +64,7 @@ pub struct TransfersArgs {
 struct TransferCounts {
     committed: AtomicU64,
     aborted: AtomicU64,
-    /// Calls without an answer, which were made again.
+    /// Calls that were retried because their outcome was unknown.
     repeated: AtomicU64,
     totals: AtomicU64,
     is_over: AtomicBool,
@@ -93,7 +94,7 @@ fn is(account: usize, amount: i64) -> etcd::Compare {
     }
 }
 
-/// Whether a call may be made again: it was not refused for what it says.
+/// Whether the call can be retried, because the error is not a permanent rejection.
 fn is_open(status: &Status) -> bool {
     !matches!(
         status.code(),
@@ -106,12 +107,12 @@ fn is_open(status: &Status) -> bool {
 pub struct Bank {
     /// Client URLs of each cluster that may coordinate.
     coordinators: Vec<Vec<String>>,
-    /// The clusters with accounts, as the settings of those call them.
+    /// The clusters with accounts, by their participant names in the coordinators' settings.
     participants: Vec<String>,
     accounts: usize,
     tls: ClientTlsArgs,
     counts: TransferCounts,
-    /// What clients were told of each transfer: whether it was made.
+    /// For each transfer, whether its client saw it commit.
     heard: Mutex<BTreeMap<Uuid, bool>>,
 }
 
@@ -126,20 +127,20 @@ impl Bank {
     }
 
     pub fn expected(&self) -> i64 {
-        START * i64::try_from(self.accounts * self.participants.len()).expect("a few accounts")
+        START * i64::try_from(self.accounts * self.participants.len()).expect("the number of accounts fits in i64")
     }
 
     pub fn committed(&self) -> u64 {
         self.counts.committed.load(Ordering::SeqCst)
     }
 
-    /// How often all accounts were read at one moment.
+    /// The number of successful consistent reads of all accounts.
     pub fn totals(&self) -> u64 {
         self.counts.totals.load(Ordering::SeqCst)
     }
 
     pub fn heard(&self) -> BTreeMap<Uuid, bool> {
-        self.heard.lock().expect("no holder of this lock panics").clone()
+        self.heard.lock().expect("the lock is not poisoned").clone()
     }
 
     pub fn describe(&self) -> serde_json::Value {
@@ -159,7 +160,7 @@ impl Bank {
         self.participants.iter().map(share).collect()
     }
 
-    /// Fills the accounts.
+    /// Creates the accounts with their initial balance.
     pub async fn open(self: &Arc<Self>) -> Result<()> {
         let full = self.everywhere(|account| put(account_key(account), START.to_string()));
         let mut clerk = Clerk::new(self, 0);
@@ -169,7 +170,7 @@ impl Bank {
         Ok(())
     }
 
-    /// Moves money, and looks at the total all the time, until told to end. Whatever is wrong ends a task with the reason.
+    /// Starts the transfer clients and the client that checks the total. They run until `end`. A task fails if it detects a violation.
     pub fn start(self: &Arc<Self>, workers: usize) -> JoinSet<Result<()>> {
         let mut tasks = JoinSet::new();
         (0..workers).for_each(|number| drop(tasks.spawn(Clerk::new(self, number).transfer())));
@@ -177,7 +178,7 @@ impl Bank {
         tasks
     }
 
-    /// Lets every transaction end; gives the total.
+    /// Waits for all transactions to finish, then checks and returns the total.
     pub async fn end(self: &Arc<Self>, mut tasks: JoinSet<Result<()>>) -> Result<i64> {
         self.counts.is_over.store(true, Ordering::SeqCst);
         while let Some(ended) = tasks.join_next().await {
@@ -186,7 +187,7 @@ impl Bank {
         let mut clerk = Clerk::new(self, 0);
         loop {
             if let Some(total) = clerk.total().await? {
-                ensure!(total == self.expected(), "the total is {total}, and was {}", self.expected());
+                ensure!(total == self.expected(), "the total is {total}, expected {}", self.expected());
                 return Ok(total);
             }
         }
@@ -195,7 +196,7 @@ impl Bank {
 
 /// An account that takes part in a transfer.
 struct Party {
-    /// The place of its cluster among the participants.
+    /// The index of the account's cluster among the participants.
     cluster: usize,
     account: usize,
 }
@@ -214,13 +215,14 @@ impl Clerk {
 
     async fn connected(&mut self) -> Result<&mut TransactionsClient<Channel>> {
         if self.client.is_none() {
-            let url = fastrand::choice(&self.bank.coordinators[self.coordinator]).context("a cluster has members")?;
+            let url = fastrand::choice(&self.bank.coordinators[self.coordinator])
+                .context("the coordinator has no endpoints")?;
             self.client = Some(TransactionsClient::new(self.bank.tls.channel(url, CALL_TIMEOUT).await?));
         }
         self.client.as_mut().context("just connected")
     }
 
-    /// Calls until the outcome is known: what was read, or none where it was aborted.
+    /// Retries until the outcome is known. Returns the balances read from each participant, or `None` if the transaction aborted.
     async fn execute(
         &mut self,
         id: Uuid,
@@ -237,7 +239,7 @@ impl Clerk {
         loop {
             let answered = match self.connected().await {
                 Ok(client) => client.execute(request.clone()).await,
-                Err(error) => Err(Status::unavailable(format!("nobody can be connected to: {error:#}"))),
+                Err(error) => Err(Status::unavailable(format!("cannot connect to the coordinator: {error:#}"))),
             };
             match answered {
                 Ok(answer) => return outcome(answer.into_inner()),
@@ -251,7 +253,8 @@ impl Clerk {
         }
     }
 
-    /// From an account of one cluster to one of another; or, if there are more clusters, to one in each by three phases.
+    /// Repeatedly moves money to an account in another cluster. With more than two clusters, half of the transfers instead pay one account
+    /// in every other cluster, using three-phase commit.
     async fn transfer(mut self) -> Result<()> {
         let bank = self.bank.clone();
         let clusters = bank.participants.len();
@@ -266,9 +269,14 @@ impl Clerk {
             };
             let reads = parties.iter().map(|party| share(party, Vec::new(), vec![get(party.account)])).collect();
             let Some(read) = self.execute(Uuid::now_v7(), reads, pb::Protocol::TwoPhase).await? else { continue };
-            // Answers come in the order of the shares.
+            // Results are in the order of the request's participants.
             let had: Vec<i64> = read.into_iter().flatten().collect();
-            ensure!(had.len() == parties.len(), "{} accounts were read, and {} answered", parties.len(), had.len());
+            ensure!(
+                had.len() == parties.len(),
+                "{} accounts were requested, but {} returned",
+                parties.len(),
+                had.len()
+            );
             let paid = i64::try_from(parties.len() - 1)?;
             let sum = fastrand::i64(1..=SUM_MAX).min(had[0] / paid);
             let change = |n| if n == 0 { -sum * paid } else { sum };
@@ -284,14 +292,14 @@ impl Clerk {
             });
             let protocol = if is_wide { pb::Protocol::ThreePhase } else { pb::Protocol::TwoPhase };
             let is_made = self.execute(id, writes.collect(), protocol).await?.is_some();
-            bank.heard.lock().expect("no holder of this lock panics").insert(id, is_made);
+            bank.heard.lock().expect("the lock is not poisoned").insert(id, is_made);
             let count = if is_made { &bank.counts.committed } else { &bank.counts.aborted };
             count.fetch_add(1, Ordering::SeqCst);
         }
         Ok(())
     }
 
-    /// All accounts at one time; none where others held a lock for too long.
+    /// Sums all accounts in one transaction. Returns `None` if it aborted, for example after a lock timeout.
     async fn total(&mut self) -> Result<Option<i64>> {
         let reads = self.bank.everywhere(get);
         let read = self.execute(Uuid::now_v7(), reads, pb::Protocol::TwoPhase).await?;
@@ -302,7 +310,7 @@ impl Clerk {
         while !self.bank.is_over() {
             if let Some(total) = self.total().await? {
                 let expected = self.bank.expected();
-                ensure!(total == expected, "the total is {total}, and was {expected}");
+                ensure!(total == expected, "the total is {total}, expected {expected}");
                 self.bank.counts.totals.fetch_add(1, Ordering::SeqCst);
             }
             tokio::time::sleep(PROGRESS_EVERY).await;
@@ -318,17 +326,17 @@ fn outcome(transaction: pb::Transaction) -> Result<Option<Vec<Vec<i64>>>> {
         | pb::TransactionState::Committing
         | pb::TransactionState::Prepared
         | pb::TransactionState::PreCommitted => {}
-        other => bail!("{} was answered as {}", transaction.id, other.as_str_name()),
+        other => bail!("{} has the unexpected state {}", transaction.id, other.as_str_name()),
     }
     let amount = |pair: &quorate_proto::mvccpb::KeyValue| -> Result<i64> {
-        String::from_utf8_lossy(&pair.value).parse().context("an account holds no number")
+        String::from_utf8_lossy(&pair.value).parse().context("an account's balance is not a number")
     };
     let of = |one: &pb::ParticipantResult| one.kvs.iter().map(amount).collect::<Result<Vec<_>>>();
     transaction.participants.iter().map(of).collect::<Result<_>>().map(Some)
 }
 
 pub async fn run(args: TransfersArgs) -> Result<()> {
-    ensure!(args.participants.len() > 1, "money moves between clusters: name two or more by --participants");
+    ensure!(args.participants.len() > 1, "--participants needs at least two clusters");
     let bank = Arc::new(Bank::new(vec![vec![args.endpoint]], args.participants, ACCOUNTS, args.tls));
     bank.open().await?;
     let mut tasks = bank.start(args.workers);
@@ -338,7 +346,7 @@ pub async fn run(args: TransfersArgs) -> Result<()> {
         println!("{}", bank.describe());
         if let Some(ended) = tasks.try_join_next() {
             ended.context("a worker panicked")??;
-            bail!("a worker ended by itself");
+            bail!("a worker stopped unexpectedly");
         }
     }
     let total = bank.end(tasks).await?;

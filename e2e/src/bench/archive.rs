@@ -1,4 +1,4 @@
-//! `cargo xtask bench archive`: what log archiving costs, how far it lags, and how fast the log is replayed.
+//! `cargo xtask bench archive`: the overhead of log archiving, its lag, and the replay speed.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,7 +18,7 @@ use super::programs::{BenchPrograms, output};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than an election and than the archiver waits for a silent member.
+/// Longer than an election and than the archiver's timeout for an unresponsive member.
 const FREEZE: Duration = Duration::from_secs(4);
 const FIGURES: [&str; 6] = [
     "put rate, relative to no archiver",

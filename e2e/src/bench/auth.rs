@@ -1,4 +1,4 @@
-//! `cargo xtask bench auth`: what authentication and concurrent logins cost puts, as paired ratios.
+//! `cargo xtask bench auth`: the effect of authentication and concurrent logins on puts, as paired ratios.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;

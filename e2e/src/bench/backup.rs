@@ -1,4 +1,4 @@
-//! `cargo xtask bench backup`: what a backup costs a cluster that is being written to.
+//! `cargo xtask bench backup`: the effect of a backup on a cluster under write load.
 //!
 //! Each phase is paired with an equally long period of the same load without a backup.
 

@@ -1,7 +1,7 @@
-//! Our three members beside etcd's, or beside another build of ours, on one machine, in the same minutes.
+//! Compares a three-member cluster with etcd or another Quorate build, on the same machine and in the same run.
 //!
-//! Rounds alternate between the two (which goes first alternates too), because absolute times drift; what counts is the
-//! median of the paired ratios. Server CPU is read from /proc around each round, so the load generator is not in it.
+//! Absolute times drift, so rounds alternate between the two, in alternating order, and the result is the median of the paired ratios.
+//! Server CPU time is read from /proc around each round and excludes the load generator.
 
 use std::path::Path;
 
@@ -37,13 +37,13 @@ pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
     );
     println!("{}", table[0]);
     for operation in ["put", "range", "keep-alive"] {
-        // What it needs is made before anything is measured.
+        // A short unmeasured run creates the data that the operation needs.
         measure(&load, &ours, &call(&ours, operation), 1, PREPARE_SECONDS)?;
         if let Err(error) = measure(&load, &theirs, &call(&theirs, operation), 1, PREPARE_SECONDS) {
-            // An older build does not know all that this one does.
+            // An older build may not support the operation.
             let text = error.to_string();
             let why = text.rsplit("Error: ").next().and_then(|why| why.lines().next()).unwrap_or_default();
-            println!("{operation:<10} left out, since {name} does not do it: {why}");
+            println!("{operation:<10} skipped, because {name} does not support it: {why}");
             continue;
         }
         for &clients in &args.clients {
@@ -52,7 +52,7 @@ pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
             table.push(row);
         }
     }
-    println!("rate: more is better; p50, p99, CPU per operation and RSS: less is better");
+    println!("rate: higher is better; p50, p99, CPU per operation and RSS: lower is better");
     if let Some(out) = &args.out {
         std::fs::write(out, table.join("\n") + "\n").with_context(|| format!("cannot write {}", out.display()))?;
     }

@@ -1,4 +1,4 @@
-//! The state from which a measurement begins: who leads, and the cluster's settings.
+//! Prepares a cluster for a measurement by choosing its leader and applying settings.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -21,16 +21,17 @@ pub struct PrepareArgs {
     /// Client URLs of all members; the first becomes the leader
     #[arg(long, value_delimiter = ',', required = true)]
     endpoints: Vec<String>,
-    /// Where the first member listens for the operator
+    /// Admin URL of the first member
     #[arg(long)]
     admin: String,
-    /// NAME=VALUE; without a value the default
+    /// A cluster setting as NAME=VALUE; an empty value restores the default
     #[arg(long = "setting", value_parser = setting)]
     settings: Vec<(String, String)>,
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {
-    let (name, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is no setting; write NAME=VALUE"))?;
+    let (name, value) =
+        text.split_once('=').ok_or_else(|| format!("{text:?} is not a valid setting; use NAME=VALUE"))?;
     Ok((name.to_owned(), value.to_owned()))
 }
 
@@ -45,22 +46,22 @@ pub async fn run(args: PrepareArgs) -> Result<()> {
     Ok(())
 }
 
-/// Succeeds once the first of the members leads; until then it is handed the leadership.
+/// Succeeds if all members report the first one as leader. Otherwise requests a transfer and fails, so that the caller retries.
 async fn lead(endpoints: &[String]) -> Result<()> {
     let mut ids = Vec::new();
     let mut leaders = Vec::new();
     for endpoint in endpoints {
         let status = status(endpoint).await.with_context(|| endpoint.clone())?;
-        ids.push(status.header.context("a status has a header")?.member_id);
+        ids.push(status.header.context("the status response has no header")?.member_id);
         leaders.push(status.leader);
     }
     if leaders.iter().all(|leader| *leader == ids[0]) {
         return Ok(());
     }
-    let at = ids.iter().position(|id| *id == leaders[0]).context("nobody leads")?;
+    let at = ids.iter().position(|id| *id == leaders[0]).context("there is no leader")?;
     if at > 0 {
         let mut maintenance = MaintenanceClient::new(channel(&endpoints[at], CALL_LIMIT).await?);
         maintenance.move_leader(MoveLeaderRequest { target_id: ids[0] }).await?;
     }
-    bail!("members name {leaders:x?}, the first is {:x}", ids[0])
+    bail!("members report the leaders {leaders:x?}, expected {:x}", ids[0])
 }

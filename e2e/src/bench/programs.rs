@@ -35,6 +35,6 @@ pub fn output(command: &mut Command) -> Result<String> {
     let shown = words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
     let output = command.output().with_context(|| format!("cannot start `{shown}`"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "`{shown}` ended with {}: {}", output.status, errors.trim());
+    ensure!(output.status.success(), "`{shown}` exited with {}: {}", output.status, errors.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

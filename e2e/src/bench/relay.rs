@@ -1,7 +1,7 @@
-//! Distance between members that share a machine: hands on every byte after a delay.
+//! A TCP proxy that adds network latency between members on one machine.
 //!
-//! Stands in front of each member's port for other members. Bytes stay in order, and any number of them are on their way at a time, so
-//! it adds latency and takes no throughput. The kernel's own netem would do the same, but not every kernel has it.
+//! It sits in front of each member's peer port. Data stays in order, and many reads can be in flight at once, so throughput is unaffected.
+//! The kernel's netem would do the same, but is not available everywhere.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,18 +21,18 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-/// Most bytes that are read at a time, and most such reads that are on their way in one direction.
+/// The maximum size of one read. `READS_MAX` limits the reads in flight in each direction.
 const READ_BYTES: usize = 64 << 10;
 const READS_MAX: usize = 1024;
 
 #[derive(Args, Debug, Clone)]
 pub struct RelayArgs {
-    /// LISTEN=MEMBER=MICROSECONDS for each member: where others reach it, where it listens, and how far away it is, each way
+    /// LISTEN=MEMBER=MICROSECONDS for each member: the relay's address, the member's address, and the one-way delay
     #[arg(long, value_delimiter = ',', required = true, value_parser = route)]
     routes: Vec<Route>,
 }
 
-/// The way to one member.
+/// The proxy route to one member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Route {
     listen: SocketAddr,
@@ -41,7 +41,7 @@ struct Route {
 }
 
 fn route(text: &str) -> Result<Route, String> {
-    let wrong = || format!("{text:?} is no route; write 127.0.0.1:2480=127.0.0.1:2380=1000");
+    let wrong = || format!("{text:?} is not a valid route; write 127.0.0.1:2480=127.0.0.1:2380=1000");
     let [listen, member, delay_us] = text.split('=').collect::<Vec<_>>()[..] else { return Err(wrong()) };
     Ok(Route {
         listen: listen.parse().map_err(|_| wrong())?,
@@ -61,7 +61,7 @@ pub async fn run(args: RelayArgs) -> Result<()> {
 }
 
 async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> {
-    ensure!(listeners.len() == routes.len(), "each route has its listener");
+    ensure!(listeners.len() == routes.len(), "each route needs exactly one listener");
     let mut serving = tokio::task::JoinSet::new();
     for (at, listener) in listeners.into_iter().enumerate() {
         let routes = routes.clone();
@@ -69,7 +69,7 @@ async fn serve(listeners: Vec<TcpListener>, routes: Arc<[Route]>) -> Result<()> 
             loop {
                 let (dialled, _) = listener.accept().await?;
                 let routes = routes.clone();
-                // A connection that breaks is the members' affair: they dial again.
+                // Ignore connection errors: the members reconnect.
                 tokio::spawn(async move { connection(dialled, &routes, at).await.ok() });
             }
         });
@@ -96,7 +96,7 @@ async fn connection(mut dialled: TcpStream, routes: &[Route], to: usize) -> io::
     Ok(())
 }
 
-/// The farther of the two is as far away as it is from everybody. Whoever dials says in its first words where others reach it.
+/// Returns the larger of the two members' delays. The dialing member is identified by its address in the first bytes that it sends.
 fn between(routes: &[Route], to: usize, first: &[u8]) -> Duration {
     let is_named = |route: &&Route| {
         let name = route.listen.to_string();
@@ -106,7 +106,7 @@ fn between(routes: &[Route], to: usize, first: &[u8]) -> Duration {
     routes[to].delay.max(dialler)
 }
 
-/// One direction of a connection, until its end.
+/// Forwards one direction of a connection with a delay, until end of stream.
 async fn hand_on(first: Bytes, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) -> io::Result<()> {
     let (sender, mut on_their_way) = mpsc::channel(READS_MAX);
     let take = async move {
@@ -134,13 +134,13 @@ async fn hand_on(first: Bytes, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, 
     Ok(())
 }
 
-/// A timer of the kernel: tokio's own counts whole milliseconds, and a millisecond is what is asked for here.
+/// A timer based on timerfd. Tokio's timers have millisecond resolution, which is too coarse for a delay of one millisecond.
 struct FineAlarm(AsyncFd<OwnedFd>);
 
 impl FineAlarm {
     #[allow(
         deprecated,
-        reason = "its successor is unsafe, for the sake of values that do not own their descriptor as this one does"
+        reason = "the replacement is unsafe because it accepts borrowed descriptors; this one is owned"
     )]
     fn new() -> io::Result<FineAlarm> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
@@ -173,7 +173,7 @@ mod tests {
 
     const DELAY: Duration = Duration::from_millis(20);
 
-    /// A relay to something that sends everything back.
+    /// Connects to an echo server through a relay.
     async fn echo(delay: Duration) -> TcpStream {
         let member = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let relay = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_trip_takes_the_delay_twice_and_hardly_more() {
+    async fn round_trip_takes_twice_the_delay() {
         let mut stream = echo(DELAY).await;
         let mut shortest = Duration::MAX;
         for _ in 0..20 {
@@ -199,12 +199,12 @@ mod tests {
             shortest = shortest.min(started.elapsed());
         }
         assert!(shortest >= 2 * DELAY, "{shortest:?}");
-        // The least of twenty: a busy machine delays some, not all.
+        // Use the shortest of twenty, because a busy machine slows down some round trips but not all.
         assert!(shortest < 3 * DELAY, "{shortest:?}");
     }
 
     #[tokio::test]
-    async fn bytes_on_their_way_do_not_wait_for_each_other_and_keep_their_order() {
+    async fn data_is_pipelined_and_stays_in_order() {
         const WORDS: u64 = 2 << 20;
         let (mut from, mut to) = echo(Duration::from_millis(200)).await.into_split();
         let sent = async move {
@@ -220,13 +220,13 @@ mod tests {
                 assert!((start..start + 1024).flat_map(u64::to_le_bytes).eq(bytes.iter().copied()), "from {start} on");
             }
         };
-        // 16 MiB are 256 reads of the largest size: one at a time they would take 50 s each way.
+        // 16 MiB takes at least 256 reads. Without pipelining, they would need 50 s in each direction.
         let both = tokio::time::timeout(Duration::from_secs(40), async { tokio::join!(sent, received) }).await;
-        assert!(both.is_ok(), "only one read is on its way at a time");
+        assert!(both.is_ok(), "the relay does not pipeline reads");
     }
 
     #[test]
-    fn a_way_is_as_long_as_its_farther_end_whoever_dials() {
+    fn link_uses_the_larger_delay_in_both_directions() {
         let near = route("127.0.0.1:1001=127.0.0.1:1=1000").expect("a route");
         let far = route("127.0.0.1:1002=127.0.0.1:2=20000").expect("a route");
         let other = route("127.0.0.1:1003=127.0.0.1:3=1000").expect("a route");

@@ -1,7 +1,7 @@
-//! Flipped bits in the files of a member that stands still.
+//! Flips bits in the files of a stopped member.
 //!
-//! Started again, it serves the right bytes (untouched or repaired), or refuses to start and says why; then it gets the copy
-//! back that was taken before the flip, which is no loss of memory, because it did not speak meanwhile.
+//! After a restart, the member must either serve correct data (unaffected or repaired) or refuse to start with a clear error. If it
+//! refuses, the copy from before the flip is restored. That is safe, because the member has sent no messages since.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -20,16 +20,16 @@ use crate::poll;
 use crate::writer::read_all;
 
 const ROUNDS: u32 = 50;
-/// What a member logs that can never be one again.
+/// The log message of a member that has halted and must be replaced.
 const SILENCED: &str = "this member has halted permanently";
-/// Flips on one cluster: damage that nothing has read yet stays, and the history grows.
+/// Rounds before a new cluster is created. This limits undetected damage and the length of the history.
 const ROUNDS_PER_CLUSTER: u32 = 50;
 const BITS_MAX: u64 = 3;
-/// A stopped process ends within this; so does one that refuses its data.
+/// Timeout for a member to exit after a signal or after rejecting its data.
 const END_LIMIT: Duration = Duration::from_secs(10);
-/// From start to serving what all others have, or to a refusal.
+/// Timeout for a restarted member to catch up or to reject its data.
 const VERDICT_LIMIT: Duration = Duration::from_secs(20);
-/// Share of flips in the part of a file that holds anything but zeros written ahead.
+/// Percentage of flips that are aimed at the used part of a file, before the preallocated zeros.
 const USED_PERCENT: u64 = 90;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -47,7 +47,7 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
         let rounds = ROUNDS_PER_CLUSTER.min(total - done);
         let part = Setting { dir: setting.dir.join(format!("from-{done}")), ..setting.clone() };
         std::fs::create_dir_all(&part.dir)?;
-        // In memory: a thousand copies of a member's data would only keep the disk busy.
+        // Use tmpfs, because every round copies a member's data directory.
         tool("mount", ["-t", "tmpfs", "chaos", &part.dir.to_string_lossy()]).await?;
         let result = some(&part, rounds, &mut rng, &mut outcomes).await;
         let is_broken = result.as_ref().map_or(true, |rows| rows.iter().any(|r| r.problem.is_some()));
@@ -69,7 +69,7 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
     Ok(rows)
 }
 
-/// Adds the rows of one more cluster to those of the same class.
+/// Adds one cluster's results to the totals of the same fault class.
 fn merge(rows: &mut Vec<ClassResult>, more: Vec<ClassResult>) {
     for row in more {
         match rows.iter_mut().find(|r| r.class == row.class) {
@@ -125,16 +125,16 @@ async fn round(campaign: &mut Campaign, rng: &mut Rng, outcomes: &mut BTreeMap<S
     Ok(u32::try_from(bits)?)
 }
 
-/// What a file is, for the count: its path with numbers left out.
+/// Groups files for the statistics by replacing the numbers in their paths.
 fn kind(file: &str) -> String {
     let words = file.split(['/', '-', '.']).map(|w| if w.chars().any(|c| c.is_ascii_digit()) { "N" } else { w });
     words.collect::<Vec<_>>().join(".")
 }
 
-/// Waits until the member serves the right bytes or has refused its data.
+/// Waits until the member serves correct data or rejects its data directory.
 async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Result<FlipOutcome> {
     let started = Instant::now();
-    let mut last = anyhow::anyhow!("not asked yet");
+    let mut last = anyhow::anyhow!("not polled yet");
     while started.elapsed() < VERDICT_LIMIT {
         let member = &mut campaign.members.list[victim];
         if let Some(status) = member.try_ended()? {
@@ -142,14 +142,14 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
             let reason = said.lines().rev().find(|l| l.contains("ERROR")).map(str::to_owned);
             ensure!(
                 status.code() == Some(1) && reason.is_some(),
-                "{} ended with {status} without a clear reason: {}",
+                "{} exited with {status} without logging an error: {}",
                 member.name,
                 member.log_tail(8)
             );
             eprintln!("      refused: {}", reason.unwrap_or_default().chars().take(220).collect::<String>());
             return Ok(FlipOutcome::Refused);
         }
-        // It stays up to tell that it has to be replaced, and says nothing else.
+        // A halted member keeps running only to report that it must be replaced.
         if let Some(reason) = member.log_since(log_from).lines().find(|line| line.contains(SILENCED)) {
             eprintln!("      refused: {}", reason.chars().take(220).collect::<String>());
             member.signal(Signal::KILL)?;
@@ -165,22 +165,25 @@ async fn verdict(campaign: &mut Campaign, victim: usize, log_from: u64) -> Resul
         }
         tokio::time::sleep(Duration::from_millis(30)).await;
     }
-    bail!("neither serves nor refuses after {} s: {last:#}", VERDICT_LIMIT.as_secs())
+    bail!("the member neither served nor rejected its data within {} s: {last:#}", VERDICT_LIMIT.as_secs())
 }
 
-/// The revision the member serves, once it has a leader and is up to date.
+/// Returns the member's revision. Fails until it follows the current leader and has caught up.
 async fn serves(campaign: &Campaign, victim: usize) -> Result<i64> {
     let leader = campaign.members.leader().await?;
     let status = campaign.members.list[victim].status().await?;
     let reference = campaign.members.list[leader].status().await?;
-    ensure!(status.leader == reference.leader, "names leader {:x}", status.leader);
+    ensure!(status.leader == reference.leader, "the member follows a different leader, {:x}", status.leader);
     let revision = |s: &quorate_proto::etcdserverpb::StatusResponse| s.header.as_ref().map_or(0, |h| h.revision);
-    // The leader was asked later; what it had a moment ago is enough.
-    ensure!(revision(&status) > 1 && status.raft_applied_index + 200 > reference.raft_applied_index, "is behind");
+    // The leader was queried later, so allow some lag.
+    ensure!(
+        revision(&status) > 1 && status.raft_applied_index + 200 > reference.raft_applied_index,
+        "the member has not caught up"
+    );
     Ok(revision(&status))
 }
 
-/// The victim's own word at a revision, beside that of the others, and the hash of all.
+/// Compares the victim's local data at `revision` with another member's, then compares the hashes of all members.
 async fn same_everywhere(campaign: &Campaign, victim: usize, revision: i64) -> Result<()> {
     let url = campaign.members.list[victim].client_url();
     let other = campaign.members.list[(victim + 1) % 3].client_url();
@@ -201,7 +204,7 @@ async fn same_everywhere(campaign: &Campaign, victim: usize, revision: i64) -> R
     .await
 }
 
-/// A copy in place of what was there. Files that hold no promise stay behind.
+/// Copies a directory, replacing the destination.
 async fn copy(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         std::fs::remove_dir_all(to)?;
@@ -210,7 +213,7 @@ async fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Flips one bit in one file below `dir`; returns the file's path there.
+/// Flips one bit in a random file under `dir`. Returns the file's relative path.
 fn flip(dir: &Path, rng: &mut Rng, log: &Path) -> Result<String> {
     let mut files = Vec::new();
     collect(dir, &mut files)?;
@@ -223,7 +226,7 @@ fn flip(dir: &Path, rng: &mut Rng, log: &Path) -> Result<String> {
     let before = bytes[at];
     bytes[at] ^= 1 << bit;
     let shown = path.strip_prefix(dir).unwrap_or(path).display().to_string();
-    // One byte in place: the rest of the file keeps its holes.
+    // Write only that byte, so that the file stays sparse.
     std::os::unix::fs::FileExt::write_all_at(
         &std::fs::OpenOptions::new().write(true).open(path)?,
         &bytes[at..=at],
@@ -249,7 +252,7 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// A flip changes exactly one bit of what is read back.
+/// Checks that `flip` changes exactly one bit.
 fn self_test(dir: &Path) -> Result<()> {
     let probe = dir.join("self-test");
     std::fs::create_dir_all(&probe)?;

@@ -1,7 +1,7 @@
-//! Flushes that fail, and flushes that hang.
+//! Injects failing and hanging flushes.
 //!
-//! After a failed flush nobody knows what is on the disk: the member must end at once, without a second try. A leader whose
-//! flush hangs hands over; a follower whose flush hangs slows nobody down.
+//! After a failed flush the disk's state is unknown, so the member must exit immediately without retrying. A leader whose flush hangs must
+//! transfer leadership. A follower whose flush hangs must not delay clients.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,16 +13,16 @@ use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::poll;
 
 const ROUNDS: u32 = 5;
-/// Everything the log and the checkpoints flush with.
+/// The system calls with which the log and checkpoints flush.
 const FLUSHES: &str = "fdatasync,fsync";
-/// From the failed flush to the end of the process.
+/// Timeout for the process to exit after a failed flush.
 const END_LIMIT: Duration = Duration::from_secs(10);
 /// How long a flush hangs.
 const HANG: Duration = Duration::from_secs(4);
-/// Writes resume after this: two of the longest election timeouts, and half a second. Tracing slows a member down, so
-/// this is twice what we hold ourselves to on a quiet machine.
+/// Writes must resume within this time. The target is two maximum election timeouts plus half a second, doubled because strace slows the
+/// member down.
 const STALL_GAP_MAX: Duration = Duration::from_millis(2 * (2 * 300 + 500));
-/// A slow follower costs nobody a wait that a person would see.
+/// The longest write gap allowed while a follower's flush hangs.
 const FOLLOWER_GAP_MAX: Duration = Duration::from_millis(500);
 
 pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
@@ -51,7 +51,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             let victim = c.members.led().await?;
             let gap = hangs(c, victim).await?;
             let now = c.members.led().await?;
-            ensure!(now != victim, "the leader stayed while its flush hung");
+            ensure!(now != victim, "the leader kept leadership while its flush hung");
             ensure!(gap <= STALL_GAP_MAX, "no write for {} ms", gap.as_millis());
             Ok(1)
         })
@@ -70,14 +70,14 @@ async fn fails(campaign: &mut Campaign, victim: usize) -> Result<u32> {
     let trace = campaign.context.dir.join("trace");
     let member = &mut campaign.members.list[victim];
     let log_from = member.log_bytes();
-    // Each thread's first; the log has one thread that flushes.
+    // Fails the first flush of each thread. Only one thread flushes the log.
     let inject = format!("{FLUSHES}:error=EIO:when=1");
     let tamper = Tamper::attach(member.pid()?, FLUSHES, &inject, trace).await?;
-    let status = member.ended(END_LIMIT).await.context("a member whose flush failed goes on")?;
+    let status = member.ended(END_LIMIT).await.context("the member kept running after a failed flush")?;
     let lines = tamper.detach().await?;
-    ensure!(!status.success(), "the member ended with success after a failed flush");
+    ensure!(!status.success(), "the member exited successfully after a failed flush");
     let seen = lines.iter().filter(|l| l.contains("(INJECTED)")).count();
-    ensure!(seen > 0, "no flush was made to fail");
+    ensure!(seen > 0, "no flush error was injected");
     no_second_try(&lines)?;
     let said = member.log_since(log_from);
     ensure!(said.contains("os error 5"), "the log does not name the reason: {}", member.log_tail(5));
@@ -85,17 +85,21 @@ async fn fails(campaign: &mut Campaign, victim: usize) -> Result<u32> {
     Ok(u32::try_from(seen).unwrap_or(u32::MAX))
 }
 
-/// After its failed flush a thread flushes nothing any more.
+/// Checks that no thread flushes again after a failed flush.
 fn no_second_try(lines: &[String]) -> Result<()> {
     for (at, failed) in lines.iter().enumerate().filter(|(_, l)| l.contains("(INJECTED)")) {
         let thread = failed.split_whitespace().next().unwrap_or_default();
         let again = lines[at + 1..].iter().find(|l| l.split_whitespace().next() == Some(thread) && l.contains("sync("));
-        ensure!(again.is_none(), "the thread flushed again after a failed flush: {}", again.expect("just found"));
+        ensure!(
+            again.is_none(),
+            "the thread flushed again after a failed flush: {}",
+            again.expect("the condition failed, so there is a line")
+        );
     }
     Ok(())
 }
 
-/// Lets flushes of a member hang for a while; returns the worst gap of all clients meanwhile.
+/// Delays a member's flushes. Returns the longest gap between acknowledged writes during the delay.
 async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
     let trace = campaign.context.dir.join("trace");
     let inject = format!("{FLUSHES}:delay_enter={}", HANG.as_micros());
@@ -109,14 +113,14 @@ async fn hangs(campaign: &mut Campaign, victim: usize) -> Result<Duration> {
     campaign.recorder().forget_gap();
     tokio::time::sleep(HANG / 2).await;
     let gap = campaign.recorder().take_gap();
-    // strace says that a call was delayed when it returns.
+    // strace marks a call as delayed only when it returns.
     tokio::time::sleep(HANG).await;
     let lines = tamper.detach().await?;
     ensure!(lines.iter().any(|l| l.contains("(DELAYED)")), "no flush was delayed");
     Ok(gap)
 }
 
-/// A flush of `dd` fails as told, and takes longer as told.
+/// Checks with `dd` that strace can inject flush errors and delays.
 async fn self_test(dir: &Path) -> Result<()> {
     let file = dir.join("self-test");
     let dd = |inject: &'static str| {
@@ -143,7 +147,7 @@ mod tests {
     use super::no_second_try;
 
     #[test]
-    fn a_second_flush_of_the_same_thread_is_seen() {
+    fn flush_retry_on_the_same_thread_is_detected() {
         let line = |thread: &str, rest: &str| format!("{thread} 1.0 {rest}");
         let failed = line("7", "fdatasync(9) = -1 EIO (Input/output error) (INJECTED)");
         let other = line("8", "fdatasync(9) = 0");

@@ -1,5 +1,5 @@
-//! Full disks: a follower waits for room while the others go on; a leader refuses what grows or hands over; whoever ends
-//! says why; reads go on; freed space is all it takes to recover.
+//! Fills members' disks. A follower waits for space while the others continue. A leader rejects writes that add data, or transfers
+//! leadership. A member that exits must log the reason. Reads continue, and freeing space is enough to recover.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -12,32 +12,32 @@ use crate::chaos::{Campaign, ClassResult, Setting};
 use crate::poll;
 
 const ROUNDS: u32 = 2;
-/// Room for everything a whole run writes: the ballast takes what is to be missing.
+/// Large enough for a whole run. A ballast file takes up the free space when the disk should be full.
 const IMAGE_MIB: u64 = 2048;
-/// What the ballast leaves.
+/// The space that the ballast file leaves free.
 const LEFT_BYTES: u64 = 3 << 20;
 const BALLAST_LIMIT: Duration = Duration::from_secs(10);
-/// Values while the disk fills: a segment is full in seconds.
+/// Value size while the disk fills, large enough to fill a log segment in seconds.
 const VALUE_BYTES: usize = 256 << 10;
-/// From the first large value until the disk is full: two segments of the log lie ready.
+/// Timeout for the disk to fill. The log must first use up two preallocated segments.
 const FILL_LIMIT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
-/// Between the first member that ends and the last.
+/// How long to wait for other members to exit after the first one.
 const LAST_ENDS: Duration = Duration::from_secs(2);
-/// Reads that must be answered while the disk is full, and writes if one follower alone has no room.
+/// The number of reads that must succeed on a full disk. `WRITES` applies if only one member's disk is full.
 const READS: u64 = 50;
 const WRITES: u64 = 50;
 const READ_LIMIT: Duration = Duration::from_secs(10);
 
-/// What a member says whose log finds no room.
+/// The log message of a member whose log write is waiting for disk space.
 const WAITS: &str = "a write waits for room";
 
-/// How a full disk showed.
+/// The observed effect of a full disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Shown {
     Refused,
     Ended,
-    /// The member's own writes wait for room, and the cluster goes on without it.
+    /// The member waits for disk space, and the cluster continues without it.
     Waits,
 }
 
@@ -88,7 +88,7 @@ async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> R
     let shown = shown?;
     reads?;
     eprintln!("      {shown:?}");
-    // Whoever met the full disk ends by now; a first one that ended told nothing of the others.
+    // Other members with a full disk may exit shortly after the first.
     tokio::time::sleep(LAST_ENDS).await;
     for (at, from) in log_from.iter().enumerate() {
         ended_clearly(campaign, at, *from)?;
@@ -97,17 +97,17 @@ async fn fill(campaign: &mut Campaign, images: &[Image], victims: &[usize]) -> R
     Ok(1)
 }
 
-/// Whether a member has ended; if so it must have said why.
+/// Whether a member has exited. Fails if it exited without logging the lack of space.
 fn ended_clearly(campaign: &mut Campaign, at: usize, log_from: u64) -> Result<bool> {
     let member = &mut campaign.members.list[at];
     let Some(status) = member.try_ended()? else { return Ok(false) };
     let said = member.log_since(log_from);
     let is_clear = said.contains("os error 28") || said.to_lowercase().contains("no space");
-    ensure!(is_clear, "{} ended ({status}) without a clear reason: {}", member.name, member.log_tail(5));
+    ensure!(is_clear, "{} exited ({status}) without reporting a full disk: {}", member.name, member.log_tail(5));
     Ok(true)
 }
 
-/// Waits until a victim ended for want of space or waits for some, or clients are refused.
+/// Waits until a victim exits or stalls for lack of space, or until a client's write is rejected.
 async fn shows(campaign: &mut Campaign, victims: &[usize], log_from: &[u64]) -> Result<Shown> {
     let (started, refused) = (Instant::now(), campaign.recorder().refused());
     while started.elapsed() < FILL_LIMIT {
@@ -126,10 +126,10 @@ async fn shows(campaign: &mut Campaign, victims: &[usize], log_from: &[u64]) -> 
         }
         tokio::time::sleep(POLL).await;
     }
-    bail!("after {} s on a full disk no member has ended and no write was refused", FILL_LIMIT.as_secs())
+    bail!("after {} s on a full disk no member has exited and no write was rejected", FILL_LIMIT.as_secs())
 }
 
-/// One member without room takes nothing from the others.
+/// Checks that writes continue while one member's disk is full.
 async fn writes_go_on(campaign: &mut Campaign) -> Result<()> {
     let (started, before) = (Instant::now(), campaign.recorder().acknowledged());
     while started.elapsed() < READ_LIMIT {
@@ -139,10 +139,10 @@ async fn writes_go_on(campaign: &mut Campaign) -> Result<()> {
         tokio::time::sleep(POLL).await;
     }
     let done = campaign.recorder().acknowledged() - before;
-    bail!("only {done} writes acknowledged in {} s beside one full disk", READ_LIMIT.as_secs())
+    bail!("only {done} writes acknowledged in {} s while one disk was full", READ_LIMIT.as_secs())
 }
 
-/// With a majority left, reads are answered; so they are if all run on.
+/// Checks that reads continue. Skipped if several disks are full and a member has exited.
 async fn reads_go_on(campaign: &mut Campaign, victims: &[usize]) -> Result<()> {
     let running = campaign.members.list.iter().filter(|m| m.is_started()).count();
     if victims.len() > 1 && running < 3 {
@@ -158,11 +158,11 @@ async fn reads_go_on(campaign: &mut Campaign, victims: &[usize]) -> Result<()> {
     bail!("only {} reads answered in {} s", campaign.recorder().reads() - before, READ_LIMIT.as_secs())
 }
 
-/// A file that leaves almost no room. Members write meanwhile, so what was free may not be when it is taken.
+/// Allocates a file that nearly fills the disk. Retries, because the members' writes change the free space.
 async fn ballast(image: &Image) -> Result<PathBuf> {
     let path = image.mount.join("ballast");
     let shown = path.to_string_lossy().into_owned();
-    poll::until("room for the ballast", BALLAST_LIMIT, POLL, async || {
+    poll::until("the ballast file to be allocated", BALLAST_LIMIT, POLL, async || {
         let bytes = image.free_bytes()?.saturating_sub(LEFT_BYTES).to_string();
         tool("fallocate", ["-l", bytes.as_str(), shown.as_str()]).await
     })
@@ -175,9 +175,9 @@ async fn self_test(setting: &Setting) -> Result<()> {
     let ballast = ballast(&image).await?;
     let result = std::fs::write(image.mount.join("more"), vec![b'x'; usize::try_from(2 * LEFT_BYTES)?]);
     let refused = result.is_err_and(|e| e.kind() == std::io::ErrorKind::StorageFull);
-    ensure!(refused, "a write of {} bytes fits beside the ballast", 2 * LEFT_BYTES);
+    ensure!(refused, "a write of {} bytes succeeded on the full disk", 2 * LEFT_BYTES);
     std::fs::remove_file(ballast)?;
     image.unmount().await?;
-    eprintln!("    self-test: beside the ballast a write ends with ENOSPC");
+    eprintln!("    self-test: a write to the full disk fails with ENOSPC");
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! What a run proves: nothing acknowledged is lost, the history is strictly serializable, all members hold the same.
+//! Verifies a run: no acknowledged write is lost, the history is strictly serializable, and all members have the same data.
 //!
-//! Three looks that share little: the acknowledgements against a listing; the whole history by revisions; samples of it by
-//! exhaustive search, which knows nothing of revisions. Then every member's own word and hash.
+//! There are three largely independent checks: acknowledged writes against a listing of the keys, the whole history by revision, and
+//! samples of the history by an exhaustive search that does not rely on revision order. Finally, each member's local data and hash are
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -25,18 +26,18 @@ use crate::chaos::members::{Members, channel};
 use crate::poll;
 use crate::writer::{plain, read_all};
 
-/// Everything is read back over loopback.
+/// Timeout for reading data back over loopback.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 const AGREE_LIMIT: Duration = Duration::from_secs(30);
-/// Samples of the history that are searched, and calls in each: more calls take exponentially longer.
+/// The number of history windows to search, and the calls per window. Search time grows exponentially with the calls.
 const WINDOWS_MAX: usize = 200;
 const WINDOW_CALLS: usize = 24;
-/// A window with more open outcomes is left to the strict check: each may stand anywhere, so the search explodes.
+/// Windows with more unknown outcomes are left to the strict check: each can be ordered anywhere, so the search would explode.
 const WINDOW_OPEN_MAX: usize = 2;
 /// The client's limit on one message of the full history.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
 
-/// What was covered. Little proves little.
+/// How much a run checked. A pass with low counts means little.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Coverage {
     pub acks: usize,
@@ -62,7 +63,7 @@ impl std::fmt::Display for Coverage {
     }
 }
 
-/// Judges a run whose clients have stopped and whose members all run. The recording is left in `dir`.
+/// Verifies a run after its clients have stopped. All members must be running. Writes the history to `dir`.
 pub async fn judge(recorder: &Arc<Recorder>, members: &Members, dir: &Path) -> Result<Coverage> {
     let mut lines = recorder.lines();
     let written = write_lines(dir, &lines);
@@ -91,9 +92,9 @@ fn write_lines(dir: &Path, lines: &[Line]) -> Result<()> {
     std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Every acknowledged write of a key written once stands as acknowledged.
+/// Checks that every acknowledged write of a write-once key is stored with its value and revision.
 pub async fn check_acks(recorder: &Recorder, endpoint: &str) -> Result<usize> {
-    // Before the listing: what is acknowledged from here on may not be in it.
+    // Take the acknowledgements first, because later ones may be missing from the listing.
     let acks = recorder.acks();
     let (_, stored) = read_all(endpoint, ONCE_PREFIX, None).await.context("cannot list the acknowledged writes")?;
     let stored: Vec<Kv> = stored.into_iter().map(kept_kv).collect();
@@ -101,7 +102,7 @@ pub async fn check_acks(recorder: &Recorder, endpoint: &str) -> Result<usize> {
     for one_client in acks {
         match check_written_once(&one_client, &stored) {
             Ok(keys) => count += keys,
-            Err(problems) => bail!("{} broken promises, first: {}", problems.len(), problems[0]),
+            Err(problems) => bail!("{} violations of acknowledged writes, first: {}", problems.len(), problems[0]),
         }
     }
     Ok(count)
@@ -114,10 +115,10 @@ fn kept_kv(kv: Kv) -> Kv {
 pub async fn current_revision(endpoint: &str) -> Result<i64> {
     let mut kv = KvClient::new(channel(endpoint, Duration::from_secs(5)).await?);
     let request = pb::RangeRequest { key: "r/0".into(), count_only: true, ..pb::RangeRequest::default() };
-    Ok(kv.range(request).await?.into_inner().header.context("a range has a header")?.revision)
+    Ok(kv.range(request).await?.into_inner().header.context("the range response has no header")?.revision)
 }
 
-/// Every change up to `revision`, by a watch of everything from the first.
+/// Reads every change up to `revision` by watching all keys from revision 1.
 async fn full_history(endpoint: &str, revision: i64) -> Result<Vec<KeyChange>> {
     let mut client =
         WatchClient::new(channel(endpoint, READ_LIMIT).await?).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -134,7 +135,7 @@ async fn full_history(endpoint: &str, revision: i64) -> Result<Vec<KeyChange>> {
     while changes.last().map_or(1, |c| c.revision) < revision {
         let answer = tokio::time::timeout(READ_LIMIT, answers.message())
             .await
-            .context("the watch went silent")??
+            .context("the watch timed out")??
             .context("the watch ended")?;
         ensure!(!answer.canceled, "the watch was cancelled: {}", answer.cancel_reason);
         changes.extend(answer.events.iter().filter_map(change));
@@ -165,7 +166,7 @@ fn commit(kvs: &mut BTreeMap<String, Kv>, change: &KeyChange) {
     }
 }
 
-/// A member's own word, once it has applied everything.
+/// Waits until a member's local data equals `wanted` at `revision`.
 pub async fn same_as(endpoint: &str, wanted: &BTreeMap<String, Kv>, revision: i64) -> Result<()> {
     poll::until("the member to have applied everything", AGREE_LIMIT, Duration::from_millis(100), async || {
         for prefix in [ONCE_PREFIX, "r/"] {
@@ -174,7 +175,7 @@ pub async fn same_as(endpoint: &str, wanted: &BTreeMap<String, Kv>, revision: i6
             let stored: Vec<Kv> = stored.into_iter().map(kept_kv).collect();
             let right: Vec<&Kv> = wanted.values().filter(|kv| kv.key.starts_with(prefix)).collect();
             if let Some((got, want)) = stored.iter().zip(&right).find(|(got, want)| got != *want) {
-                bail!("wrong bytes: holds {got:?}, right is {want:?}");
+                bail!("wrong data: found {got:?}, expected {want:?}");
             }
             ensure!(stored.len() == right.len(), "holds {} keys under {prefix}, not {}", stored.len(), right.len());
         }
@@ -183,7 +184,7 @@ pub async fn same_as(endpoint: &str, wanted: &BTreeMap<String, Kv>, revision: i6
     .await
 }
 
-/// One hash for all members at one revision.
+/// Checks that all members have the same hash at `revision`.
 pub async fn same_hashes(members: &Members, revision: i64) -> Result<()> {
     let mut hashes = Vec::new();
     for member in &members.list {
@@ -194,7 +195,7 @@ pub async fn same_hashes(members: &Members, revision: i64) -> Result<()> {
     Ok(())
 }
 
-/// Searches samples spread over the history; returns how many were judged.
+/// Searches evenly spaced windows of the history. Returns how many were found linearizable.
 fn search_windows(history: &History) -> Result<usize> {
     let mut all = windows(history);
     let open = |w: &History| w.operations.iter().filter(|o| o.outcome == Outcome::Unknown).count();
@@ -204,7 +205,7 @@ fn search_windows(history: &History) -> Result<usize> {
     for window in all.iter().step_by(step) {
         match search::check(window) {
             Searched::Linearizable => judged += 1,
-            // Too much at once: the strict check has judged it.
+            // Too large to search. The strict check covers it.
             Searched::TooLarge { .. } | Searched::GaveUp => {}
             verdict @ Searched::Impossible { .. } => {
                 let first = window.operations.first().map_or(0, |o| o.id);
@@ -215,8 +216,8 @@ fn search_windows(history: &History) -> Result<usize> {
     Ok(judged)
 }
 
-/// Cuts the history where no call was under way. A call from before a cut whose outcome is open may still be executed
-/// behind it, so it is a candidate in later windows as long as a change that nobody else claims could be its doing.
+/// Splits the history into windows at points where no call is in flight. A call with an unknown outcome may take effect later, so it is
+/// carried into later windows while it could explain an unclaimed change.
 fn windows(history: &History) -> Vec<History> {
     let mut found = Vec::new();
     let mut cursor = Cursor { kvs: BTreeMap::new(), revision: history.start.revision, changes: &history.changes };
@@ -224,7 +225,7 @@ fn windows(history: &History) -> Vec<History> {
     let mut open: Vec<&Operation> = Vec::new();
     let mut current: Vec<&Operation> = Vec::new();
     let (mut latest_end, mut seen_revision) = (0, history.start.revision);
-    // The full history shows every change: an open call that made none of those nobody claims was never executed.
+    // The history has every change, so a call with an unknown outcome that matches no unclaimed change had no effect.
     let left_no_trace =
         |o: &Operation| o.outcome == Outcome::Unknown && !unclaimed.iter().any(|c| might_make(&o.call, c));
     for operation in history.operations.iter().filter(|o| !left_no_trace(o)) {
@@ -244,7 +245,7 @@ fn windows(history: &History) -> Vec<History> {
     found
 }
 
-/// Changes that are no answered write's.
+/// Returns the changes that no acknowledged write accounts for.
 fn unclaimed(history: &History) -> Vec<&KeyChange> {
     let claimed: BTreeSet<i64> = history
         .operations
@@ -266,7 +267,7 @@ fn might_make(call: &Call, change: &KeyChange) -> bool {
     }
 }
 
-/// The store at a cut.
+/// The state of the store at the start of a window.
 struct Cursor<'a> {
     kvs: BTreeMap<String, Kv>,
     revision: i64,
@@ -317,7 +318,7 @@ mod tests {
 
     fn changes(ids: &[u64]) -> Vec<Line> {
         let one = |(at, id): (usize, &u64)| {
-            let revision = i64::try_from(at).expect("few") + 2;
+            let revision = i64::try_from(at).expect("the index fits in i64") + 2;
             let version = revision - 1;
             let kv =
                 Kv { key: "k".into(), value: format!("v{id}"), create_revision: 2, mod_revision: revision, version };
@@ -326,7 +327,7 @@ mod tests {
         ids.iter().enumerate().map(one).collect()
     }
 
-    /// 60 puts one after the other; one in the middle has an unknown outcome.
+    /// Builds a history of 60 sequential puts. One in the middle has an unknown outcome.
     fn history(is_executed: bool, second_answer: i64) -> History {
         let (mut lines, mut ids, mut revision) = (Vec::new(), Vec::new(), 1);
         for n in 0..60u64 {
@@ -348,15 +349,15 @@ mod tests {
     }
 
     #[test]
-    fn windows_of_a_right_history_are_explained_whether_or_not_an_unknown_write_took_effect() {
+    fn valid_history_passes_whether_or_not_an_unknown_write_took_effect() {
         for is_executed in [true, false] {
-            let judged = search_windows(&history(is_executed, 3)).expect("right");
+            let judged = search_windows(&history(is_executed, 3)).expect("the history is linearizable");
             assert_eq!(judged, 2, "60 calls make two windows of 24");
         }
     }
 
     #[test]
-    fn a_window_with_a_wrong_answer_is_refused() {
+    fn window_with_a_wrong_revision_is_rejected() {
         assert!(search_windows(&history(true, 4)).is_err());
     }
 }

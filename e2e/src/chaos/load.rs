@@ -1,8 +1,7 @@
-//! Clients that record what they asked and were told.
+//! Clients that record their requests and responses.
 //!
-//! A few writers, readers and transactions on few keys, so that they get in each other's way; and fresh keys that are
-//! written once, for the account of acknowledgements. Every value is written once in a run, so that a change tells who made
-//! it. An answer that is no plain refusal leaves the outcome open.
+//! Writes, reads and transactions contend on a few keys. Other keys are written only once, to check acknowledgements. Every value is unique
+//! within a run, so a change identifies the call that made it. Any error other than a definite rejection leaves the outcome unknown.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -24,21 +23,21 @@ use crate::chaos::members::channel;
 use crate::poll;
 use crate::writer::plain;
 
-/// Keys that clients fight over.
+/// The number of contended keys.
 const REGISTERS: u64 = 8;
-/// Keys written once begin with this, registers with `r/`.
+/// The prefix of write-once keys. Contended keys use `r/`.
 pub const ONCE_PREFIX: &str = "once/";
-/// After this an operation's outcome counts as unknown: above an election, below a person's patience.
+/// Request timeout, after which the outcome counts as unknown. Longer than an election.
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 const CONNECT_LIMIT: Duration = Duration::from_millis(500);
-/// Between two operations of a client: leaves the two cores of a small machine to the members.
+/// Pause between a client's operations, which leaves CPU time for the members on a small machine.
 const PAUSE: Duration = Duration::from_millis(4);
-/// After a failed operation.
+/// Pause after a failed operation.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Longer values are kept as their length and a hash, so that a recording stays small.
+/// Longer values are recorded as their length and a hash, to keep the history small.
 const VALUE_BYTES_KEPT: usize = 256;
 
-/// A value as the recording has it. The same for what was sent and for what is read back.
+/// Converts a value to its recorded form. Applied both to values that are sent and to values that are read back.
 pub fn kept(value: String) -> String {
     if value.len() <= VALUE_BYTES_KEPT {
         return value;
@@ -47,7 +46,7 @@ pub fn kept(value: String) -> String {
     format!("{} bytes, hash {hash:016x}", value.len())
 }
 
-/// What all clients of a run share.
+/// The history and counters that all clients of a run share.
 #[derive(Debug)]
 pub struct Recorder {
     lines: Mutex<Vec<Line>>,
@@ -60,12 +59,12 @@ pub struct Recorder {
     refused: AtomicU64,
     last_ack_us: AtomicU64,
     gap_us: AtomicU64,
-    /// Bytes by which values are made longer.
+    /// Bytes of padding to add to each value.
     padding: AtomicUsize,
     stop: AtomicBool,
 }
 
-/// How a call went, for who made it.
+/// The outcome of a call, as its client sees it.
 #[derive(Debug)]
 pub enum CallOutcome {
     Answered(Answer),
@@ -91,7 +90,7 @@ impl Recorder {
     }
 
     fn line(&self, line: Line) {
-        self.lines.lock().expect("no holder of this lock panics").push(line);
+        self.lines.lock().expect("the lock is not poisoned").push(line);
     }
 
     fn tick(&self) -> u64 {
@@ -144,7 +143,7 @@ impl Recorder {
             && key.starts_with(ONCE_PREFIX)
         {
             let ack = Ack { key: key.clone(), value: value.clone(), revision: answer.revision() };
-            self.acks.lock().expect("no holder of this lock panics").entry(client).or_default().push(ack);
+            self.acks.lock().expect("the lock is not poisoned").entry(client).or_default().push(ack);
         }
     }
 
@@ -160,13 +159,13 @@ impl Recorder {
     pub fn reads(&self) -> u64 {
         self.reads.load(Ordering::Relaxed)
     }
-    /// Worst time between two acknowledged writes since the last call, counting the one that lasts.
+    /// Returns the longest gap between acknowledged writes since the previous call, including the current gap.
     pub fn take_gap(&self) -> Duration {
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let open = now.saturating_sub(self.last_ack_us.load(Ordering::SeqCst));
         Duration::from_micros(self.gap_us.swap(0, Ordering::SeqCst).max(open))
     }
-    /// The time until the next write counts from now: what lies before is no fault's doing.
+    /// Restarts gap measurement, so that earlier delays are not attributed to the next fault.
     pub fn forget_gap(&self) {
         let now = u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.last_ack_us.store(now, Ordering::SeqCst);
@@ -176,20 +175,20 @@ impl Recorder {
         self.padding.store(bytes, Ordering::Relaxed);
     }
     pub fn lines(&self) -> Vec<Line> {
-        self.lines.lock().expect("no holder of this lock panics").clone()
+        self.lines.lock().expect("the lock is not poisoned").clone()
     }
-    /// Acknowledged writes of keys written once, for each client.
+    /// Returns each client's acknowledged writes of write-once keys.
     pub fn acks(&self) -> Vec<Vec<Ack>> {
-        self.acks.lock().expect("no holder of this lock panics").values().cloned().collect()
+        self.acks.lock().expect("the lock is not poisoned").values().cloned().collect()
     }
 }
 
-/// Codes that mean: surely not executed, here or by us.
+/// Whether the status code guarantees that the request was not executed.
 fn is_refusal(status: &Status) -> bool {
     matches!(status.code(), Code::ResourceExhausted | Code::InvalidArgument)
 }
 
-/// Clients at work.
+/// A set of running clients.
 #[derive(Debug)]
 pub struct Load {
     pub recorder: Arc<Recorder>,
@@ -209,7 +208,7 @@ impl Load {
         Load { recorder, endpoints, clients: workers, next_client: AtomicU64::new(clients as u64) }
     }
 
-    /// One recorded write through each endpoint: the service is whole again.
+    /// Waits until a recorded write succeeds through every endpoint.
     pub async fn answers_everywhere(&self, limit: Duration) -> Result<()> {
         for endpoint in &self.endpoints {
             let what = format!("a write through {endpoint}");
@@ -239,7 +238,7 @@ impl Load {
         .await
     }
 
-    /// Lets every client finish its operation.
+    /// Stops the clients after their current operations.
     pub async fn stop(self) -> Result<Arc<Recorder>> {
         self.recorder.stop.store(true, Ordering::SeqCst);
         for client in self.clients {
@@ -253,7 +252,7 @@ async fn client(recorder: Arc<Recorder>, endpoints: Vec<String>, n: u64, mut rng
     let mut at = rng.usize(..endpoints.len());
     let mut kv = None;
     let mut count = 0;
-    // The newest modification of each register this client knows of: what its transactions compare with.
+    // The latest mod revision that this client has seen for each contended key. Its transactions compare against it.
     let mut seen = BTreeMap::new();
     while !recorder.stop.load(Ordering::SeqCst) {
         if kv.is_none() {
@@ -281,7 +280,7 @@ async fn client(recorder: Arc<Recorder>, endpoints: Vec<String>, n: u64, mut rng
     }
 }
 
-/// The next call of a client.
+/// Chooses a client's next call at random.
 fn draw(rng: &mut Rng, client: u64, count: u64, seen: &BTreeMap<String, i64>, padding: usize) -> Call {
     let register = format!("r/{}", rng.u64(..REGISTERS));
     let mut value = format!("v{client}-{count}");
@@ -309,7 +308,7 @@ fn draw(rng: &mut Rng, client: u64, count: u64, seen: &BTreeMap<String, i64>, pa
                 key: register.clone(),
                 relation: Relation::Equal,
             }],
-            // Short values here: the recording keeps what is inside a transaction as it is.
+            // No padding here, because values inside a transaction are recorded in full.
             success: vec![Call::Put { key: register.clone(), value: format!("t{client}-{count}") }],
             failure: vec![get(&register, false)],
         },
@@ -359,7 +358,7 @@ fn response(operation: &pb::ResponseOp) -> Answer {
         Some(response_op::Response::ResponsePut(put)) => put_answer(put.header),
         Some(response_op::Response::ResponseDeleteRange(deleted)) => delete_answer(deleted),
         Some(response_op::Response::ResponseRange(range)) => range_answer(range),
-        // Nothing here asks for one: an answer that fits no call is a violation when it is judged.
+        // No client sends nested transactions, so the checker reports this response as a violation.
         Some(response_op::Response::ResponseTxn(_)) | None => {
             Answer::Txn { revision: 0, succeeded: false, responses: Vec::new() }
         }
@@ -367,18 +366,18 @@ fn response(operation: &pb::ResponseOp) -> Answer {
 }
 
 fn to_put(call: &Call) -> pb::PutRequest {
-    let Call::Put { key, value } = call else { unreachable!("a put is asked for") };
+    let Call::Put { key, value } = call else { unreachable!("the call is a put") };
     pb::PutRequest { key: key.clone().into(), value: value.clone().into(), ..pb::PutRequest::default() }
 }
 
 fn to_delete(call: &Call) -> pb::DeleteRangeRequest {
-    let Call::DeleteRange { key, range_end } = call else { unreachable!("a delete is asked for") };
+    let Call::DeleteRange { key, range_end } = call else { unreachable!("the call is a delete") };
     pb::DeleteRangeRequest { key: key.clone().into(), range_end: range_end.clone().into(), prev_kv: false }
 }
 
 fn to_range(call: &Call) -> pb::RangeRequest {
     let Call::Range { key, range_end, revision, limit, serializable } = call else {
-        unreachable!("a range is asked for")
+        unreachable!("the call is a range")
     };
     pb::RangeRequest {
         key: key.clone().into(),
@@ -395,7 +394,7 @@ fn to_operation(call: &Call) -> pb::RequestOp {
         Call::Put { .. } => request_op::Request::RequestPut(to_put(call)),
         Call::DeleteRange { .. } => request_op::Request::RequestDeleteRange(to_delete(call)),
         Call::Range { .. } => request_op::Request::RequestRange(to_range(call)),
-        Call::Txn { .. } => unreachable!("no client draws a transaction in a transaction"),
+        Call::Txn { .. } => unreachable!("clients do not generate nested transactions"),
     };
     pb::RequestOp { request: Some(request) }
 }

@@ -16,11 +16,11 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::poll;
 
-/// A member on this machine that does not answer within this is taken for stuck.
+/// Timeout for a status request to a local member.
 const ASK_LIMIT: Duration = Duration::from_millis(500);
-/// From start to a leader that all three name, on a busy machine.
+/// Timeout for all three members to agree on a leader after starting, on a busy machine.
 const READY_LIMIT: Duration = Duration::from_secs(30);
-/// A killed process is gone at once; it is only waited for.
+/// Timeout for reaping a killed process.
 const KILLED_LIMIT: Duration = Duration::from_secs(10);
 
 const CLIENT_PORT: u16 = 2379;
@@ -31,18 +31,18 @@ pub enum Kind {
     Etcd,
 }
 
-/// What is run, and how.
+/// The server program and its command line.
 #[derive(Clone, Debug)]
 pub struct Program {
     pub kind: Kind,
     pub path: PathBuf,
-    /// Words before the program's path: a tool that becomes the program under the same process id.
+    /// A wrapper command that executes the program under the same process ID.
     pub prefix: Vec<String>,
-    /// Beside the flags that name addresses and directories.
+    /// Flags in addition to those for addresses and directories.
     pub flags: Vec<String>,
 }
 
-/// Where a member lives.
+/// A member's data directory and network location.
 #[derive(Clone, Debug)]
 pub struct Home {
     pub data_dir: PathBuf,
@@ -54,7 +54,7 @@ pub struct Home {
 }
 
 impl Home {
-    /// The `n`th of a cluster whose members share one address.
+    /// The location of member `n` in a cluster whose members share the loopback address.
     pub fn on_loopback(data_dir: PathBuf, n: u16, port_offset: u16) -> Home {
         Home { data_dir, host: LOOPBACK.into(), port_offset: port_offset + 10 * n, namespace: None }
     }
@@ -93,13 +93,13 @@ impl ChaosMember {
         self.admin_url.clone()
     }
 
-    /// Kills and reaps.
+    /// Kills the process and reaps it.
     pub async fn kill(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::KILL)?;
         self.ended(KILLED_LIMIT).await
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     pub async fn ended(&mut self, limit: Duration) -> Result<ExitStatus> {
         ensure!(self.is_started(), "{} is not running", self.name);
         let what = format!("{} to exit", self.name);
@@ -109,7 +109,7 @@ impl ChaosMember {
     /// The state letter of the process in /proc: `T` is stopped.
     pub fn state(&self) -> Result<char> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
-        stat.rsplit(") ").next().and_then(|rest| rest.chars().next()).context("/proc/PID/stat has a state")
+        stat.rsplit(") ").next().and_then(|rest| rest.chars().next()).context("/proc/PID/stat has no state field")
     }
 
     pub async fn status(&self) -> Result<StatusResponse> {
@@ -136,7 +136,7 @@ pub struct Members {
 
 impl Members {
     pub fn new(program: Program, homes: Vec<Home>, logs: &Path) -> Result<Members> {
-        std::fs::create_dir_all(logs).with_context(|| format!("cannot make {}", logs.display()))?;
+        std::fs::create_dir_all(logs).with_context(|| format!("cannot create {}", logs.display()))?;
         let list = homes.into_iter().enumerate().map(|(n, home)| {
             let ports = MemberPorts::starting_at(CLIENT_PORT + home.port_offset);
             let mut member = TestbedMember::new(&program.path, logs, &format!("m{n}"), &home.host, ports);
@@ -146,7 +146,7 @@ impl Members {
         Ok(Members { list: list.collect(), program })
     }
 
-    /// Members on one address, told apart by ports.
+    /// Creates three members that share the loopback address and use different ports.
     pub fn on_loopback(program: Program, dir: &Path, port_offset: u16) -> Result<Members> {
         let homes = (0..3).map(|n| Home::on_loopback(dir.join(format!("m{n}")), n, port_offset));
         Members::new(program, homes.collect(), dir)
@@ -172,10 +172,10 @@ impl Members {
         (0..self.list.len()).try_for_each(|at| self.start(at))
     }
 
-    /// Starts those that do not run.
+    /// Starts the members that are not running.
     pub fn start_missing(&mut self) -> Result<()> {
         for at in 0..self.list.len() {
-            // A process that ended by itself counts as running until it is reaped.
+            // A process that has exited counts as running until it is reaped.
             self.list[at].try_ended()?;
             if !self.list[at].is_started() {
                 self.start(at)?;
@@ -184,7 +184,7 @@ impl Members {
         Ok(())
     }
 
-    /// Place of the member that says it leads, in the highest term anybody knows.
+    /// Returns the index of the member that reports itself as leader with the highest term.
     pub async fn leader(&self) -> Result<usize> {
         let mut found: Option<(u64, usize)> = None;
         let mut asked = Vec::new();
@@ -199,12 +199,13 @@ impl Members {
                 found = Some((status.raft_term, at));
             }
         }
-        found.map(|(_, at)| at).context("no member says that it leads")
+        found.map(|(_, at)| at).context("no member reports itself as leader")
     }
 
-    /// As it begins the ids of transactions that this cluster coordinates.
+    /// Returns the cluster ID as the prefix of the IDs of transactions that this cluster coordinates.
     pub async fn cluster_id(&self) -> Result<String> {
-        let header = self.list[self.led().await?].status().await?.header.context("a status has a header")?;
+        let header =
+            self.list[self.led().await?].status().await?.header.context("the status response has no header")?;
         Ok(format!("{:x}.", header.cluster_id))
     }
 
@@ -213,7 +214,7 @@ impl Members {
         poll::until("a leader", READY_LIMIT, Duration::from_millis(20), async || self.leader().await).await
     }
 
-    /// Waits until all members name the same leader and have applied the same; returns its place.
+    /// Waits until all members report the same leader and term. Returns the leader's index.
     pub async fn settled(&self, limit: Duration) -> Result<usize> {
         poll::until("all members to agree", limit, Duration::from_millis(50), async || {
             let leader = self.leader().await?;
@@ -234,19 +235,19 @@ impl Members {
         self.settled(READY_LIMIT).await
     }
 
-    /// A planned move of leadership.
+    /// Transfers leadership to member `to`.
     pub async fn move_leader(&self, leader: usize, to: usize, limit: Duration) -> Result<()> {
-        let target = self.list[to].status().await?.header.context("a status has a header")?.member_id;
+        let target = self.list[to].status().await?.header.context("the status response has no header")?.member_id;
         let mut client = MaintenanceClient::new(channel(&self.list[leader].client_url(), limit).await?);
         client.move_leader(MoveLeaderRequest { target_id: target }).await?;
         Ok(())
     }
 
-    /// Kills what runs; for the end of a suite.
+    /// Kills all running members at the end of a suite.
     pub async fn end(&mut self) {
         for member in &mut self.list {
             if member.is_started() {
-                // A stopped process dies of SIGKILL too; whoever is gone already needs nothing.
+                // SIGKILL also works on a stopped process. An error means that the process has already exited.
                 let _ = member.kill().await;
             }
         }

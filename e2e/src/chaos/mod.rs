@@ -1,8 +1,8 @@
-//! Faults on real processes: `cargo xtask chaos`.
+//! Fault injection on real processes: `cargo xtask chaos`.
 //!
-//! Each suite causes faults of one kind while clients work, in rounds. A class counts only if its self-test showed the
-//! fault and every round triggered it; then the history of the clients is judged. What goes wrong keeps its directory.
-//! Deciding what is right belongs to the auditor, causing faults to `rig`.
+//! Each suite injects one kind of fault in rounds while clients run. A fault class passes only if its self-test shows that injection works,
+//! every round triggers the fault, and the clients' history passes verification. A failed run keeps its directory. `quorate-audit` checks
+//! the history, and `rig` injects the faults.
 
 mod flip;
 mod flush;
@@ -28,48 +28,48 @@ use load::{Load, Recorder};
 use members::{Home, Kind, Members, Program};
 use rig::Image;
 
-/// From the end of a fault until every member answers a write.
+/// Timeout for every member to accept writes again after a fault.
 const HEAL_LIMIT: Duration = Duration::from_secs(20);
-/// Writes that must go through between two faults, so that each meets a working cluster.
+/// The number of writes that must succeed between faults, so that each fault hits a working cluster.
 const WRITES_BETWEEN: u64 = 20;
 
 #[derive(Args, Debug, Clone)]
 pub struct ChaosArgs {
-    /// Which suites; all if none is named
+    /// Suites to run (default: all)
     #[arg(value_enum)]
     suites: Vec<Suite>,
-    /// Rounds of each class; each suite has a number of its own otherwise
+    /// Rounds per fault class (default: depends on the suite)
     #[arg(long)]
     rounds: Option<u32>,
-    /// Only classes whose name contains this
+    /// Run only the fault classes whose name contains this text
     #[arg(long)]
     class: Option<String>,
-    /// The built quorate-node
+    /// Path of the quorate-node binary
     #[arg(long)]
     node: PathBuf,
     /// Concurrent clients
     #[arg(long, default_value_t = 6)]
     clients: usize,
-    /// Chooses victims, moments and operations; timing is the machine's. From the clock if not given
+    /// Random seed for victims, delays and operations; does not make timing reproducible (default: from the clock)
     #[arg(long)]
     seed: Option<u64>,
     /// Where data, logs and histories are kept during the run
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Keep the directory after a green run too
+    /// Keep the directory even if the run passes
     #[arg(long)]
     keep: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Suite {
-    /// SIGKILL of the leader, a follower, all
+    /// SIGKILL of the leader, a follower or all members
     Kill,
     /// SIGSTOP and SIGCONT of the leader and a follower
     Stop,
-    /// One-way cuts, partitions and loss between network namespaces
+    /// One-way link failures, partitions and packet loss between network namespaces
     Net,
-    /// Power cuts of the whole cluster: what was not flushed is gone
+    /// Power loss on all members, which discards unflushed data
     Power,
     /// Flushes that fail or hang
     Fsync,
@@ -94,7 +94,7 @@ impl Suite {
     ];
 }
 
-/// What a suite needs to know.
+/// The configuration of one suite.
 #[derive(Debug, Clone)]
 pub struct Setting {
     args: ChaosArgs,
@@ -102,12 +102,12 @@ pub struct Setting {
     seed: u64,
 }
 
-/// A line of the table.
+/// The result of one fault class: a row of the final table.
 #[derive(Debug, Clone, Default)]
 pub struct ClassResult {
     class: String,
     rounds: u32,
-    /// Faults that were seen to happen.
+    /// The number of faults that were confirmed to take effect.
     faults: u32,
     operations: u64,
     worst_gap: Duration,
@@ -121,7 +121,7 @@ pub async fn run(args: ChaosArgs) -> Result<()> {
     let seed = args.seed.unwrap_or_else(|| u64::from(clock.subsec_nanos()) ^ clock.as_secs());
     let base = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let dir = base.join(format!("quorate-chaos-{}-{}", clock.as_secs(), std::process::id()));
-    std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     eprintln!("seed {seed}, directory {}", dir.display());
     let suites = if args.suites.is_empty() { Suite::ALL.to_vec() } else { args.suites.clone() };
     let mut rows = Vec::new();
@@ -183,7 +183,7 @@ impl ClassResult {
 }
 
 impl Setting {
-    /// Our node with the flags a suite wants beside its defaults.
+    /// Returns `quorate-node` with the suite's extra flags.
     fn program(&self, flags: &[&str]) -> Program {
         Program {
             kind: Kind::Quorate,
@@ -197,7 +197,7 @@ impl Setting {
         self.args.rounds.unwrap_or(default)
     }
 
-    /// A file system of its own for each member.
+    /// Creates a separate file system for each member.
     async fn on_images(&self, size_mib: u64) -> Result<(Vec<Image>, Vec<Home>)> {
         let (mut images, mut homes) = (Vec::new(), Vec::new());
         for n in 0..3 {
@@ -213,7 +213,7 @@ impl Setting {
     }
 }
 
-/// A cluster under load, from start to judgement.
+/// A cluster under load for the duration of one suite.
 struct Campaign {
     context: Setting,
     members: Members,
@@ -230,7 +230,7 @@ impl Campaign {
         Ok(Campaign { context: context.clone(), members, load, rows: Vec::new() })
     }
 
-    /// On loopback, with the data where the campaign's logs are.
+    /// Starts a cluster on loopback, with data and logs in the suite's directory.
     async fn on_loopback(context: &Setting, flags: &[&str]) -> Result<Campaign> {
         let members = Members::on_loopback(context.program(flags), &context.dir, 0)?;
         Campaign::start(context, members).await
@@ -240,7 +240,7 @@ impl Campaign {
         &self.load.recorder
     }
 
-    /// Runs the rounds of a class. A round causes its fault, ends it and returns how often it was seen to happen.
+    /// Runs the rounds of a fault class. Each round injects its fault, removes it, and returns how many times it took effect.
     async fn class(
         &mut self,
         name: &str,
@@ -279,22 +279,22 @@ impl Campaign {
         );
         let is_broken = row.problem.is_some();
         self.rows.push(row);
-        ensure!(!is_broken, "class {name} is broken");
+        ensure!(!is_broken, "fault class {name} failed");
         Ok(())
     }
 
-    /// Everybody runs, answers writes, and the load goes on.
+    /// Checks that every member is running and accepts writes, and that the clients make progress.
     async fn healed(&mut self) -> Result<()> {
         for member in &mut self.members.list {
             if let Some(status) = member.try_ended()? {
-                bail!("{} ended by itself ({status}): {}", member.name, member.log_tail(3));
+                bail!("{} exited unexpectedly ({status}): {}", member.name, member.log_tail(3));
             }
         }
         self.load.answers_everywhere(HEAL_LIMIT).await.context("no recovery after the fault")?;
         self.load.progress(WRITES_BETWEEN, HEAL_LIMIT).await.context("no recovery after the fault")
     }
 
-    /// Ends the load, judges, and tells all rows. `body` is how the classes went.
+    /// Stops the clients, verifies the history and returns all results. `body` is the result of running the fault classes.
     async fn finish(mut self, suite: &str, body: Result<()>) -> Result<Vec<ClassResult>> {
         if let Err(error) = &body
             && self.rows.iter().all(|row| row.problem.is_none())
@@ -302,7 +302,7 @@ impl Campaign {
             self.rows.push(ClassResult::broken(suite, error));
         }
         let (recorder, started) = (self.load.stop().await?, Instant::now());
-        // What a failed class left behind shall not hide what the history says.
+        // Restart members that a failed class left stopped, so that the history can still be verified.
         let restarted = self.members.start_missing();
         let verdict = match restarted {
             Ok(()) => judge::judge(&recorder, &self.members, &self.context.dir).await,
@@ -317,7 +317,7 @@ impl Campaign {
             remark: verdict.as_ref().map_or_else(|_| String::new(), ToString::to_string),
             problem: verdict.err().map(|error| format!("{error:#}")),
         });
-        eprintln!("    judged in {:.1} s", started.elapsed().as_secs_f64());
+        eprintln!("    verified in {:.1} s", started.elapsed().as_secs_f64());
         self.members.end().await;
         Ok(self.rows)
     }

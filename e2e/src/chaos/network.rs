@@ -1,7 +1,7 @@
-//! Each member in a network namespace of its own, on a bridge; packets dropped at chosen receivers.
+//! Network faults. Each member has its own network namespace on a bridge, and iptables drops packets at chosen receivers.
 //!
-//! A rule at one receiver cuts one direction only. Clients sit on the bridge and reach every member all the time: a member
-//! that is cut off from the others must not answer them wrongly.
+//! One rule cuts only one direction. Clients are on the bridge and can always reach every member, which tests that an isolated member never
+//! returns a wrong result.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use crate::chaos::rig::{run, tool};
 use crate::chaos::{Campaign, ClassResult, Setting};
 
 const ROUNDS: u32 = 4;
-/// How long a fault lasts: many elections.
+/// The average duration of a fault, long enough for many elections.
 const FAULT_MS: u64 = 2_500;
 /// Loss that TCP survives, but that costs it many retransmissions.
 const LOSS: &str = "0.15";
 const BRIDGE: &str = "chaos0";
-/// A try to connect across a cut link ends after this.
+/// Timeout for a connection attempt across a cut link.
 const CONNECT_SECONDS: &str = "0.5";
 
-/// Members that can share a network: three make a cluster.
+/// Members per cluster. Each cluster has its own /24 subnet.
 const CLUSTER: usize = 3;
 
 fn host(n: usize) -> String {
@@ -33,12 +33,12 @@ fn namespace(n: usize) -> String {
     format!("m{n}")
 }
 
-/// Where the `n`th member lives, of all that share the network.
+/// The location of member `n`, counted across all clusters on the network.
 pub fn home(dir: &Path, n: usize) -> Home {
     Home { data_dir: dir.join(namespace(n)), host: host(n), port_offset: 0, namespace: Some(namespace(n)) }
 }
 
-/// Packets that a member does not receive.
+/// A rule that drops the packets from one source at one member.
 #[derive(Clone, Debug)]
 pub struct Cut {
     /// An address, or a whole network, as iptables shows it.
@@ -51,7 +51,7 @@ impl Cut {
         Cut { from: host(from), at }
     }
 
-    /// From all members of a cluster.
+    /// Drops the packets from all members of a cluster.
     pub fn from_cluster(cluster: usize, at: usize) -> Cut {
         Cut { from: format!("10.77.{cluster}.0/24"), at }
     }
@@ -99,7 +99,7 @@ async fn classes(campaign: &mut Campaign, setting: &Setting) -> Result<()> {
             cut_for_a_while(&[Cut::between(from, at)], &[], &mut rng).await
         })
         .await?;
-    // Each pair but one can talk: the leader may be on either end of the cut, or between.
+    // Only one pair is disconnected. The leader may be one of the pair, or the member that reaches both.
     campaign
         .class("partial partition", rounds, async |_, n| {
             let (a, b) = (n as usize % 3, (n as usize + 1) % 3);
@@ -121,7 +121,7 @@ async fn cut_for_a_while(cuts: &[Cut], condition: &[&str], rng: &mut Rng) -> Res
     Ok(u32::try_from(seen)?)
 }
 
-/// Cuts for so long. Gives how many of the cuts dropped anything.
+/// Applies the cuts for `time`. Returns how many of them dropped a packet.
 pub async fn cut_for(time: Duration, cuts: &[Cut], condition: &[&str]) -> Result<usize> {
     cut(cuts, condition).await?;
     tokio::time::sleep(time).await;
@@ -155,7 +155,7 @@ async fn rule(action: &str, cut: &Cut, condition: &[&str]) -> Result<()> {
     tool("ip", args).await.map(drop)
 }
 
-/// Packets the rule of a cut has dropped.
+/// Returns the number of packets that a cut's rule has dropped.
 async fn dropped(cut: &Cut) -> Result<u64> {
     let listing = run(&format!("ip netns exec {} iptables -w -nvxL INPUT", namespace(cut.at))).await?;
     let line = listing.lines().find(|l| l.contains("DROP") && l.split_whitespace().any(|w| w == cut.from));
@@ -163,17 +163,17 @@ async fn dropped(cut: &Cut) -> Result<u64> {
     Ok(packets.parse()?)
 }
 
-/// A namespace with an address for each member, and a bridge here that joins them.
+/// Creates a network namespace with an address for each member, and a bridge that connects them.
 pub async fn build(members: usize) -> Result<()> {
     run("ip link set lo up").await?;
-    // An earlier suite of this run has left its own.
+    // Remove the namespaces and bridge of an earlier suite in this run.
     for line in run("ip netns list").await?.lines() {
         run(&format!("ip netns del {}", line.split(' ').next().unwrap_or_default())).await?;
     }
     if run("ip link show").await?.contains(BRIDGE) {
         run(&format!("ip link del {BRIDGE}")).await?;
     }
-    run(&format!("ip link add {BRIDGE} type bridge")).await.context("no right to make network devices")?;
+    run(&format!("ip link add {BRIDGE} type bridge")).await.context("no permission to create network devices")?;
     run(&format!("ip addr add 10.77.255.1/16 dev {BRIDGE}")).await?;
     run(&format!("ip link set {BRIDGE} up")).await?;
     for n in 0..members {
@@ -188,9 +188,9 @@ pub async fn build(members: usize) -> Result<()> {
     Ok(())
 }
 
-/// A cut stops packets of one sender at one receiver and nobody else's; without it they pass.
+/// Checks that a cut drops only one sender's packets at one receiver, and only while it is in place.
 pub async fn self_test() -> Result<()> {
-    // Nothing listens, so a packet that arrives is answered by a reset at once: told from silence by the exit.
+    // The port is closed, so a delivered packet causes an immediate reset. The exit code distinguishes that from a timeout.
     ensure!(reaches(0, 1).await? && reaches(1, 0).await?, "the namespaces do not reach each other without a fault");
     let cut = Cut::between(0, 1);
     rule("-A", &cut, &[]).await?;
@@ -198,20 +198,20 @@ pub async fn self_test() -> Result<()> {
     let count = dropped(&cut).await?;
     rule("-D", &cut, &[]).await?;
     ensure!(!through && count > 0, "packets pass the cut ({count} dropped)");
-    ensure!(others, "the cut stops others, too");
-    ensure!(reaches(0, 1).await?, "the cut stays after it was taken away");
+    ensure!(others, "the cut also drops packets from other senders");
+    ensure!(reaches(0, 1).await?, "packets are still dropped after the cut was removed");
     eprintln!(
         "    self-test: a cut dropped {count} packet(s) of one sender at one receiver, and none without the rule"
     );
     Ok(())
 }
 
-/// Whether a packet from one member is answered by another, if only by a refusal.
+/// Whether a connection attempt from one member to another gets any response, including a reset.
 async fn reaches(from: usize, to: usize) -> Result<bool> {
     let script = format!("exec 3<>/dev/tcp/{}/9", host(to));
     let name = namespace(from);
     let args = ["netns", "exec", &name, "timeout", CONNECT_SECONDS, "bash", "-c", &script];
     let output = tokio::process::Command::new("ip").args(args).output().await?;
-    // 124 is the time limit's; a refused connection ends with 1.
+    // `timeout` exits with 124. A refused connection exits with 1.
     Ok(output.status.code() != Some(124))
 }

@@ -1,4 +1,4 @@
-//! The power of the whole cluster is cut: what was not flushed is gone on every member at one moment.
+//! Simulates power loss on the whole cluster: all members lose their unflushed data at the same moment.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,12 +12,12 @@ use crate::chaos::rig::{Image, cut_power};
 use crate::chaos::{Campaign, ClassResult, Setting, judge};
 
 const ROUNDS: u32 = 20;
-/// Room for the log's segments with their spare, and for checkpoints.
+/// Large enough for the log segments, the spare segment and checkpoints.
 const IMAGE_MIB: u64 = 640;
-/// Work before the cut. Short: the kernel writes dirty pages back by itself within seconds.
+/// Maximum load time before a cut. It is short because the kernel writes dirty pages back within seconds.
 const WORK_MS_MAX: u64 = 700;
 const SELF_TEST_BYTES: usize = 4096;
-/// Without flushes the first cut should do; a quiet kernel may have written everything back.
+/// With flushes disabled, the first cut usually loses data, but the kernel may have written everything back already.
 const LYING_CUTS_MAX: u32 = 5;
 const DEAD_LIMIT: Duration = Duration::from_secs(5);
 
@@ -41,14 +41,14 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
 
 async fn start(setting: &Setting, prefix: Vec<String>) -> Result<(Campaign, Vec<Image>)> {
     let (images, homes) = setting.on_images(IMAGE_MIB).await?;
-    // Few entries between checkpoints, so that cuts meet them, too.
+    // Checkpoint often, so that cuts also interrupt checkpoints.
     let program = setting.program(&["--snapshot-count", "300", "--snapshot-catchup-entries", "100"]);
     let members = Members::new(Program { prefix, ..program }, homes, &setting.dir)?;
     Ok((Campaign::start(setting, members).await?, images))
 }
 
-/// On disks whose flushes do nothing, the same cuts must be seen to lose what was acknowledged: otherwise neither the cuts
-/// nor the account of acknowledgements are worth anything.
+/// Checks that the cuts lose acknowledged writes if flushes are disabled. Otherwise, a passing run would prove nothing about the fault
+/// injection or the acknowledgement check.
 async fn lying_disks_lose(setting: &Setting) -> Result<()> {
     let setting = Setting { dir: setting.dir.join("lying"), ..setting.clone() };
     std::fs::create_dir_all(&setting.dir)?;
@@ -63,21 +63,21 @@ async fn lying_disks_lose(setting: &Setting) -> Result<()> {
             break;
         }
     }
-    // Before the next cluster takes the same ports: its clients know nothing of these.
+    // Stop these clients before the next cluster reuses the ports, or their writes would be missing from its history.
     campaign.load.stop().await?;
     campaign.members.end().await;
     for image in &mut images {
         image.unmount().await?;
     }
     let lost = lost.with_context(|| format!("{LYING_CUTS_MAX} cuts lost nothing although nothing was flushed"))?;
-    eprintln!("    self-test: with flushes that do nothing a cut shows: {lost:#}");
+    eprintln!("    self-test: with flushes disabled, a power cut is detected: {lost:#}");
     Ok(())
 }
 
 async fn cut(campaign: &mut Campaign, images: &mut [Image]) -> Result<u32> {
     let mounts: Vec<&Path> = images.iter().map(|i| i.mount.as_path()).collect();
     cut_power(&mounts).await?;
-    // They may have noticed and ended already; what they say now reaches no disk.
+    // A member may already have exited on an I/O error. Nothing that it writes now reaches the disk.
     for member in &mut campaign.members.list {
         if member.try_ended()?.is_none() {
             member.signal(Signal::KILL)?;
@@ -86,20 +86,20 @@ async fn cut(campaign: &mut Campaign, images: &mut [Image]) -> Result<u32> {
     }
     for image in images.iter() {
         let written = std::fs::write(image.mount.join("after"), b"x");
-        ensure!(written.is_err(), "the file system in {} still takes writes", image.file.display());
+        ensure!(written.is_err(), "the file system in {} still accepts writes", image.file.display());
     }
     for image in images.iter_mut() {
         image.unmount().await?;
         image.mount().await?;
     }
     campaign.members.start_all()?;
-    campaign.members.ready().await.context("the cluster does not come back")?;
+    campaign.members.ready().await.context("the cluster did not recover")?;
     let leader = campaign.members.list[campaign.members.led().await?].client_url();
     judge::check_acks(campaign.recorder(), &leader).await?;
     Ok(1)
 }
 
-/// 4096 bytes flushed, 4096 more not: after the cut exactly the first are there.
+/// Writes 4096 bytes with a flush and 4096 without, and checks that only the first part survives a cut.
 async fn self_test(dir: &Path) -> Result<()> {
     let mut image = Image::create(dir, "self-test", 64).await?;
     let path = image.mount.join("probe");

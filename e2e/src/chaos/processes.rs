@@ -1,4 +1,4 @@
-//! Killed and paused processes.
+//! Suites that kill and pause member processes.
 
 use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use crate::poll;
 
 const KILL_ROUNDS: u32 = 10;
 const STOP_ROUNDS: u32 = 5;
-/// How long a killed member stays away: from "back before anybody noticed" to "a new leader is at work".
+/// Maximum downtime of a killed member. Restarts then happen both before and after a new leader is elected.
 const AWAY_MS_MAX: u64 = 800;
-/// How long a member is paused. The longest are above any election.
+/// Maximum time that a member is paused. The longer pauses outlast an election.
 const PAUSED_MS_MAX: u64 = 3_000;
-/// A signal takes effect at once.
+/// Timeout for a signal to take effect.
 const SIGNAL_LIMIT: Duration = Duration::from_secs(2);
 
 pub async fn kill(setting: &Setting) -> Result<Vec<ClassResult>> {
@@ -43,14 +43,14 @@ pub async fn kill(setting: &Setting) -> Result<Vec<ClassResult>> {
 }
 
 async fn kill_some(campaign: &mut Campaign, victims: &[usize], rng: &mut Rng) -> Result<u32> {
-    // All at once, then reaped: the last must not see the first gone.
+    // Signal all victims before reaping any, so that none has time to react to another's death.
     for &victim in victims {
         campaign.members.list[victim].signal(Signal::KILL)?;
     }
     let mut seen = 0;
     for &victim in victims {
         let status = campaign.members.list[victim].ended(SIGNAL_LIMIT).await?;
-        ensure!(status.signal() == Some(9), "the member ended with {status}, not by SIGKILL");
+        ensure!(status.signal() == Some(9), "the member exited with {status}, not from SIGKILL");
         seen += 1;
     }
     tokio::time::sleep(Duration::from_millis(rng.u64(..AWAY_MS_MAX))).await;
@@ -84,7 +84,7 @@ pub async fn stop(setting: &Setting) -> Result<Vec<ClassResult>> {
 pub async fn pause(members: &Members, victim: usize, rng: &mut Rng) -> Result<()> {
     let member = &members.list[victim];
     member.signal(Signal::STOP)?;
-    poll::until("the process to stand still", SIGNAL_LIMIT, Duration::from_millis(1), async || {
+    poll::until("the process to be stopped", SIGNAL_LIMIT, Duration::from_millis(1), async || {
         let state = member.state()?;
         ensure!(state == 'T', "its state is {state}");
         Ok(())
@@ -92,6 +92,6 @@ pub async fn pause(members: &Members, victim: usize, rng: &mut Rng) -> Result<()
     .await?;
     tokio::time::sleep(Duration::from_millis(100 + rng.u64(..PAUSED_MS_MAX))).await;
     let state = member.state()?;
-    ensure!(state == 'T', "the paused process went on by itself: its state is {state}");
+    ensure!(state == 'T', "the paused process resumed without SIGCONT: its state is {state}");
     member.signal(Signal::CONT)
 }

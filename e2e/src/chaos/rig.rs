@@ -1,7 +1,7 @@
-//! The machine's own means: namespaces, filters, loop devices, system calls that fail. Each runs a tool of the system.
+//! Fault injection through system tools: loop-mounted file systems, power cuts and failing system calls.
 //!
-//! Everything is meant to run inside namespaces of this process (see `cargo xtask chaos`), so that whatever is left over
-//! goes away with it. Must not know what members do.
+//! Run this inside private namespaces, as `cargo xtask chaos` does, so that leftovers disappear with the process. This module must not
+//! depend on how members behave.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -12,17 +12,17 @@ use anyhow::{Context, Result, bail, ensure};
 use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 
-/// A tool of the system that takes longer hangs.
+/// Timeout for a system tool.
 const TOOL_LIMIT: Duration = Duration::from_secs(60);
 
-/// Runs a tool to its end; returns what it printed.
+/// Runs a tool to completion and returns its standard output.
 pub async fn tool<S: AsRef<OsStr>>(program: &str, args: impl IntoIterator<Item = S>) -> Result<String> {
     let mut command = Command::new(program);
     command.args(args).stdin(Stdio::null()).kill_on_drop(true);
     let shown = format!("{:?}", command.as_std());
     let output = tokio::time::timeout(TOOL_LIMIT, command.output())
         .await
-        .with_context(|| format!("{shown} did not end"))?
+        .with_context(|| format!("{shown} timed out"))?
         .with_context(|| format!("cannot start {program}: is it installed?"))?;
     if !output.status.success() {
         bail!("{shown}: {}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());
@@ -30,13 +30,13 @@ pub async fn tool<S: AsRef<OsStr>>(program: &str, args: impl IntoIterator<Item =
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// As [`tool`], with the words of one string.
+/// Like [`tool`], but takes a command line and splits it at whitespace.
 pub async fn run(words: &str) -> Result<String> {
     let mut words = words.split_whitespace();
     tool(words.next().context("no program")?, words).await
 }
 
-/// A file system of its own in a file.
+/// A file system in a loop-mounted image file.
 #[derive(Debug)]
 pub struct Image {
     pub file: PathBuf,
@@ -51,7 +51,7 @@ impl Image {
             Image { file: dir.join(format!("{name}.ext4")), mount: dir.join(format!("{name}.mnt")), is_mounted: false };
         std::fs::create_dir_all(&image.mount)?;
         std::fs::File::create(&image.file)?.set_len(size_mib << 20)?;
-        // No blocks kept back for root: full is full.
+        // Reserve no blocks for root, so that the disk is full for every user.
         let options = ["-q", "-F", "-m", "0"].map(OsStr::new);
         tool("mkfs.ext4", options.into_iter().chain([image.file.as_os_str()])).await?;
         image.mount().await?;
@@ -80,16 +80,16 @@ impl Image {
 impl Drop for Image {
     fn drop(&mut self) {
         if self.is_mounted {
-            // After a failure a process may still use it; the namespace takes it along then.
+            // After a failure, a process may still use the mount. It then disappears with the mount namespace.
             let _ = std::process::Command::new("umount").arg("-l").arg(&self.mount).status();
         }
     }
 }
 
-/// Cuts the power of all file systems at one moment: what was not flushed is gone, the journal is not written out.
+/// Simulates simultaneous power loss on the file systems: unflushed data is dropped, and the journal is not written.
 ///
-/// EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH. Through perl, which every Debian has: calling an ioctl is unsafe
-/// code, which this workspace forbids. All descriptors are open before the first is cut.
+/// Uses `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`. The ioctl is called from Perl, which every Debian system has, because this
+/// workspace forbids unsafe code. All descriptors are opened before the first shutdown.
 pub async fn cut_power(mounts: &[&Path]) -> Result<()> {
     const SCRIPT: &str = r"my @f; my $flags = pack('L', 2); for (@ARGV) { open(my $f, '<', $_) or die qq($_: $!\n); push @f, $f }
         for my $f (@f) { ioctl($f, 0x8004587D, $flags) // die qq(shutdown: $!\n) }";
@@ -106,7 +106,7 @@ pub struct Tamper {
 }
 
 impl Tamper {
-    /// `inject` as strace has it, such as `fdatasync:error=EIO:when=1`. Returns once attached.
+    /// Returns once strace has attached. `inject` uses strace's syntax, such as `fdatasync:error=EIO:when=1`.
     pub async fn attach(pid: u32, calls: &str, inject: &str, trace: PathBuf) -> Result<Tamper> {
         let _ = std::fs::remove_file(&trace);
         let mut command = Command::new("strace");
@@ -114,7 +114,7 @@ impl Tamper {
         command.arg(&trace).args(["-p", &pid.to_string()]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().context("cannot start strace: is it installed?")?;
-        let mut stderr = child.stderr.take().context("strace has a stderr")?;
+        let mut stderr = child.stderr.take().context("the stderr of strace is not piped")?;
         let mut said = String::new();
         let mut buffer = [0; 256];
         let attached = async {
@@ -125,8 +125,8 @@ impl Tamper {
             }
             Ok(())
         };
-        tokio::time::timeout(TOOL_LIMIT, attached).await.context("strace does not attach")??;
-        // Read on, so that strace never blocks on its own words.
+        tokio::time::timeout(TOOL_LIMIT, attached).await.context("strace did not attach in time")??;
+        // Keep draining stderr, so that strace never blocks on a full pipe.
         tokio::spawn(async move { while stderr.read(&mut buffer).await.is_ok_and(|n| n > 0) {} });
         Ok(Tamper { child, trace })
     }
@@ -135,12 +135,12 @@ impl Tamper {
         std::fs::read_to_string(&self.trace).unwrap_or_default().lines().map(str::to_owned).collect()
     }
 
-    /// Lets the process go on undisturbed; returns the trace.
+    /// Detaches strace and returns the trace.
     pub async fn detach(mut self) -> Result<Vec<String>> {
         if let Some(pid) = self.child.id().and_then(|id| rustix::process::Pid::from_raw(i32::try_from(id).ok()?)) {
             rustix::process::kill_process(pid, rustix::process::Signal::INT)?;
         }
-        tokio::time::timeout(TOOL_LIMIT, self.child.wait()).await.context("strace does not detach")??;
+        tokio::time::timeout(TOOL_LIMIT, self.child.wait()).await.context("strace did not detach in time")??;
         Ok(self.lines())
     }
 }

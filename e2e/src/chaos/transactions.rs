@@ -1,7 +1,7 @@
-//! Three clusters of three members each, and money that moves between them by transactions.
+//! Injects faults while cross-cluster transactions move money among three clusters of three members.
 //!
-//! Every cluster coordinates and takes part. The sum must never change, each transfer must stand in all of its clusters or in none, as its client was
-//! told, and other keys take writes through every fault.
+//! Every cluster acts as both coordinator and participant. The total balance must never change. Each transfer must be applied in all of its
+//! clusters or in none, matching the outcome that its client received. Unrelated keys must stay writable through every fault.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -32,21 +32,21 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const MEMBERS: usize = 3;
 const ACCOUNTS: usize = 100;
 const ROUNDS: u32 = 2;
-/// After this nothing from before the end of a fault is in doubt.
+/// Time after a fault ends by which all earlier transactions must be resolved.
 const DOUBT_LIMIT: Duration = Duration::from_secs(10);
 const DOUBT_GRACE: Duration = Duration::from_secs(1);
 /// Participants wait 10 s for their coordinator before they decide without it, in rounds of 5 s.
 const TAKEOVER_LIMIT: Duration = Duration::from_secs(25);
-/// How often it is tried to cut between the two halves of a phase.
+/// Maximum attempts to cut the network in the middle of the pre-commit phase.
 const CUTS_MAX: usize = 50;
 const ONE_WAY_CUT: Duration = Duration::from_secs(3);
-/// A member that is cut off takes what it knows for current until then.
+/// An isolated member considers its state current for at most this long.
 const STALE_AFTER: Duration = Duration::from_secs(4);
 const AWAY_MS_MAX: u64 = 800;
 const CALL_LIMIT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(5);
 const LISTED_MAX: u32 = 10_000;
-/// Of each kind of call that is measured before anything breaks.
+/// How long each kind of call is benchmarked per round, before any fault.
 const MEASURED: Duration = Duration::from_secs(3);
 const MEASURED_ROUNDS: u32 = 3;
 
@@ -88,7 +88,7 @@ pub async fn run(setting: &Setting) -> Result<Vec<ClassResult>> {
     trial.finish(body).await
 }
 
-/// Tells a cluster how to reach all that take part.
+/// Configures a cluster with the endpoints of all participants.
 async fn introduce(members: &Members, clusters: &[Members]) -> Result<()> {
     let settings =
         clusters.iter().zip(NAMES).map(|(one, name)| (format!("participant/{name}"), one.endpoints().join(",")));
@@ -101,7 +101,7 @@ async fn introduce(members: &Members, clusters: &[Members]) -> Result<()> {
     .await
 }
 
-/// One row of figures: how many a second, and how long the slowest of a hundred takes.
+/// Latency samples for one kind of call, displayed as throughput, p50 and p99.
 #[derive(Default)]
 struct Measured {
     calls: Vec<Duration>,
@@ -117,7 +117,7 @@ impl std::fmt::Display for Measured {
     }
 }
 
-/// Plain writes beside transactions that write one key in each of two clusters or three, in turns.
+/// Benchmarks plain writes and transactions that write one key in each of two or three clusters, in alternating rounds.
 async fn figures(clusters: &[Members], clients: usize) -> Result<String> {
     use pb::Protocol::{ThreePhase, TwoPhase};
     let kinds = [
@@ -153,7 +153,7 @@ async fn figures(clusters: &[Members], clients: usize) -> Result<String> {
     Ok(lines.join("; "))
 }
 
-/// Writes keys of its own until told to end; gives how long each call took.
+/// Writes a key of its own until `is_over` is set. Returns the latency of each call.
 async fn measured_client(
     url: String,
     number: usize,
@@ -169,7 +169,7 @@ async fn measured_client(
         operations: vec![put(key.clone(), "a value".to_owned())],
         ..Default::default()
     };
-    // Beginning with its own cluster.
+    // The first participant is the client's own cluster.
     let shares: Vec<_> = NAMES.iter().cycle().skip(number % NAMES.len()).take(participants).map(share).collect();
     let mut calls = Vec::new();
     while !is_over.load(Ordering::Relaxed) {
@@ -196,13 +196,13 @@ async fn listed(members: &Members) -> Result<pb::ListTransactionsResponse> {
     .await
 }
 
-/// What a cluster is in doubt about: each transaction with its age.
+/// Returns the transactions that are in doubt in a cluster, with their ages.
 async fn in_doubt(members: &Members) -> Result<BTreeMap<String, Duration>> {
     let listed = listed(members).await?;
     Ok(listed.in_doubt.into_iter().map(|one| (one.id, Duration::from_millis(one.age_ms))).collect())
 }
 
-/// What a cluster coordinates and has asked participants to accept, or knows to be accepted.
+/// Returns the transactions that a cluster coordinates and that are pre-committing or pre-committed.
 async fn pre_committed(members: &Members) -> Result<BTreeSet<String>> {
     use pb::TransactionState::{PreCommitted, PreCommitting};
     let coordinated = listed(members).await?.coordinated.into_iter();
@@ -220,7 +220,7 @@ impl Trial {
         })
         .await?;
         if let Some(row) = self.rows.last_mut().filter(|_| !times.is_empty()) {
-            row.remark = format!("in doubt for {times:?} ms after it");
+            row.remark = format!("in doubt for {times:?} ms after the kill");
         }
         self.class("freeze coordinator's leader", rounds, async |trial, at| {
             let leader = trial.clusters[at].led().await?;
@@ -261,7 +261,7 @@ impl Trial {
         self.class("halves cut after pre-commit", rounds, async |trial, at| trial.cut_halves(at).await).await
     }
 
-    /// Runs the rounds of a class, each with the next cluster.
+    /// Runs the rounds of a fault class, targeting each cluster in turn.
     async fn class(
         &mut self,
         name: &str,
@@ -302,21 +302,21 @@ impl Trial {
         );
         let is_broken = row.problem.is_some();
         self.rows.push(row);
-        ensure!(!is_broken, "class {name} is broken");
+        ensure!(!is_broken, "fault class {name} failed");
         Ok(())
     }
 
-    /// Everybody runs, money moves, and nothing is in doubt from before the end of the fault.
+    /// Checks that all members run, transfers commit, and no transaction from before the end of the fault is still in doubt.
     async fn healed(&mut self) -> Result<()> {
         let (healed, before) = (Instant::now(), self.bank.committed());
         tokio::time::sleep(DOUBT_LIMIT).await;
         for (members, name) in self.clusters.iter_mut().zip(NAMES) {
             for member in &mut members.list {
                 if let Some(status) = member.try_ended()? {
-                    bail!("{} of {name} ended by itself ({status}): {}", member.name, member.log_tail(3));
+                    bail!("{} of {name} exited unexpectedly ({status}): {}", member.name, member.log_tail(3));
                 }
             }
-            // What began just before the end of the fault has its votes, or none, about now.
+            // Transactions that began just before the fault ended reach their vote timeout about now, so allow a grace period.
             poll::until("nothing to be in doubt", DOUBT_GRACE, POLL, async || {
                 let old = in_doubt(members).await?.into_iter().find(|(_, age)| *age > healed.elapsed());
                 ensure!(old.is_none(), "{name}: {old:?}, {:?} after the fault", healed.elapsed());
@@ -327,7 +327,7 @@ impl Trial {
         if let Some(ended) = self.workers.try_join_next() {
             ended.context("a client panicked")??;
         }
-        ensure!(self.bank.committed() > before, "no money moves any more");
+        ensure!(self.bank.committed() > before, "no transfer committed after the fault");
         Ok(())
     }
 
@@ -336,7 +336,7 @@ impl Trial {
         self.clusters[at].list[leader].kill().await.map(drop)
     }
 
-    /// Gives how long others were in doubt about what it coordinated.
+    /// Kills the coordinator's leader. Returns how long its transactions stayed in doubt in the other clusters.
     async fn kill_coordinator(&mut self, at: usize, rng: &mut Rng) -> Result<Duration> {
         let id = self.clusters[at].cluster_id().await?;
         self.kill_leader(at).await?;
@@ -363,7 +363,7 @@ impl Trial {
         Ok(time)
     }
 
-    /// Other clusters still reach a member that knows nothing new. It must not vote, and they must ask another one.
+    /// Isolates a follower from its own cluster only. It must not vote with stale state, so coordinators must try another member.
     async fn cut_follower_off(&self, at: usize) -> Result<()> {
         let leader = self.clusters[at].led().await?;
         let follower = MEMBERS * at + (leader + 1) % MEMBERS;
@@ -382,7 +382,7 @@ impl Trial {
         Ok(())
     }
 
-    /// How many transfers a cluster has taken part in.
+    /// Counts the transfers in which a cluster has participated.
     async fn noted(&self, at: usize, member: usize) -> Result<i64> {
         let mut kv = KvClient::new(channel(&self.clusters[at].list[member].client_url(), CALL_LIMIT).await?);
         let mut end = NOTES.as_bytes().to_vec();
@@ -397,15 +397,15 @@ impl Trial {
         Ok(kv.range(all).await?.into_inner().count)
     }
 
-    /// Cuts a coordinator off from both others while they are asked to accept its decision. They must find it out without it.
+    /// Isolates a coordinator during pre-commit. The other two participants must reach the outcome without it.
     async fn cut_halves(&mut self, at: usize) -> Result<()> {
         let towards =
             others(at).flat_map(|other| (0..MEMBERS).map(move |n| Cut::from_cluster(at, MEMBERS * other + n)));
         let back = (0..MEMBERS).flat_map(|n| others(at).map(move |other| Cut::from_cluster(other, MEMBERS * at + n)));
-        // Its own ears first: it must not hear that a decision was accepted.
+        // Cut incoming traffic first, so that the coordinator receives no pre-commit acknowledgement.
         let cuts: Vec<Cut> = back.chain(towards).collect();
         for _ in 0..CUTS_MAX {
-            poll::until("a decision that is being accepted", HEAL_LIMIT, POLL, async || {
+            poll::until("a transaction in pre-commit", HEAL_LIMIT, POLL, async || {
                 ensure!(!pre_committed(&self.clusters[at]).await?.is_empty(), "there is none");
                 Ok(())
             })
@@ -418,17 +418,18 @@ impl Trial {
                 continue;
             }
             let open = open?;
-            let decided = poll::until("participants to decide alone", TAKEOVER_LIMIT, POLL, async || {
-                for other in others(at) {
-                    let doubts = in_doubt(&self.clusters[other]).await?;
-                    ensure!(
-                        !open.iter().any(|id| doubts.contains_key(id)),
-                        "{} does not know of {open:?}",
-                        NAMES[other]
-                    );
-                }
-                Ok(())
-            });
+            let decided =
+                poll::until("participants to decide without the coordinator", TAKEOVER_LIMIT, POLL, async || {
+                    for other in others(at) {
+                        let doubts = in_doubt(&self.clusters[other]).await?;
+                        ensure!(
+                            !open.iter().any(|id| doubts.contains_key(id)),
+                            "{} is still in doubt about one of {open:?}",
+                            NAMES[other]
+                        );
+                    }
+                    Ok(())
+                });
             let decided = decided.await;
             network::mend(&cuts, &[]).await?;
             return decided;
@@ -481,7 +482,7 @@ impl Trial {
             let leader = members.list[members.led().await?].client_url();
             judge::same_hashes(members, judge::current_revision(&leader).await?).await?;
         }
-        ensure!(self.bank.totals() > 0, "nobody has seen all accounts at one moment while money moved");
+        ensure!(self.bank.totals() > 0, "no consistent read of all accounts succeeded during the transfers");
         let made = self.compare_clusters().await?;
         let told = self.bank.describe();
         Ok(format!(
@@ -489,7 +490,8 @@ impl Trial {
         ))
     }
 
-    /// Each transfer is in all of its clusters or in none, as its client was told, and the balances are what all of them add up to.
+    /// Checks that each transfer is in all of its clusters or in none, that this matches its client's result, and that the transfers
+    /// account for the balances.
     async fn compare_clusters(&self) -> Result<usize> {
         let (mut notes, mut balances) = (Vec::new(), BTreeMap::new());
         for (members, name) in self.clusters.iter().zip(NAMES) {
@@ -505,23 +507,26 @@ impl Trial {
         let all: BTreeMap<&String, &String> = notes.iter().flatten().collect();
         for (key, note) in &all {
             for change in note.split(' ') {
-                let (account, sum) = change.split_once('=').context("a note has changes")?;
+                let (account, sum) = change.split_once('=').context("a transfer record is malformed")?;
                 *balances.get_mut(account).with_context(|| format!("no account {account}"))? -= sum.parse::<i64>()?;
-                let at = NAMES.iter().position(|name| account.starts_with(name)).context("a note names clusters")?;
+                let at = NAMES
+                    .iter()
+                    .position(|name| account.starts_with(name))
+                    .context("a transfer record names an unknown cluster")?;
                 ensure!(notes[at].get(*key) == Some(*note), "{key} ({note}) is not in {}", NAMES[at]);
             }
         }
         let wrong = balances.iter().find(|(_, before)| **before != START);
-        ensure!(wrong.is_none(), "without the transfers an account holds something else than at first: {wrong:?}");
+        ensure!(wrong.is_none(), "a balance does not match the recorded transfers: {wrong:?}");
         for (id, is_made) in self.bank.heard() {
             let is_there = all.contains_key(&format!("{NOTES}{id}"));
-            ensure!(is_there == is_made, "the client of {id} heard {is_made}, and the clusters say {is_there}");
+            ensure!(is_there == is_made, "transfer {id}: the client saw committed={is_made}, but stored={is_there}");
         }
         Ok(all.len())
     }
 }
 
-/// Not every member of another cluster has something to do with a leader, but its own followers have.
+/// Applies the cuts for a while. Only the leader's own followers are certain to exchange packets with it, so other cuts may drop none.
 async fn cut_leader_off(cuts: &[Cut]) -> Result<()> {
     let seen = cut_for(ONE_WAY_CUT, cuts, &[]).await?;
     ensure!(seen >= MEMBERS - 1, "only {seen} of these dropped a packet: {cuts:?}");

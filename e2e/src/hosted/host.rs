@@ -1,5 +1,5 @@
-//! Runs many members as plain processes on addresses of their own, as it is told line by line: what a kubelet and a container
-//! runtime do, without what a pod costs.
+//! Runs many members as plain processes, each on its own IP address, controlled by JSON lines on standard input. Replaces a container
+//! runtime without the overhead of pods.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,27 +13,27 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-/// How often members are asked whether they are ready, as a kubelet asks them, and looked at whether they still run.
+/// The interval of readiness probes and of checks for exited processes.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// A member that is well answers within this.
+/// Timeout of a readiness probe.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const CLIENT_PORT: u16 = 2379;
 
 #[derive(Args, Debug, Clone)]
 pub struct HostArgs {
-    /// The member program
+    /// Path of the quorate-node binary
     #[arg(long, default_value = "/quorate-node")]
     node: PathBuf,
-    /// Where members keep their data, a directory each
+    /// Parent directory of the members' data directories
     #[arg(long, default_value = "/hosted")]
     dir: PathBuf,
 }
 
-/// A line of what to do.
+/// A command, read as one line from standard input.
 #[derive(Serialize, Deserialize, Debug, Clone)]
 #[serde(rename_all = "camelCase")]
 pub enum Order {
-    /// `data` names the directory, which a later start of the same member finds again.
+    /// Starts a member. `data` names its directory, which is reused when the member restarts.
     Start {
         id: String,
         data: String,
@@ -43,7 +43,7 @@ pub enum Order {
     Stop {
         id: String,
     },
-    /// Connections are taken and nothing is ever answered.
+    /// Sends SIGSTOP: the member's connections are still accepted, but never answered.
     Freeze {
         id: String,
     },
@@ -52,7 +52,7 @@ pub enum Order {
     },
 }
 
-/// A line of what is.
+/// A change of a member's state, written as one line to standard output.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub enum HostReport {
@@ -76,7 +76,7 @@ pub async fn run(args: HostArgs) -> Result<()> {
         tokio::select! {
             line = orders.next_line() => match line? {
                 Some(line) => obey(&args, &mut members, serde_json::from_str(&line).context(line)?)?,
-                // Nobody is left to tell what to do: the members go with this process.
+                // End of input. The members are killed when their handles are dropped.
                 None => return Ok(()),
             },
             _ = look.tick() => tell(&mut members).await?,
@@ -108,7 +108,7 @@ fn obey(args: &HostArgs, members: &mut BTreeMap<String, HostedMember>, order: Or
 fn signal(members: &BTreeMap<String, HostedMember>, id: &str, signal: rustix::process::Signal) {
     let pid = members.get(id).and_then(|member| member.child.id()).and_then(|id| i32::try_from(id).ok());
     if let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) {
-        // It may have ended by itself, which is told all the same.
+        // The process may have exited already. The next poll reports the exit either way.
         let _ = rustix::process::kill_process(pid, signal);
     }
 }
@@ -141,7 +141,7 @@ async fn tell(members: &mut BTreeMap<String, HostedMember>) -> Result<()> {
     Ok(out.flush().await?)
 }
 
-/// As a kubelet probes.
+/// Probes `/readyz`, as a kubelet would.
 async fn is_ready(address: &str) -> bool {
     let asked = async {
         let mut stream = TcpStream::connect((address, CLIENT_PORT)).await.ok()?;

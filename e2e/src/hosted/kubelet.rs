@@ -1,7 +1,6 @@
-//! A node without a machine: pods that are sent to it run as processes of one host pod, and their status is told as a kubelet
-//! would.
+//! A fake kubelet for a virtual node. Pods that select the node run as processes in one host pod, and this module reports their status.
 //!
-//! Everything above that is real: the API server, controllers, Services, names, the operator and the members.
+//! Everything else is real: the API server, controllers, Services, DNS, the operator and the members.
 
 use std::collections::BTreeMap;
 use std::process::Stdio;
@@ -22,21 +21,21 @@ use crate::kubernetes::api::{KubeApi, is_code};
 use crate::kubernetes::cluster::text;
 
 pub const NODE: &str = "hosted";
-/// The addresses of the members: local to the node that the host pod runs on, and routed to it by the others.
+/// The members' address range. It is local to the host pod's node, and the other nodes route it there.
 pub const RANGE: &str = "10.99.0.0/16";
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-/// Well below the time after which a node without a word counts as lost.
+/// Well below the time after which Kubernetes marks a node without heartbeats as not ready.
 const RENEW_EVERY: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The pods of members.
+/// Label selector for member pods.
 const SELECTOR: &str = "quorate.dev/cluster";
 
-/// What is known of one pod, by UID.
+/// The state of one pod.
 #[derive(Clone, Debug)]
 struct KnownPod {
     name: String,
     address: String,
-    /// As a member's record is called.
+    /// The name of the member's record.
     member: String,
     cluster: String,
     arguments: Vec<String>,
@@ -44,7 +43,7 @@ struct KnownPod {
     is_running: bool,
     is_ready: bool,
     is_going: bool,
-    /// The API server has taken the newest word about it.
+    /// Whether the API server has accepted the pod's latest status.
     is_reported: bool,
     restarts: u32,
     started: String,
@@ -54,16 +53,16 @@ pub struct Kubelet {
     api: KubeApi,
     namespace: String,
     pods: BTreeMap<String, KnownPod>,
-    /// Pods that could not be cared for, to be tried again.
+    /// Pods whose handling failed and must be retried.
     late: BTreeMap<String, Value>,
     addresses: u16,
-    /// Held, so that the host lives as long as this does.
+    /// The host process is killed when this handle is dropped.
     _host: Child,
     orders: ChildStdin,
     told: Lines<BufReader<ChildStdout>>,
 }
 
-/// What others ask of it while it runs.
+/// A request to the running kubelet.
 pub enum KubeletRequest {
     Freeze { cluster: String },
     Thaw { cluster: String },
@@ -73,8 +72,8 @@ impl Kubelet {
     /// `host` is the command that runs the host program.
     pub async fn start(api: KubeApi, namespace: String, mut host: Command) -> Result<Kubelet> {
         let mut host = host.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-        let orders = host.stdin.take().context("it has an input")?;
-        let told = BufReader::new(host.stdout.take().context("it has an output")?).lines();
+        let orders = host.stdin.take().context("the host's stdin is not piped")?;
+        let told = BufReader::new(host.stdout.take().context("the host's stdout is not piped")?).lines();
         let kubelet = Kubelet {
             api,
             namespace,
@@ -113,7 +112,7 @@ impl Kubelet {
         unless(self.api.post(LEASE, &lease).await, &[409])
     }
 
-    /// Runs until it is dropped or the host is gone.
+    /// Runs until the future is dropped or the host exits.
     pub async fn run(mut self, mut asked: tokio::sync::mpsc::UnboundedReceiver<KubeletRequest>) -> Result<()> {
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -131,15 +130,15 @@ impl Kubelet {
         loop {
             tokio::select! {
                 line = self.told.next_line() => {
-                    let line = line?.context("the host ended")?;
+                    let line = line?.context("the host process exited")?;
                     self.hear(serde_json::from_str(&line).context(line)?).await?;
                 }
                 event = pods.next() => match event.context("the watch of the pods ended")? {
                     Ok(Event::Apply(pod) | Event::InitApply(pod)) => self.try_care(serde_json::to_value(pod)?).await,
                     Ok(Event::Delete(pod)) => self.stop(pod.metadata.uid.unwrap_or_default()).await?,
                     Ok(Event::Init | Event::InitDone) => {}
-                    // It begins anew by itself.
-                    Err(error) => eprintln!("[hosted] the watch of the pods: {error}"),
+                    // The watcher restarts automatically.
+                    Err(error) => eprintln!("[hosted] the pod watch failed: {error}"),
                 },
                 _ = look.tick() => {
                     for (_, pod) in std::mem::take(&mut self.late) {
@@ -186,7 +185,7 @@ impl Kubelet {
         Ok(())
     }
 
-    /// The pod is over: nothing of it runs.
+    /// Deletes a pod whose process has exited.
     async fn forget(&mut self, id: &str) -> Result<()> {
         let Some(pod) = self.pods.remove(id) else { return Ok(()) };
         self.delete(&pod.name, id).await
@@ -198,13 +197,13 @@ impl Kubelet {
         unless(deleted, &[404, 409])
     }
 
-    /// Every pod as it is and as it changes. Listing three hundred of them again and again would keep the API server busy.
+    /// Watches the member pods. Polling hundreds of pods would overload the API server.
     fn pods(&self) -> impl Stream<Item = watcher::Result<Event<Pod>>> + use<> {
         let pods = self.api.namespaced::<Pod>(&self.namespace);
         watcher(pods, watcher::Config::default().labels(SELECTOR)).default_backoff()
     }
 
-    /// Starts what ended, as a kubelet does, and reports what could not be reported.
+    /// Restarts exited members, as a kubelet would, and retries failed status updates.
     async fn catch_up(&mut self) -> Result<()> {
         let ids: Vec<String> = self.pods.keys().cloned().collect();
         for id in ids {
@@ -218,7 +217,7 @@ impl Kubelet {
         Ok(())
     }
 
-    /// Somebody took the pod off the books.
+    /// Stops the process of a pod that was removed from the API server.
     async fn stop(&mut self, id: String) -> Result<()> {
         self.late.remove(&id);
         match self.pods.get_mut(&id) {
@@ -274,7 +273,7 @@ impl Kubelet {
         }
         let container = &pod["spec"]["containers"][0];
         let arguments = container["args"].as_array().into_iter().flatten();
-        // The first and last of a block of 256 mean something to some.
+        // Avoid addresses that end in .0 or .255, which some software treats specially.
         let address = format!("10.99.{}.{}", self.addresses / 250, self.addresses % 250 + 1);
         self.addresses += 1;
         let known = KnownPod {
@@ -295,7 +294,7 @@ impl Kubelet {
         self.launch(&id).await
     }
 
-    /// The volume that a claim waits for: unbound ones would be looked at, and complained about, every few seconds.
+    /// Creates a volume for the claim. Kubernetes would otherwise retry the unbound claim and emit an Event every few seconds.
     async fn provision(&self, claim: &str) -> Result<()> {
         let volume = json!({
             "apiVersion": "v1", "kind": "PersistentVolume",
@@ -326,7 +325,7 @@ impl Kubelet {
         Ok(())
     }
 
-    /// What the API server does not take is told again with the next look.
+    /// Updates the pod's status. A failed update is retried on the next tick.
     async fn report(&mut self, id: &str) {
         let Some(pod) = self.pods.get(id) else { return };
         let told = self.tell(pod).await;
@@ -365,7 +364,7 @@ fn micro_now() -> String {
     format!("{:.6}", Timestamp::now())
 }
 
-/// An answer that says that all is as it is to be is no failure.
+/// Treats the given HTTP status codes as success, because they mean that the desired state already holds.
 fn unless(answer: Result<Value>, codes: &[u16]) -> Result<()> {
     match answer {
         Err(error) if !codes.iter().any(|code| is_code(&error, *code)) => Err(error),

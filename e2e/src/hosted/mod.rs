@@ -1,9 +1,8 @@
-//! Many clusters under one operator: how much memory it takes, how long all of them take to be ready, and whether one cluster
-//! whose members hang keeps it from the others.
+//! Scale test with many clusters under one operator. Measures the operator's memory, the time until all clusters are ready, and whether one
+//! cluster with hung members delays the others.
 //!
-//! Three hundred pods are more than a small machine can start, so their members run as plain processes of one pod
-//! ([`host`]), and this program plays the kubelet of the node they are bound to ([`kubelet`]). The figures are about the
-//! operator, which cannot tell.
+//! A small machine cannot start three hundred pods, so the members run as plain processes in one pod ([`host`]), and this program acts as
+//! the kubelet of their node ([`kubelet`]). The operator cannot see the difference, so its measurements remain valid.
 
 pub mod host;
 mod kubelet;
@@ -26,7 +25,7 @@ use crate::poll;
 const HOST: &str = "host";
 /// The cluster whose members hang.
 const WEDGED: &str = "many-0";
-/// Requests under way at one time.
+/// The number of concurrent API requests.
 const AT_ONCE: usize = 8;
 const POLL: Duration = Duration::from_millis(200);
 
@@ -34,21 +33,21 @@ const POLL: Duration = Duration::from_millis(200);
 pub struct HostedArgs {
     #[arg(long, default_value = "kubectl")]
     kubectl: PathBuf,
-    /// Image of this program with the member program beside it, known to the cluster's nodes
+    /// Image that contains this program and quorate-node, already loaded onto the nodes
     #[arg(long)]
     image: String,
-    /// Where the operator runs
+    /// Namespace of the operator
     #[arg(long, default_value = "quorate-system")]
     operator_namespace: String,
-    /// Namespace of the test's own, made and removed again
+    /// Namespace that the test creates and deletes
     #[arg(long, default_value = "quorate-hosted")]
     namespace: String,
     #[arg(long, default_value_t = 100)]
     clusters: usize,
-    /// The operator may take this much at its height
+    /// Limit for the operator's peak memory
     #[arg(long, default_value_t = 64)]
     memory_mib_max: u64,
-    /// All of them are ready within this
+    /// Time limit for all clusters to become ready
     #[arg(long, default_value_t = 1800)]
     ready_seconds_max: u64,
 }
@@ -69,7 +68,7 @@ pub async fn run(args: HostedArgs) -> Result<()> {
         suite.print_evidence().await;
     }
     match suite.clear().await {
-        Err(error) if outcome.is_err() => eprintln!("and it cannot be cleared away: {error:#}"),
+        Err(error) if outcome.is_err() => eprintln!("cleanup also failed: {error:#}"),
         cleared => cleared?,
     }
     outcome
@@ -93,13 +92,13 @@ impl HostedSuite {
         format!("/apis/quorate.dev/v1alpha1/namespaces/{}/consistentclusters", self.args.namespace)
     }
 
-    /// The host pod, and routes to the addresses of its members.
+    /// Creates the host pod and the routes to its members' addresses.
     async fn prepare(&mut self) -> Result<()> {
         let nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let plane = "node-role.kubernetes.io/control-plane";
         let worker = nodes.iter().find(|node| node["metadata"]["labels"].get(plane).is_none());
-        let worker = worker.context("the cluster has no node but the control plane's")?;
+        let worker = worker.context("the cluster has no worker node")?;
         self.node = name(worker);
         let addresses = worker["status"]["addresses"].as_array().into_iter().flatten();
         let address = addresses.filter(|a| a["type"] == "InternalIP").find_map(|a| a["address"].as_str());
@@ -133,7 +132,7 @@ impl HostedSuite {
         let kubelet = Kubelet::start(self.api.clone(), self.args.namespace.clone(), host).await?;
         let (ask, asked) = mpsc::unbounded_channel();
         tokio::select! {
-            ended = kubelet.run(asked) => ended.context("the node that hosts the members ended"),
+            ended = kubelet.run(asked) => ended.context("the fake kubelet stopped"),
             measured = self.figures(ask) => measured,
         }
     }
@@ -148,28 +147,24 @@ impl HostedSuite {
         let ready = since.elapsed();
         let (now, peak) = self.memory_kib().await?;
         println!("{count} clusters of three members ready after {} s", ready.as_secs());
-        println!("operator: {idle} KiB before, {now} KiB with them, {peak} KiB at its height");
+        println!("operator: {idle} KiB before, {now} KiB with them, {peak} KiB at peak");
 
         let before = self.edits(count, "11m").await?;
-        ask.send(KubeletRequest::Freeze { cluster: WEDGED.to_owned() })
-            .ok()
-            .context("the node that hosts the members ended")?;
+        ask.send(KubeletRequest::Freeze { cluster: WEDGED.to_owned() }).ok().context("the fake kubelet stopped")?;
         self.wedge_is_told().await?;
         let beside = self.edits(count, "12m").await?;
-        ask.send(KubeletRequest::Thaw { cluster: WEDGED.to_owned() })
-            .ok()
-            .context("the node that hosts the members ended")?;
+        ask.send(KubeletRequest::Thaw { cluster: WEDGED.to_owned() }).ok().context("the fake kubelet stopped")?;
         println!(
-            "an edit of each of the {} others is told by all after {} ms; beside one cluster whose members hang after {} ms",
+            "edits of the {} other clusters were observed after {} ms; with one hung cluster, after {} ms",
             count - 1,
             before.as_millis(),
             beside.as_millis()
         );
         self.all_ready(count, Duration::from_secs(120)).await?;
         let (_, peak) = self.memory_kib().await?;
-        println!("operator: {peak} KiB at its height");
+        println!("operator: {peak} KiB at peak");
         let limit = self.args.memory_mib_max * 1024;
-        ensure!(peak <= limit, "the operator took {peak} KiB at its height, more than {limit} KiB");
+        ensure!(peak <= limit, "the operator used {peak} KiB at peak, more than {limit} KiB");
         Ok(())
     }
 
@@ -194,18 +189,18 @@ impl HostedSuite {
         .await
     }
 
-    /// Changes something of every cluster but the one that may be wedged, and waits until all of them tell it.
+    /// Edits every cluster except `WEDGED`, and measures how long it takes until every status shows the new generation.
     async fn edits(&self, count: usize, deadline: &str) -> Result<Duration> {
         let edit = &json!({"spec": {"progressDeadline": deadline}});
         let since = Instant::now();
         let edited = futures::stream::iter(1..count)
             .map(|n| async move { self.api.merge(&format!("{}/many-{n}", self.path()), edit).await });
         edited.buffer_unordered(AT_ONCE).try_collect::<Vec<_>>().await?;
-        poll::until("every edit to be told", Duration::from_secs(120), POLL, async || {
+        poll::until("every edit to be observed", Duration::from_secs(120), POLL, async || {
             let all = self.api.items(&self.path()).await?;
             let others = all.iter().filter(|c| c["metadata"]["name"] != WEDGED);
             let late = others.filter(|c| c["metadata"]["generation"] != c["status"]["observedGeneration"]).count();
-            ensure!(late == 0, "{late} of {} tell of an older spec", all.len());
+            ensure!(late == 0, "{late} of {} still report an older generation", all.len());
             Ok(())
         })
         .await?;
@@ -213,7 +208,7 @@ impl HostedSuite {
     }
 
     async fn wedge_is_told(&self) -> Result<()> {
-        poll::until("the wedge to be told", Duration::from_secs(60), POLL, async || {
+        poll::until("the hung cluster to be reported as unavailable", Duration::from_secs(60), POLL, async || {
             let status = self.api.get(&format!("{}/{WEDGED}", self.path())).await?["status"].clone();
             ensure!(condition(&status, "Available") != "True", "{}", conditions(&status));
             Ok(())
@@ -221,7 +216,7 @@ impl HostedSuite {
         .await
     }
 
-    /// Of the operator's process: resident now, and at its height.
+    /// Returns the operator's current and peak resident memory.
     async fn memory_kib(&self) -> Result<(u64, u64)> {
         let namespace = &self.args.operator_namespace;
         let pods = self.api.items(&format!("/api/v1/namespaces/{namespace}/pods")).await?;
@@ -229,20 +224,20 @@ impl HostedSuite {
             let name = pod["metadata"]["name"].as_str().unwrap_or_default();
             name.starts_with("quorate-operator") && pod["metadata"]["deletionTimestamp"].is_null()
         });
-        let node = operator.and_then(|pod| pod["spec"]["nodeName"].as_str()).context("no operator runs")?;
+        let node = operator.and_then(|pod| pod["spec"]["nodeName"].as_str()).context("no operator pod is running")?;
         let script = "cat /proc/$(pgrep -o -x quorate-operato)/status";
         let status = self.run("docker", &["exec", node, "sh", "-c", script]).await?;
         let field = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name));
             let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
-            number.with_context(|| format!("{name} is not told: {status}"))
+            number.with_context(|| format!("{name} is missing from the process status: {status}"))
         };
         Ok((field("VmRSS:")?, field("VmHWM:")?))
     }
 
     async fn clear(&self) -> Result<()> {
         let namespace = &self.args.namespace;
-        // Nobody ends what is bound to a node without a machine.
+        // Force deletion, because no kubelet is left to terminate the pods of the virtual node.
         for what in ["qcc", "statefulsets", "pods"] {
             let all = ["delete", what, "--all", "-n", namespace, "--wait=false", "--force", "--grace-period=0"];
             self.kubectl(&all).await?;
@@ -276,7 +271,7 @@ fn tail(text: &str, lines: usize) -> String {
     all[all.len().saturating_sub(lines)..].join("\n")
 }
 
-/// A cluster whose members are bound to the node without a machine. Slow timing: three hundred members share few cores.
+/// Returns a cluster whose members run on the virtual node. Its timing is slow because hundreds of members share a few cores.
 fn many(number: usize) -> Value {
     json!({
         "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": format!("many-{number}")},

@@ -33,7 +33,7 @@ pub async fn restore_on_0_1(args: &RollingArgs, source: &MixedCluster) -> Result
     Ok(format!("{} keys", restored.len()))
 }
 
-/// Backs up `source`, restores it under the hold, and requires that the previous release can still take over.
+/// Backs up `source`, restores it with the cluster version held back, and checks that the previous release can still take over.
 pub async fn restore_under_hold(args: &RollingArgs, source: &MixedCluster, held: &Program) -> Result<String> {
     let (first, second) = (args.work.join("previous.db"), args.work.join("held.db"));
     let expected = contents::of_cluster(source).await?;
@@ -63,7 +63,7 @@ pub async fn refuse_new_backup(args: &RollingArgs, source: &MixedCluster, held: 
         cluster.start(0, &program)?;
         let exit = cluster.members.list[0].ended(WAIT_LIMIT).await?;
         let log = cluster.members.list[0].log_since(0);
-        ensure!(!exit.success() && log.contains(message), "the {name} member ended with {exit}: {log}");
+        ensure!(!exit.success() && log.contains(message), "the {name} member exited with {exit}: {log}");
     }
     Ok(String::new())
 }

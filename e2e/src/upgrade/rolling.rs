@@ -210,7 +210,7 @@ impl RollingUpgrade {
         self.cluster.start(1, &self.old)?;
         let exit = self.cluster.members.list[1].ended(WAIT_LIMIT).await?;
         let log = self.cluster.members.list[1].log_since(from);
-        ensure!(!exit.success() && log.contains(TOO_OLD), "the old member ended with {exit}: {log}");
+        ensure!(!exit.success() && log.contains(TOO_OLD), "the old member exited with {exit}: {log}");
         self.cluster.start(1, &self.new)?;
         self.cluster.ready().await?;
         self.serve(&[1], CURRENT_VERSION).await

@@ -1,4 +1,4 @@
-//! Reads, by how fresh they must be, and through whom.
+//! Measures reads at each consistency level, through the leader and through a follower.
 
 use anyhow::Result;
 
@@ -11,7 +11,7 @@ pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
     let mut figures = Vec::new();
     for &members in &args.costs.members {
         eprint!("reads, {members} members ");
-        // Leases are a flag of the members, so that they need a cluster of their own.
+        // Lease reads are enabled by a member flag, so they need a separate cluster.
         let clusters = [
             laboratory.cluster(&dir, 0, members, false, &[])?,
             laboratory.cluster(&dir, 1, members, false, &["--lease-reads"])?,
@@ -29,7 +29,7 @@ pub fn run(args: &BenchmarkArgs, programs: &BenchPrograms) -> Result<()> {
     laboratory.publish(&page::READS, figures)
 }
 
-/// Reads through the member at `asked`; the first one leads.
+/// Lists the kinds of read to send to member `asked`. Member 0 is the leader.
 fn choices(circumstance: Circumstance, endpoints: [&[String]; 2], asked: usize) -> Vec<Choice> {
     const OFF: usize = 0;
     const LEASES: usize = 1;

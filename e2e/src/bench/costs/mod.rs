@@ -1,7 +1,7 @@
-//! What a call costs by what it asks for: each choice beside the others, on the same members, in the same minutes.
+//! Measures the cost of each replication policy and consistency level, on the same members and in the same run.
 //!
-//! Members stand on one machine with a relay between them that puts them apart. Each round measures every choice once, and every other
-//! round goes backwards. The figures are kept in `docs/costs`, from which the tables and pictures are made.
+//! The members share one machine, and a relay adds latency between them. Each round measures every choice once, in reverse order in every
+//! other round. The results are stored in `docs/costs`, from which the tables and charts are generated.
 
 pub mod levels;
 mod page;
@@ -21,30 +21,30 @@ use super::programs::{BenchPrograms, output};
 use page::PriceList;
 
 const SECONDS_DEFAULT: f64 = 1.0;
-/// Of one measurement: an election in its midst is no cost of what it measures.
+/// Attempts per measurement, because an unrelated election can make one fail.
 const TRIES: usize = 3;
 
 #[derive(Args, Debug)]
 pub struct CostArgs {
-    /// Measure what writes cost by who must have them, and quorum registers; writes docs/costs and the tables that show it
+    /// Measure writes by replication policy, and quorum registers; updates docs/costs and its tables
     #[arg(long)]
     pub policies: bool,
-    /// Measure what reads cost by their consistency, through the leader and through a follower; writes the same
+    /// Measure reads by consistency level, through the leader and a follower; updates docs/costs and its tables
     #[arg(long)]
     pub levels: bool,
-    /// Make tables and pictures anew from the figures in docs/costs, and measure nothing
+    /// Regenerate the tables and charts from the results in docs/costs, without measuring
     #[arg(long)]
     pub redraw: bool,
-    /// With --policies and --levels: sizes of clusters
+    /// With --policies and --levels: cluster sizes
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3, 5])]
     members: Vec<usize>,
-    /// With --policies and --levels: milliseconds between any two members, each way
+    /// With --policies and --levels: one-way delay between any two members
     #[arg(long, default_value_t = 1.0, value_name = "MS")]
     zone_delay: f64,
-    /// With --policies: milliseconds between one slow member and the others, each way
+    /// With --policies: one-way delay between the slow member and the others
     #[arg(long, default_value_t = 20.0, value_name = "MS")]
     slow_delay: f64,
-    /// With --policies and --levels: clients that call at the same time, beside a lone one
+    /// With --policies and --levels: number of concurrent clients, measured in addition to a single client
     #[arg(long, default_value_t = 32)]
     crowd: usize,
     /// The checkout whose docs/costs.md is updated
@@ -61,7 +61,7 @@ impl CostArgs {
         }
         ensure!(
             !writes_pages || self.members.contains(&page::MEMBERS_SHOWN),
-            "--members has no {}, which the charts show: add it, or give --out FILE to leave the pages as they are",
+            "--members lacks {}, which the charts show: add it, or give --out FILE to leave the pages as they are",
             page::MEMBERS_SHOWN
         );
         for (flag, delay) in [("--zone-delay", self.zone_delay), ("--slow-delay", self.slow_delay)] {
@@ -72,7 +72,7 @@ impl CostArgs {
     }
 }
 
-/// Everything that one run measured.
+/// The parameters and results of one run.
 #[derive(Serialize, Deserialize, Debug)]
 #[serde(rename_all = "camelCase")]
 struct Costs {
@@ -82,12 +82,12 @@ struct Costs {
     rounds: usize,
     seconds: f64,
     cores: usize,
-    /// What else used them, on average over moments between the measurements.
+    /// The average number of cores that other processes used, sampled between measurements.
     cores_busy: f64,
     figures: Vec<Figure>,
 }
 
-/// One choice on one cluster.
+/// The results of one choice on one cluster, for a single client and for concurrent clients.
 #[derive(Serialize, Deserialize, Debug)]
 #[serde(rename_all = "camelCase")]
 struct Figure {
@@ -98,18 +98,18 @@ struct Figure {
     crowd: Price,
 }
 
-/// Medians of the rounds.
+/// Throughput and latency, as medians over the rounds.
 #[derive(Serialize, Deserialize, Clone, Copy, Debug)]
 #[serde(rename_all = "camelCase")]
 struct Price {
     per_second: f64,
     p50_us: f64,
     p99_us: f64,
-    /// The p50 beside that of the first choice, round by round.
+    /// The median, over the rounds, of the ratio between this p50 and that of the baseline choice.
     factor: f64,
 }
 
-/// What else makes a difference.
+/// The network layout of a measurement, or the member that receives the requests.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "camelCase")]
 enum Circumstance {
@@ -119,20 +119,20 @@ enum Circumstance {
     AtFollower,
 }
 
-/// A way to call, as a person would choose it. The first of a list is what the others are compared with.
+/// A request option to measure. The first choice of each circumstance is the baseline.
 struct Choice {
-    /// As the tables show it.
+    /// The row label in the tables.
     name: String,
     circumstance: Circumstance,
     /// Flags of `quorate-e2e load`.
     call: Vec<String>,
-    /// Of the cluster, as NAME=VALUE.
+    /// Cluster settings, as NAME=VALUE.
     settings: Vec<String>,
-    /// In a list of clusters.
+    /// Index into the list of clusters.
     cluster: usize,
 }
 
-/// The programs, and how they are to be used.
+/// Starts the clusters and runs the measurements.
 struct Laboratory<'a> {
     programs: &'a BenchPrograms,
     args: &'a BenchmarkArgs,
@@ -145,7 +145,7 @@ impl<'a> Laboratory<'a> {
         Ok(Laboratory { programs, args, cores_busy: Vec::new() })
     }
 
-    /// A cluster whose members are called `zone-a` and so on; the first leads, and the second is the slow one if one is.
+    /// Starts a cluster with members named `zone-a`, `zone-b` and so on. The first will lead. With `has_slow`, the second is slow.
     fn cluster(
         &mut self,
         dir: &Path,
@@ -158,13 +158,13 @@ impl<'a> Laboratory<'a> {
         let delay_us = |n: usize| {
             let is_slow = has_slow && n == 1;
             let delay_ms = if is_slow { self.args.costs.slow_delay } else { self.args.costs.zone_delay };
-            // From 0 to 200,000.
+            // `CostArgs::check` limits the result to 200,000, so the cast is safe.
             (delay_ms * 1e3) as u64
         };
         let delays_us: Vec<u64> = (0..members).map(delay_us).collect();
         let cluster =
             BenchCluster::in_zones(self.programs, &dir.join(format!("{members}-{number}")), &delays_us, flags)?;
-        // Registers come last: a leader has to say who holds them.
+        // Registers become available last, because the leader must first choose their replicas.
         wait_for(
             &self.programs.e2e(),
             &cluster,
@@ -174,7 +174,7 @@ impl<'a> Laboratory<'a> {
         Ok(cluster)
     }
 
-    /// Writes what reads look for.
+    /// Writes the keys that the reads will fetch.
     fn fill(&self, cluster: &BenchCluster) -> Result<()> {
         const SECONDS: f64 = 2.0;
         let put = flags_of(&["--operation", "put"], &cluster.endpoints[0]);
@@ -242,7 +242,7 @@ impl<'a> Laboratory<'a> {
         last.with_context(|| format!("{} with {clients} clients", choice.name))
     }
 
-    /// Tells the figures where they belong.
+    /// Writes the results to `--out`, or else to `docs/costs` with the tables and charts.
     fn publish(self, list: &PriceList, figures: Vec<Figure>) -> Result<()> {
         let costs = Costs {
             zone_delay_ms: self.args.costs.zone_delay,
@@ -259,7 +259,7 @@ impl<'a> Laboratory<'a> {
             Some(out) => std::fs::write(out, text).with_context(|| format!("cannot write {}", out.display())),
             None => {
                 let file = list.figures_file(&self.args.costs.checkout);
-                std::fs::create_dir_all(file.parent().context("it is in a directory")?)?;
+                std::fs::create_dir_all(file.parent().context("the results file has no parent directory")?)?;
                 std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
                 list.write(&costs, &self.args.costs.checkout)
             }
@@ -271,16 +271,16 @@ fn flags_of(flags: &[&str], endpoint: &str) -> Vec<String> {
     ["--endpoints", endpoint].iter().chain(flags).map(|flag| (*flag).to_owned()).collect()
 }
 
-/// How many cores are at work, over a second.
+/// Measures the average number of busy cores over one second.
 fn cores_busy() -> Result<f64> {
-    /// Columns of the first line of /proc/stat that stand for rest: idle, and waiting for a disk.
+    /// The idle and iowait columns in the first line of /proc/stat.
     const REST: std::ops::Range<usize> = 3..5;
     let read = || -> Result<(f64, f64)> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let ticks: Vec<f64> =
             stat.lines().next().unwrap_or_default().split_whitespace().skip(1).filter_map(|n| n.parse().ok()).collect();
         ensure!(ticks.len() > REST.end, "/proc/stat has no times");
-        // The last two are contained in the first two.
+        // Skip the two guest columns, which are already included in user and nice.
         Ok((ticks.iter().take(8).sum(), ticks[REST].iter().sum()))
     };
     let (all, rest) = read()?;
@@ -290,7 +290,7 @@ fn cores_busy() -> Result<f64> {
     Ok((1.0 - rest / all.max(1.0)) * std::thread::available_parallelism()?.get() as f64)
 }
 
-/// Tables and pictures from the figures that are kept.
+/// Regenerates the tables and charts from the stored results.
 pub fn redraw(args: &CostArgs) -> Result<()> {
     for list in page::PRICE_LISTS {
         list.write(&list.figures(&args.checkout)?, &args.checkout)?;

@@ -8,14 +8,14 @@ use anyhow::{Context, Result};
 use super::picture::{Picture, PictureRow, milliseconds};
 use super::{Circumstance, Costs, Figure, Price};
 
-/// The cluster in the picture.
+/// The cluster size that the charts show.
 pub const MEMBERS_SHOWN: usize = 3;
 
-/// What one of the two measurements is shown as.
+/// How one set of results, for writes or for reads, is presented.
 pub struct PriceList {
-    /// Of its files, and of its parts of pages.
+    /// Names the result files and the generated section of the page.
     name: &'static str,
-    /// What one call is.
+    /// The kind of request, as shown in headings.
     call: &'static str,
     title: &'static str,
     circumstances: [(Circumstance, &'static str); 2],
@@ -43,7 +43,7 @@ impl PriceList {
     pub fn figures(&self, root: &Path) -> Result<Costs> {
         let file = self.figures_file(root);
         let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-        serde_json::from_str(&text).with_context(|| format!("{} is not what this bench writes", file.display()))
+        serde_json::from_str(&text).with_context(|| format!("{} is not a valid results file", file.display()))
     }
 
     pub fn write(&self, costs: &Costs, root: &Path) -> Result<()> {
@@ -54,7 +54,7 @@ impl PriceList {
         Ok(())
     }
 
-    /// Every file that shows these figures, as it must be.
+    /// Returns the path and expected content of each file that is generated from these results.
     fn shown(&self, costs: &Costs, root: &Path) -> Result<Vec<(PathBuf, String)>> {
         let page = root.join("docs/costs.md");
         let text = std::fs::read_to_string(&page).context("cannot read docs/costs.md")?;
@@ -63,7 +63,7 @@ impl PriceList {
         Ok(vec![(chart, self.picture(costs).svg()), (page, text)])
     }
 
-    /// In the order in which they were measured. Some are there in one circumstance only.
+    /// Returns the choices in the order of measurement. Some exist in only one circumstance.
     fn choices<'a>(&self, costs: &'a Costs) -> Vec<&'a str> {
         let of =
             |(circumstance, _)| costs.of(MEMBERS_SHOWN, circumstance).map(|figure| figure.choice.as_str()).collect();
@@ -80,7 +80,7 @@ impl PriceList {
         Picture { title: self.title, circumstances: self.circumstances.map(|(_, name)| name), rows }
     }
 
-    /// Everything that was measured.
+    /// Renders all results as Markdown tables.
     fn tables(&self, costs: &Costs) -> String {
         let mut text = costs.conditions();
         for members in costs.sizes() {
@@ -96,14 +96,14 @@ impl PriceList {
                      |---|---|---|---|---|---|---|---|",
                     self.call, self.call, costs.crowd
                 )
-                .expect("a String takes all");
+                .expect("writing to a String cannot fail");
                 for Figure { choice, lone, crowd, .. } in figures {
                     let times = |price: &Price| {
                         let [p50, p99] = [price.p50_us, price.p99_us].map(|us| milliseconds(us / 1e3));
                         format!("{p50} | {p99} | {:.2}", price.factor)
                     };
                     write!(text, "\n| {choice} | {} | {:.0} | {} |", times(lone), crowd.per_second, times(crowd))
-                        .expect("a String takes all");
+                        .expect("writing to a String cannot fail");
                 }
             }
         }
@@ -136,7 +136,7 @@ impl Costs {
     }
 }
 
-/// A page with another text between the marks of this name.
+/// Replaces the text between the page's begin and end markers for `name`.
 fn with_part(page: &str, name: &str, part: &str) -> Result<String> {
     let begin = format!("<!-- {name}, measured by `cargo xtask bench`: begin -->\n");
     let end = format!("\n<!-- {name}: end -->");
@@ -150,23 +150,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_and_pictures_show_the_figures_that_are_kept() {
+    fn generated_tables_and_charts_match_the_stored_results() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         for list in PRICE_LISTS {
-            let costs = list.figures(&root).expect("figures are kept");
-            for (file, text) in list.shown(&costs, &root).expect("the pages have room for them") {
+            let costs = list.figures(&root).expect("the stored results are readable");
+            for (file, text) in list.shown(&costs, &root).expect("the page has the markers") {
                 let found = std::fs::read_to_string(&file).unwrap_or_default();
-                assert!(found == text, "{} is out of step; run `cargo xtask bench --redraw`", file.display());
+                assert!(found == text, "{} is out of date; run `cargo xtask bench --redraw`", file.display());
             }
         }
     }
 
     #[test]
-    fn only_what_stands_between_the_marks_is_replaced() {
+    fn only_text_between_the_markers_is_replaced() {
         let page = "a\n<!-- x, measured by `cargo xtask bench`: begin -->\nold\n<!-- x: end -->\nb\n";
-        let new = with_part(page, "x", "new").expect("it has marks");
+        let new = with_part(page, "x", "new").expect("the page has the markers");
         assert_eq!(new, "a\n<!-- x, measured by `cargo xtask bench`: begin -->\n\nnew\n\n<!-- x: end -->\nb\n");
-        assert_eq!(with_part(&new, "x", "new").expect("it still has them"), new);
+        assert_eq!(with_part(&new, "x", "new").expect("the markers are preserved"), new);
         assert!(with_part(page, "y", "new").expect_err("no marks").to_string().contains("<!-- y, measured"));
     }
 }

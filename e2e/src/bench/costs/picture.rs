@@ -1,18 +1,18 @@
-//! A picture of prices: for each choice a point in each of two circumstances, joined by a line that shows the difference.
+//! Draws a dumbbell chart in SVG: for each choice, its latency in two circumstances as points joined by a line.
 //!
-//! Its own ground comes with it, light or dark as the reader's, so that it is legible on any page.
+//! The chart has its own background, which follows the reader's light or dark theme, so that it is legible on any page.
 
 use std::fmt::Write as _;
 
 pub struct Picture<'a> {
     pub title: &'a str,
-    /// What the two points stand for.
+    /// The legend labels of the two points.
     pub circumstances: [&'a str; 2],
     pub rows: Vec<PictureRow>,
 }
 
 pub struct PictureRow {
-    /// Text between backticks is set like code.
+    /// Text between backticks is rendered in a monospace font.
     pub name: String,
     pub values_ms: [Option<f64>; 2],
 }
@@ -22,9 +22,9 @@ const MARGIN: f64 = 20.0;
 const HEAD: f64 = 74.0;
 const FOOT: f64 = 34.0;
 const ROW: f64 = 27.0;
-/// Where the points lie; names stand to the left, numbers to the right.
+/// The horizontal extent of the plot. Names are to its left, and values to its right.
 const PLOT: (f64, f64) = (272.0, 610.0);
-/// Right ends of the two columns of numbers.
+/// The right edges of the two value columns.
 const NUMBERS: [f64; 2] = [672.0, 738.0];
 
 const STYLE: &str = "\
@@ -49,13 +49,13 @@ text { fill: #e6edf3 }
 .ring { fill: #0d1117; stroke: #f0883e }
 }";
 
-/// 2.6, 41 or 0.19: as many digits as are worth reading.
+/// Formats a latency with about two significant digits, such as 0.19, 2.6 or 41.
 pub fn milliseconds(ms: f64) -> String {
     let digits = if ms < 0.995 { 2 } else { usize::from(ms < 9.95) };
     format!("{ms:.digits$}")
 }
 
-/// A logarithmic scale between two of its own marks.
+/// A logarithmic axis that starts and ends at a tick mark.
 struct Scale {
     marks: Vec<f64>,
 }
@@ -107,7 +107,7 @@ impl Picture<'_> {
         let [first, second] = self.circumstances;
         point(svg, (MARGIN + 5.0, 47.0));
         text(svg, "first", "start", (MARGIN + 16.0, 51.5), first);
-        /// Of one letter, roughly: the second name stands behind the first.
+        /// Approximate width of a character, used to place the second legend label after the first.
         const LETTER: f64 = 7.3;
         let x = MARGIN + 44.0 + LETTER * first.chars().count() as f64;
         ring(svg, (x, 47.0));
@@ -143,28 +143,30 @@ fn text(svg: &mut String, class: &str, anchor: &str, (x, y): (f64, f64), words: 
     let mut spans = String::new();
     for (at, part) in escaped(words).split('`').enumerate() {
         if at % 2 == 1 {
-            write!(spans, "<tspan class=\"code\">{part}</tspan>").expect("a String takes all");
+            write!(spans, "<tspan class=\"code\">{part}</tspan>").expect("writing to a String cannot fail");
         } else {
             spans.push_str(part);
         }
     }
     writeln!(svg, "<text class=\"{class}\" text-anchor=\"{anchor}\" x=\"{x:.1}\" y=\"{y:.1}\">{spans}</text>")
-        .expect("a String takes all");
+        .expect("writing to a String cannot fail");
 }
 
 fn line(svg: &mut String, class: &str, from: (f64, f64), to: (f64, f64)) {
     let ((x1, y1), (x2, y2)) = (from, to);
     writeln!(svg, "<line class=\"{class}\" x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"/>")
-        .expect("a String takes all");
+        .expect("writing to a String cannot fail");
 }
 
 fn point(svg: &mut String, (x, y): (f64, f64)) {
-    writeln!(svg, "<circle class=\"first\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4.5\"/>").expect("a String takes all");
+    writeln!(svg, "<circle class=\"first\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4.5\"/>")
+        .expect("writing to a String cannot fail");
 }
 
-/// Around a point at the same place, so that both are seen.
+/// The ring is larger than a point, so that both are visible if they coincide.
 fn ring(svg: &mut String, (x, y): (f64, f64)) {
-    writeln!(svg, "<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>").expect("a String takes all");
+    writeln!(svg, "<circle class=\"ring\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"7\"/>")
+        .expect("writing to a String cannot fail");
 }
 
 #[cfg(test)]
@@ -172,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scale_holds_all_values_between_marks_in_their_order() {
+    fn scale_keeps_values_ordered_and_inside_the_plot() {
         for values in [vec![2.4, 41.0], vec![0.2, 0.21], vec![1.0], vec![0.001, 5_000.0], vec![7_000.0]] {
             let scale = Scale::around(values.iter().copied());
             assert!(scale.marks.len() >= 2, "{values:?}");
@@ -185,13 +187,13 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_the_digits_that_are_worth_reading() {
+    fn latencies_have_two_significant_digits() {
         let shown = [0.1849, 0.999, 2.64, 9.96, 41.3].map(milliseconds);
         assert_eq!(shown, ["0.18", "1.0", "2.6", "10", "41"]);
     }
 
     #[test]
-    fn names_cannot_break_the_picture() {
+    fn labels_are_xml_escaped() {
         let row = PictureRow { name: "`a<b` & c".into(), values_ms: [Some(1.0), None] };
         let svg = Picture { title: "<t>", circumstances: ["one", "other"], rows: vec![row] }.svg();
         assert!(svg.contains("<tspan class=\"code\">a&lt;b</tspan> &amp; c"), "{svg}");

@@ -1,4 +1,4 @@
-//! Writes, by who must have them before they are acknowledged.
+//! Measures writes under each replication policy.
 
 use anyhow::Result;
 
