@@ -1,4 +1,4 @@
-//! A directory in memory, as plain as can be: a fuzzer opens thousands of them a second.
+//! A minimal in-memory `Disk`, cheap enough for the fuzzer to create thousands per second.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,7 +65,7 @@ impl Disk for MemDisk {
         Ok(())
     }
     fn close(&mut self, _: FileId) {}
-    /// Handles follow names here; the log opens nothing it then renames and goes on using, but for new segments.
+    /// Handles refer to files by name, so open handles are renamed too. The log relies on this only for new segments.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let content = self.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         self.files.insert(to.to_owned(), content);

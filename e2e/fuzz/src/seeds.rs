@@ -271,7 +271,7 @@ fn encoded(command: &Command) -> Vec<u8> {
     out.to_vec()
 }
 
-/// A small state as chunks and as the bodies of its chunks, each behind its length, and as a file.
+/// Encodes a small state in three ways: as length-prefixed chunks, as length-prefixed chunk bodies, and as a checkpoint file.
 fn snapshot() -> (Vec<u8>, Vec<u8>, Vec<u8>) {
     let mut machine = Machine::new();
     for (at, command) in commands().iter().enumerate() {

@@ -1,5 +1,5 @@
-//! What is fuzzed and what must hold. Where a checksum would turn every mutation away, the target puts it right first, so
-//! that the decoder behind it is reached.
+//! The fuzz targets and the properties that they check. Where a checksum would reject every mutation, the target recomputes it first, so
+//! that the input reaches the decoder.
 
 use std::sync::OnceLock;
 
@@ -54,12 +54,12 @@ fn options(nonce: u64) -> Options {
     Options { segment_bytes: 16 << 10, ..Options::new(nonce) }
 }
 
-/// The body of a batch.
+/// Decodes the body of a log batch.
 fn log_records(data: &[u8]) {
     let _ = decode_records(Bytes::copy_from_slice(data));
 }
 
-/// Headers and slots, as given and with their checksum put right.
+/// Decodes headers and metadata slots, both unchanged and with a recomputed checksum.
 fn log_blocks(data: &[u8]) {
     let mut block = vec![0u8; BLOCK_BYTES];
     let len = data.len().min(BLOCK_BYTES);
@@ -83,7 +83,7 @@ fn log_blocks(data: &[u8]) {
     let _ = BatchHeader::decode(&head, &plain);
 }
 
-/// A small log of several segments, and what it holds.
+/// Builds a small log of several segments. Returns its disk and its recovered contents.
 fn base() -> (MemDisk, Recovered) {
     let member = |id: u64| (MemberId(id), MemberInfo { name: format!("m{id}"), ..MemberInfo::default() });
     let config = Membership { voters: [MemberId(1)].into(), members: [member(1)].into(), ..Membership::default() };
@@ -121,13 +121,13 @@ thread_local! {
     static BASE: (MemDisk, Recovered) = base();
 }
 
-/// Applies what the input says to a copy of the base: file, block, place, and either bits to flip or bytes to write.
+/// Corrupts a copy of the disk. Every five input bytes select a file, a block, an offset, and bits to flip or bytes to overwrite.
 fn damaged(disk: &MemDisk, data: &[u8]) -> MemDisk {
     let mut copy = disk.clone();
     let count = copy.files.len();
     for edit in data.chunks(5) {
         let &[file, block, low, high, value] = edit else { break };
-        let content = copy.files.values_mut().nth(usize::from(file) % count).expect("there is one");
+        let content = copy.files.values_mut().nth(usize::from(file) % count).expect("the index is in range");
         let at = usize::from(block % 5) * BLOCK_BYTES + usize::from(u16::from_le_bytes([low, high]) % 4096);
         let range = match file / 64 {
             0 | 1 => at..at + 1,
@@ -146,7 +146,7 @@ fn damaged(disk: &MemDisk, data: &[u8]) -> MemDisk {
     copy
 }
 
-/// What a replica reads from its file: whatever can be read is read the same again from its own encoding.
+/// Every register record that decodes must survive an encode-decode round trip.
 fn register_records(data: &[u8]) {
     let mut input = Bytes::copy_from_slice(data);
     while let Ok(record) = RegisterRecord::decode(&mut input) {
@@ -158,20 +158,21 @@ fn register_records(data: &[u8]) {
 
 const REGISTER_OWNER: RegisterOwner = RegisterOwner { cluster_id: 1, member_id: 2, salt: 3 };
 
-/// A replica that holds two registers, and its directory.
+/// Builds the directory of a replica with two registers. Returns the disk and the number of registers.
 fn registers() -> (MemDisk, usize) {
-    let mut keeper = Keeper::open(MemDisk::default(), REGISTER_OWNER, 1 << 20, true).expect("memory takes everything");
+    let mut keeper =
+        Keeper::open(MemDisk::default(), REGISTER_OWNER, 1 << 20, true).expect("the in-memory disk does not fail");
     for key in ["a", "b"] {
         let stamped = Stamped { tag: Tag { counter: 1, nonce: 1 }, value: Bytes::from_static(b"value") };
         let epoch = std::sync::Arc::new(Epoch { number: 1, ..Epoch::default() });
         let asked = Asked { epoch, question: RegisterQuestion::Store { key: key.into(), stamped } };
-        keeper.answer(&[asked]).expect("memory takes everything");
+        keeper.answer(&[asked]).expect("the in-memory disk does not fail");
     }
     let count = keeper.replica().len();
     (MemDisk::of(keeper.into_disk().files), count)
 }
 
-/// Damage without knowledge of the checksums: never more than was there.
+/// Corrupts the register file without fixing checksums. If it still opens, it must not contain more registers than before.
 fn register_file(data: &[u8]) {
     let (disk, count) = registers();
     if let Ok(keeper) = Keeper::open(damaged(&disk, data), REGISTER_OWNER, 1 << 20, false) {
@@ -179,16 +180,16 @@ fn register_file(data: &[u8]) {
     }
 }
 
-/// Damage without knowledge of the checksums: what is opened is what was there, or nothing is.
+/// Corrupts the log without fixing checksums. It must either fail to open or have its original contents.
 fn log_directory(data: &[u8]) {
     BASE.with(|(disk, held)| {
         if let Ok((_, found)) = Log::open(damaged(disk, data), options(3), Some(&ID)) {
-            assert_eq!(found, *held, "a damaged log was opened and holds something else");
+            assert_eq!(found, *held, "a damaged log opened with different contents");
         }
     });
 }
 
-/// The same for what is repaired, with another member that holds everything.
+/// Like `log_directory`, but first repairs the log from a simulated peer that has all entries.
 fn log_repair(data: &[u8]) {
     BASE.with(|(disk, held)| {
         let mut copy = damaged(disk, data);
@@ -197,9 +198,9 @@ fn log_repair(data: &[u8]) {
             match repair.look(&mut copy, Some(&ID)) {
                 Ok(RepairStatus::NeedsEntries(_)) => repair.offer(held.entries.clone()),
                 Ok(RepairStatus::Repairable(_)) => {
-                    repair.write(&mut copy).expect("memory takes everything");
+                    repair.write(&mut copy).expect("the in-memory disk does not fail");
                     if let Ok((_, found)) = Log::open(copy, options(3), Some(&ID)) {
-                        assert_eq!(found, *held, "a repaired log holds something else");
+                        assert_eq!(found, *held, "a repaired log has different contents");
                     }
                     return;
                 }
@@ -210,7 +211,7 @@ fn log_repair(data: &[u8]) {
     });
 }
 
-/// Damage with every checksum put right: the readers behind them must not panic, whatever they are told.
+/// Corrupts the log and recomputes all checksums. Opening and scrubbing it must never panic.
 fn log_directory_resealed(data: &[u8]) {
     BASE.with(|(disk, _)| {
         let mut copy = damaged(disk, data);
@@ -258,13 +259,13 @@ fn reseal(name: &str, bytes: &mut [u8]) {
     }
 }
 
-/// A message that can be read is read the same again from its own encoding.
+/// Every message that decodes must survive an encode-decode round trip.
 fn raft_message(data: &[u8]) {
     let mut bytes = Bytes::copy_from_slice(data);
     let Ok(msg) = wire::decode(&mut bytes) else { return };
     let mut encoded = BytesMut::new();
     wire::encode(&msg, &mut encoded);
-    let again = wire::decode(&mut encoded.freeze()).expect("what was encoded can be decoded");
+    let again = wire::decode(&mut encoded.freeze()).expect("an encoded message decodes");
     assert_eq!(msg, again);
 }
 
@@ -276,7 +277,7 @@ fn raft_values(data: &[u8]) {
         ($decode:path, $encode:path) => {
             if let Ok(value) = $decode(&mut bytes) {
                 $encode(&value, &mut out);
-                assert_eq!($decode(&mut out.freeze()).expect("what was encoded can be decoded"), value);
+                assert_eq!($decode(&mut out.freeze()).expect("an encoded value decodes"), value);
             }
         };
     }
@@ -291,7 +292,7 @@ fn raft_values(data: &[u8]) {
 
 fn frame_stream(data: &[u8]) {
     node::frame_stream(data);
-    // And with the header of an honest frame in front.
+    // Also try the input as the payload of a frame with a valid header.
     let mut bytes = BytesMut::new();
     bytes.put_u32_le(data.len() as u32);
     bytes.put_u32_le(crc32c::crc32c(data));
@@ -303,10 +304,10 @@ fn command(data: &[u8]) {
     let Ok(command) = Command::decode(Bytes::copy_from_slice(data)) else { return };
     let mut encoded = BytesMut::new();
     command.encode(&mut encoded);
-    assert_eq!(Command::decode(encoded.freeze()).expect("what was encoded can be decoded"), command);
+    assert_eq!(Command::decode(encoded.freeze()).expect("an encoded command decodes"), command);
 }
 
-/// Chunks as they come: the input's first bytes say how long each is.
+/// Restores from raw chunks. In the input, each chunk has a two-byte length prefix.
 fn snapshot_chunks(data: &[u8]) {
     let _ = Machine::restore(split(data));
 }
@@ -322,10 +323,10 @@ fn split(mut data: &[u8]) -> Vec<Bytes> {
     parts
 }
 
-/// Bodies behind heads whose checksums are right.
+/// Restores from arbitrary chunk bodies, each given a valid header and checksum.
 fn snapshot_bodies(data: &[u8]) {
     static HEAD: OnceLock<Bytes> = OnceLock::new();
-    // Magic, version and what else stands in front of the numbers are those of a real chunk.
+    // Copy the magic number and version from a real chunk.
     let head = HEAD.get_or_init(|| Machine::new().view().snapshot_chunks(&[]).next().expect("a chunk"));
     let bodies = split(data);
     let (mut chunks, mut before) = (Vec::new(), 0);
@@ -344,11 +345,11 @@ fn snapshot_bodies(data: &[u8]) {
     let _ = Machine::restore(chunks);
 }
 
-/// A run of chunks on disk.
+/// Reads the input as a checkpoint file on disk.
 fn checkpoint_file(data: &[u8]) {
     static PATH: OnceLock<std::path::PathBuf> = OnceLock::new();
     let path = PATH.get_or_init(|| {
-        // In memory where there is such a directory.
+        // Prefer a memory-backed directory.
         let memory = std::path::PathBuf::from("/dev/shm");
         let dir = if memory.is_dir() { memory } else { std::env::temp_dir() };
         dir.join(format!("quorate-fuzz-{}.run", std::process::id()))

@@ -40,7 +40,7 @@ fn every_archive_has_a_target_and_repacks_to_the_same_bytes() {
 }
 
 #[test]
-fn a_damaged_archive_is_refused_with_the_number_of_the_line() {
+fn damaged_archive_error_names_the_line() {
     let archive = tempfile::NamedTempFile::new().unwrap();
     for damaged in ["0", "zz", "0é0"] {
         fs::write(&archive, format!("00ff\n{damaged}\n")).unwrap();

@@ -13,7 +13,7 @@ pub struct TestAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// The PEM files of one certificate. They exist until their authority is dropped.
+/// The PEM files of one certificate. They exist until their `TestAuthority` is dropped.
 #[derive(Debug, Clone)]
 pub struct TestIdentity {
     pub cert: PathBuf,
