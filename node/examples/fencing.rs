@@ -1,15 +1,15 @@
-//! Many processes sell from one stock, under one lock, and some of them sleep at the worst moment.
+//! Demonstrates fencing: several processes sell from one stock under a lock, and some are paused while they hold it.
 //!
 //! ```text
 //! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379
 //! cargo run -p quorate-node --example fencing -- --endpoint http://127.0.0.1:2379 --without-fence
 //! ```
 //!
-//! Each seller takes the lock, reads how much is left, and writes one less with a receipt. Now and then one is frozen (`SIGSTOP`) in
-//! between, until its lease has ended and others have sold on. When it wakes it still believes that it holds the lock. Its write carries the fence that
-//! the lock's answer gave it, so the cluster refuses it. Without the fence the stock is sold twice.
+//! Each seller acquires the lock, reads the stock, decrements it and writes a receipt. Occasionally a seller is frozen with `SIGSTOP`
+//! between the read and the write, until its lease has expired and others have sold more. When it resumes, it still assumes that it holds
+//! the lock. Its write carries the lock's fencing token, so the cluster rejects it. Without the token, items are sold twice.
 //!
-//! What was sold is counted by an auditor. Two processes stand for that post; the second takes over when the first one resigns or dies.
+//! An elected auditor counts the sales. Two processes campaign for the role, and the second takes over if the first resigns or dies.
 
 use std::process::{Child, Command};
 use std::time::Duration;
@@ -21,42 +21,42 @@ use tokio::time::sleep;
 
 const LOCK: &str = "inventory/lock";
 const STOCK: &str = "inventory/stock";
-/// One key for each thing sold.
+/// Prefix of the receipts, one key per item sold.
 const RECEIPTS: &str = "inventory/sold/";
 const AUDITOR: &str = "inventory/auditor";
 const AUDITORS: u64 = 2;
-/// How much the auditor has counted.
+/// The number of sales that the auditor has counted.
 const COUNTED: &str = "inventory/counted";
 const COUNTED_EVERY: Duration = Duration::from_millis(500);
-/// It is there once all sellers have gone.
+/// Created once all sellers have exited.
 const CLOSED: &str = "inventory/closed";
 const AUDITOR_TTL: Duration = Duration::from_secs(10);
-/// Longer than a lease lives.
+/// Longer than the TTL of the lock's lease.
 const FROZEN_SECONDS: u64 = 4;
 
 #[derive(Parser, Debug)]
 struct Args {
-    /// Any member
+    /// Client URL of any member
     #[arg(long, default_value = "http://127.0.0.1:2379")]
     endpoint: String,
-    /// Things to sell
+    /// Number of items to sell
     #[arg(long, default_value_t = 200)]
     stock: u64,
     #[arg(long, default_value_t = 8)]
     sellers: u64,
-    /// Each seller is frozen whenever it has had the lock so many times
+    /// Freeze each seller once in this many lock acquisitions
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     frozen_every: u64,
-    /// Seconds until the lock of a frozen seller is free again
+    /// TTL of the lock in seconds, after which a frozen seller loses it
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3))]
     ttl: u64,
-    /// Write without the fence, to see what it is for
+    /// Write without the fencing token, to show the resulting double sales
     #[arg(long)]
     without_fence: bool,
-    /// This process is the seller of this number
+    /// Run as the seller with this number
     #[arg(long, hide = true)]
     seller: Option<u64>,
-    /// This process stands for auditor, under this number
+    /// Run as the auditor candidate with this number
     #[arg(long, hide = true)]
     auditor: Option<u64>,
 }
@@ -73,7 +73,7 @@ pub async fn main() -> Result<()> {
     }
 }
 
-/// Starts this program again with one more argument, once for each number.
+/// Starts `count` copies of this program, each with the flag `role` and its own number.
 fn start(role: &str, count: u64) -> Result<Vec<Child>> {
     let start = |number: u64| {
         let mut process = Command::new(std::env::current_exe()?);
@@ -89,7 +89,7 @@ fn await_all(processes: Vec<Child>, what: &str) -> Result<()> {
     Ok(())
 }
 
-/// Fills the stock, lets sellers sell until nothing is left, and looks at what the auditor has counted.
+/// Creates the stock, runs the sellers until it is sold out, and checks the auditor's count.
 async fn supervise(client: &Client, args: &Args) -> Result<()> {
     client.delete(Keys::prefix("inventory/")).await?;
     client.put(STOCK, args.stock.to_string()).await?;
@@ -103,7 +103,7 @@ async fn supervise(client: &Client, args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Counts what is sold while it is elected, and a last time when all sellers have gone.
+/// Counts the sales while this process is the elected auditor, with a final count after all sellers have exited.
 async fn audit(client: &Client, number: u64) -> Result<()> {
     loop {
         let elected = client.campaign(AUDITOR, number.to_string(), AUDITOR_TTL).await?;
@@ -129,7 +129,7 @@ async fn number_at(client: &Client, key: &str) -> Result<u64> {
     Ok(std::str::from_utf8(&found.value)?.parse()?)
 }
 
-/// This process stands still for a while, as under a hypervisor that has no time for it.
+/// Pauses this process for a while, as a hypervisor might pause a VM.
 fn freeze() -> Result<()> {
     let pid = std::process::id();
     let mut alarm = Command::new("sh").args(["-c", &format!("sleep {FROZEN_SECONDS}; kill -s CONT {pid}")]).spawn()?;
@@ -138,7 +138,7 @@ fn freeze() -> Result<()> {
     Ok(())
 }
 
-/// Sells one after the other until nothing is left.
+/// Sells one item at a time until the stock is empty.
 async fn sell(client: &Client, args: &Args, number: u64) -> Result<()> {
     for turn in 1.. {
         let lock = client.lock(LOCK, Duration::from_secs(args.ttl)).await?;
@@ -147,7 +147,7 @@ async fn sell(client: &Client, args: &Args, number: u64) -> Result<()> {
             lock.release().await?;
             break;
         }
-        // Not all at once.
+        // The seller's number staggers the freezes.
         if (turn + number).is_multiple_of(args.frozen_every) {
             freeze()?;
         }

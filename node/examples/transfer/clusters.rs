@@ -1,4 +1,4 @@
-//! Two clusters of three members each, as processes of this machine.
+//! Runs two clusters of three members each as local processes.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use tonic::transport::{Channel, Endpoint};
 
 pub const NAMES: [&str; 2] = ["a", "b"];
 const MEMBERS: u16 = 3;
-/// For peers, for clients and for administration.
+/// The peer, client and admin ports.
 const PORTS_EACH: u16 = 3;
 const POLL: Duration = Duration::from_millis(50);
-/// From the first process to a leader, on a busy machine.
+/// Timeout for a new cluster to elect a leader, on a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
 const ASK_LIMIT: Duration = Duration::from_secs(1);
 
@@ -70,7 +70,7 @@ impl Cluster {
         }
     }
 
-    /// Tells this cluster how to reach all that take part, by one setting for each.
+    /// Configures this cluster with the endpoints of all participants, as one setting each.
     pub async fn introduce(&self, participants: &[(&str, String)]) -> Result<()> {
         let settings = participants.iter().map(|(name, urls)| (format!("participant/{name}"), urls.clone())).collect();
         let request = ConfigureRequest { settings };
@@ -88,7 +88,7 @@ impl Cluster {
             .with_context(|| format!("no leader yet: the members' logs are in {}", self.dir.display()))?
     }
 
-    /// Kills the leader, as a power cut would, and starts it again once another member leads. Gives both names.
+    /// Kills the leader with SIGKILL, and restarts it once another member leads. Returns the names of the old and the new leader.
     pub async fn kill_leader(&mut self) -> Result<(String, String)> {
         let victim = self.leader().await;
         self.members[victim].kill();

@@ -1,11 +1,11 @@
-//! Money moves between accounts in two clusters while their leaders are killed, and none of it is made or lost.
+//! Transfers money between accounts in two clusters while their leaders are killed. No money is created or lost.
 //!
 //! ```text
 //! cargo xtask up --example transfer --seconds 60
 //! ```
 //!
-//! Each transfer is one transaction across both clusters (`money`). Each total is one, too, so it never sees a transfer half done. The clusters
-//! are ordinary ones that know each other by a setting (`clusters`).
+//! Each transfer is one transaction across both clusters (see `money`). The total is read in a transaction too, so it never includes a
+//! partial transfer. The clusters are ordinary ones that find each other through a cluster setting (see `clusters`).
 
 mod clusters;
 mod money;
@@ -24,30 +24,30 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 const TOTAL_EVERY: Duration = Duration::from_secs(1);
-/// When the time is up, transactions that are under way end within this, even if a leader was killed just before.
+/// Timeout for in-flight transactions to finish at the end of the run, even if a leader was just killed.
 const END_LIMIT: Duration = Duration::from_secs(60);
 
 /// Moves money between two clusters while their leaders are killed, and shows that the total never changes.
 ///
-/// Starts two clusters of three members each on this machine. Clients transfer money from accounts in one to accounts in the other; each
-/// transfer is one transaction: it happens in both clusters or in none. Every second another transaction reads all accounts and the total is
-/// printed. Ends by itself, or with Ctrl-C; the last line says whether the total is unchanged, and so does the exit code.
+/// Starts two clusters of three members each on this machine. Clients transfer money between accounts in the two clusters. Each transfer is
+/// one transaction, which commits in both clusters or in neither. Every second, another transaction reads all accounts and the total is
+/// printed. The run ends after --seconds or on Ctrl-C. The last line and the exit code show whether the total is unchanged.
 #[derive(Parser, Debug)]
 #[command(
     after_help = "While it runs, try in another shell:\n  etcdctl --endpoints 127.0.0.1:21001 get --prefix account/\n  quorate-tx \
                         --endpoint http://127.0.0.1:21001 a: get account/0 b: get account/0"
 )]
 struct Args {
-    /// The built quorate-node
+    /// Path of the quorate-node binary
     #[arg(long, value_name = "PATH")]
     node: PathBuf,
-    /// How long money moves
+    /// Duration of the run
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// Clients that transfer money at the same time
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 4)]
     clients: usize,
-    /// Seconds between two leaders that are killed; 0 kills nobody
+    /// Seconds between leader kills; 0 disables them
     #[arg(long, default_value_t = 5)]
     kill_every: u64,
     /// The members listen on this port and the 17 after it
@@ -55,7 +55,7 @@ struct Args {
     first_port: u16,
 }
 
-/// What clients have done so far.
+/// Counters and the stop flag that all clients share.
 #[derive(Default)]
 struct Progress {
     is_over: AtomicBool,
@@ -82,14 +82,14 @@ impl Progress {
         let (moved, refused) = (self.moved.load(Ordering::Relaxed), self.refused.load(Ordering::Relaxed));
         let why = self.last_refusal.lock().unwrap_or_else(PoisonError::into_inner);
         let why = if why.is_empty() { String::new() } else { format!(", the last: {why}") };
-        format!("{moved} transfers, {refused} aborted and tried anew{why}")
+        format!("{moved} transfers, {refused} aborted and retried{why}")
     }
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let args = Args::parse();
-    ensure!(args.clients > 0, "--clients 0: nobody would move money; give at least 1");
+    ensure!(args.clients > 0, "--clients 0: at least one client is required");
     let dir = tempfile::Builder::new().prefix("quorate-transfer-").tempdir()?;
     let outcome = run(&args, dir.path()).await;
     if outcome.is_err() {
@@ -104,7 +104,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Gives the last total, and the first.
+/// Runs the example. Returns the final and the initial total.
 async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
     let started = Instant::now();
     let say = move |text: String| println!("{:5.1} s  {text}", started.elapsed().as_secs_f64());
@@ -132,7 +132,7 @@ async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
         () = interrupted() => None,
         changed = watch_total(&bank, before, |total| say(format!("total {total}  {}", progress.describe()))) => Some(changed?),
         killed = kill_leaders([&mut a, &mut b], args.kill_every, say) => return Err(killed),
-        Some(ended) = clients.join_next() => return ended?.and(Err(anyhow!("a client ended too early"))),
+        Some(ended) = clients.join_next() => return ended?.and(Err(anyhow!("a client stopped unexpectedly"))),
     };
     if let Some(total) = changed {
         return Ok((total, before));
@@ -144,12 +144,12 @@ async fn run(args: &Args, dir: &std::path::Path) -> Result<(i64, i64)> {
         }
         bank.total().await
     };
-    let total = timeout(END_LIMIT, last_total).await.context("transactions do not end")??;
+    let total = timeout(END_LIMIT, last_total).await.context("timed out waiting for transactions to finish")??;
     say(progress.describe());
     Ok((total, before))
 }
 
-/// Reads the total again and again; ends when it has changed.
+/// Reads the total periodically. Returns only if it has changed.
 async fn watch_total(bank: &Bank, before: i64, tell: impl Fn(i64)) -> Result<i64> {
     loop {
         let total = bank.total().await?;
@@ -161,7 +161,7 @@ async fn watch_total(bank: &Bank, before: i64, tell: impl Fn(i64)) -> Result<i64
     }
 }
 
-/// Kills the leaders of both clusters in turns. Gives why it cannot go on.
+/// Kills the leader of each cluster in turn. Returns only on an error.
 async fn kill_leaders(clusters: [&mut Cluster; 2], every_seconds: u64, say: impl Fn(String)) -> Error {
     if every_seconds == 0 {
         std::future::pending::<()>().await;
@@ -173,10 +173,10 @@ async fn kill_leaders(clusters: [&mut Cluster; 2], every_seconds: u64, say: impl
             Err(error) => return error,
         }
     }
-    unreachable!("the circle has no end")
+    unreachable!("`cycle` never ends")
 }
 
-/// By Ctrl-C or by a signal to end.
+/// Waits for Ctrl-C or SIGTERM.
 async fn interrupted() {
     let Ok(mut terminated) = signal(SignalKind::terminate()) else { return };
     tokio::select! { _ = tokio::signal::ctrl_c() => {}, _ = terminated.recv() => {} }

@@ -1,4 +1,4 @@
-//! Accounts, and the two transactions over them: a transfer, and a look at all balances at once.
+//! The accounts and their two transactions: a transfer, and a consistent read of all balances.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::clusters::NAMES;
 
-/// In each cluster.
+/// Accounts per cluster.
 const ACCOUNTS: usize = 10;
 const FIRST_BALANCE: i64 = 100;
 const AMOUNT_MAX: i64 = 20;
@@ -17,14 +17,14 @@ const AMOUNT_MAX: i64 = 20;
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What became of a transfer.
+/// The outcome of a transfer.
 pub enum Moved {
     Yes,
     /// Nothing was changed, for this reason.
     No(String),
 }
 
-/// Both clusters, as a client sees them.
+/// Clients for both clusters.
 #[derive(Clone)]
 pub struct Bank {
     clusters: [Client; 2],
@@ -34,7 +34,7 @@ fn account(number: usize) -> String {
     format!("account/{number}")
 }
 
-/// Changes a balance, if it is still what it was when it was read.
+/// Builds a compare-and-set that changes a balance only if it still equals `before`.
 fn change(key: &str, before: i64, by: i64) -> Txn {
     Txn::new().if_value(key, before.to_string()).put(key, (before + by).to_string())
 }
@@ -49,7 +49,7 @@ impl Bank {
         Ok(Bank { clusters: [a.await?, b.await?] })
     }
 
-    /// Opens all accounts; gives how much money there is.
+    /// Creates all accounts and returns their total.
     pub async fn open(&self) -> Result<i64> {
         for cluster in &self.clusters {
             for number in 0..ACCOUNTS {
@@ -59,7 +59,7 @@ impl Bank {
         Ok(FIRST_BALANCE * i64::try_from(2 * ACCOUNTS)?)
     }
 
-    /// An ordinary read: the transaction will notice if the balance changes meanwhile.
+    /// Reads a balance outside a transaction. The transfer's comparison detects any later change.
     async fn read(&self, cluster: usize, key: &str) -> Result<i64> {
         balance(&self.clusters[cluster].get(key).await?.with_context(|| format!("there is no {key}"))?)
     }
@@ -82,7 +82,7 @@ impl Bank {
         }
     }
 
-    /// All balances as of one moment: a transaction that only reads.
+    /// Sums all balances in one read-only transaction.
     pub async fn total(&self) -> Result<i64> {
         let all = || (0..ACCOUNTS).map(account).fold(Txn::new(), Txn::get);
         loop {
