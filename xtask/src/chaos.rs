@@ -1,7 +1,7 @@
-//! `cargo xtask chaos`: real processes under faults.
+//! `cargo xtask chaos`: fault injection on real processes.
 //!
-//! Everything runs inside fresh namespaces for processes, network and mounts: ports collide with nobody's, and whatever a
-//! broken run leaves behind (members, mounts, namespaces of members, filters) goes away with its last process.
+//! Everything runs in new PID, network and mount namespaces. Ports therefore cannot collide with other programs, and anything that a failed
+//! run leaves behind (members, mounts, network namespaces, firewall rules) disappears with its last process.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,7 +12,7 @@ use clap::Args;
 use crate::suite::PROGRAMS;
 use crate::{cmd, tools};
 
-/// Programs of the system that cause the faults, with Debian's packages.
+/// The system tools that inject the faults, with their Debian packages.
 const SYSTEM_TOOLS: [(&str, &str); 8] = [
     ("unshare", "util-linux"),
     ("ip", "iproute2"),
@@ -42,7 +42,7 @@ pub fn chaos(args: &ChaosCommandArgs) -> Result<()> {
     cmd::run(command.args(&args.args))
 }
 
-/// Starts a program in namespaces of its own, with a loopback that is up.
+/// Builds a command that runs a program in new namespaces, with the loopback interface up.
 pub fn isolated(program: &Path) -> Result<Command> {
     tools::apt(&SYSTEM_TOOLS)?;
     if !tools::is_root() {
@@ -50,8 +50,8 @@ pub fn isolated(program: &Path) -> Result<Command> {
     }
     let mut command = Command::new("unshare");
     command.args(["--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c"]);
-    // The shell stays first process there: the first one ignores the keyboard's interrupt, which is meant for the driver.
-    // Names of namespaces are files: these are this run's own, whatever an earlier one left.
+    // The shell remains PID 1, because PID 1 ignores Ctrl-C and the test driver must receive it. Network namespace names are files in
+    // /run/netns, so a new tmpfs there hides those of earlier runs.
     let prepare = "mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && ip link set lo up";
     command.arg(format!("{prepare} && \"$0\" \"$@\"; exit $?")).arg(program);
     Ok(command)

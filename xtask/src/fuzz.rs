@@ -10,12 +10,12 @@ use clap::Args;
 use crate::build::host_triple;
 use crate::cmd;
 
-/// Longest input tried. Longer ones reach nothing new in these decoders.
+/// Maximum input length. Longer inputs reach no new code in these decoders.
 const INPUT_BYTES_MAX: u32 = 4096;
-/// What is kept of a grown corpus in the repository.
+/// Limits on the corpus that is stored in the repository, per target.
 const KEPT_FILES_MAX: usize = 300;
 const KEPT_BYTES_MAX: u64 = 200_000;
-/// One input that takes longer is a finding.
+/// An input that runs longer counts as a failure.
 const INPUT_SECONDS_MAX: u32 = 10;
 const MEMORY_MIB_MAX: u32 = 2048;
 /// Coverage feedback for libFuzzer on the stable compiler.
@@ -29,15 +29,15 @@ const INSTRUMENTATION: [&str; 5] = [
 
 #[derive(Args, Debug)]
 pub struct FuzzArgs {
-    /// Targets to run; all when none is named
+    /// Targets to run (default: all)
     targets: Vec<String>,
     /// Executions of each target
     #[arg(long, default_value_t = 1_000_000)]
     runs: u64,
-    /// Stop each target after so many seconds all the same
+    /// Stop each target after this many seconds, even if it has not reached --runs
     #[arg(long)]
     seconds: Option<u64>,
-    /// Afterwards keep the smallest corpus with the same coverage in e2e/fuzz/corpus
+    /// After the run, store a minimal corpus with the same coverage in e2e/fuzz/corpus
     #[arg(long)]
     minimise: bool,
     /// Add the generated seeds to e2e/fuzz/corpus and stop
@@ -51,7 +51,7 @@ pub struct FuzzArgs {
     keep: bool,
 }
 
-/// How one target went.
+/// The result of fuzzing one target.
 struct FuzzOutcome {
     executions: u64,
     per_second: u64,
@@ -68,7 +68,7 @@ pub fn fuzz(args: &FuzzArgs) -> Result<()> {
     let listed = cmd::output(&mut action(&program, "list"))?;
     let known: Vec<String> = listed.lines().map(str::to_owned).collect();
     if let Some(unknown) = args.targets.iter().find(|target| !known.contains(target)) {
-        bail!("no fuzz target is called {unknown:?}; there are {}", known.join(", "));
+        bail!("unknown fuzz target {unknown:?}; the targets are {}", known.join(", "));
     }
     let chosen = if args.targets.is_empty() { &known } else { &args.targets };
     if let Some(input) = &args.input {
@@ -174,7 +174,7 @@ fn run(program: &Path, dir: &Path, target: &str, args: &FuzzArgs) -> Result<Fuzz
     })
 }
 
-/// Merges what was found into the smallest set with the same coverage, and keeps the smaller inputs of it.
+/// Merges the new inputs into a minimal corpus with the same coverage, and stores its smallest inputs up to the limits.
 fn minimise(program: &Path, dir: &Path, target: &str) -> Result<()> {
     let kept = unpack(program, dir, target)?;
     let merged = empty_work_dir(dir, &format!("{target}.merged"))?;

@@ -12,7 +12,7 @@ use crate::{cmd, kind, suite, tools};
 
 #[derive(Args, Debug)]
 pub struct UpArgs {
-    /// Bring up kind, install the chart and apply the manifest there; returns and leaves it running
+    /// Start kind, install the chart and apply the manifest, then exit and leave the cluster running
     #[arg(long)]
     kubernetes: bool,
     /// With --kubernetes: use the cluster of the current KUBECONFIG instead of kind (the image must be reachable there)
@@ -21,16 +21,16 @@ pub struct UpArgs {
     /// Build optimized programs, as in a release. The first build takes much longer
     #[arg(long)]
     release: bool,
-    /// Throw away the data of an earlier `up` and start over
+    /// Delete the data of an earlier `up` and start over
     #[arg(long)]
     fresh: bool,
     /// The manifest to run
     #[arg(short, long, default_value = "examples/orders.yaml")]
     file: PathBuf,
-    /// Show something with clusters of its own instead; it ends by itself
+    /// Run an example instead, which starts its own clusters and exits when it is done
     #[arg(long, value_enum, conflicts_with_all = ["kubernetes", "fresh", "file"])]
     example: Option<Example>,
-    /// With --example: how long it goes on
+    /// With --example: duration of the run
     #[arg(long, requires = "example", default_value_t = 60)]
     seconds: u64,
 }
@@ -74,7 +74,7 @@ fn show(example: Example, args: &UpArgs) -> Result<()> {
     args.report_optimization();
     let mut command = Command::new(programs.example(name));
     command.arg("--node").arg(programs.node()).args(["--seconds", &args.seconds.to_string()]);
-    // It takes over this process, so that Ctrl-C reaches it alone.
+    // Replace this process, so that the example alone handles Ctrl-C.
     let error = command.exec();
     Err(error).with_context(|| format!("cannot start the example {name}"))
 }
@@ -96,7 +96,7 @@ fn local(args: &UpArgs) -> Result<()> {
     if args.fresh {
         command.arg("--fresh");
     }
-    // The operator takes over this process, so that Ctrl-C lets it stop the members before the shell is back.
+    // Replace this process, so that on Ctrl-C the operator stops the members before the shell prompt returns.
     let error = command.exec();
     Err(error).context("cannot start quorate-operator")
 }
