@@ -1,26 +1,26 @@
-//! What must stay bounded: memory, disk, terms (I17), and the time without service when nothing is wrong (I18).
+//! Checks the bounds on memory, disk usage and term growth (I17), and on unavailability while no fault is active (I18).
 
 use quorate_raft::types::{Entry, MemberId, Record};
 
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{World, WorldEvent};
 
-/// How often the bounds are looked at.
+/// Interval between checks of the bounds.
 const LOOK_US: u64 = 250_000;
-/// Without any fault a write is acknowledged at least this often: ten election timeouts, and a client that waits in vain.
+/// Longest gap between acknowledged writes while no fault is active: ten election timeouts plus one client timeout.
 const OUTAGE_US: u64 = 10 * 300_000 + 1_500_000;
 const OUTAGE_MIXED_US: u64 = 10 * 600_000 + 1_500_000;
-/// Terms are compared over this time. With pre-vote a term begins only when a majority would vote for somebody.
+/// Window over which term growth is measured. With pre-vote, a term starts only if a majority would vote for the candidate.
 const TERM_WINDOW_US: u64 = 10_000_000;
-/// Nobody begins one while its vote in the last is not on disk.
+/// A member cannot start a new term until its vote in the previous term is durable, which limits the rate.
 const TERMS_PER_WINDOW: u64 = 60;
-/// So often the engine may persist before the log is cut.
+/// Number of checkpoints that may pass before the log must be compacted.
 const CUTS_MISSED_MAX: u64 = 3;
-/// Segments a log may hold besides those with entries it needs: the active one, a spare, those waiting for removal.
+/// Allowance for segments without live entries: the active segment, a spare, and segments awaiting deletion.
 const SEGMENTS_BESIDES: u64 = 8;
-/// A batch takes a block at least.
+/// Every batch occupies at least one block.
 const BLOCK_BYTES: u64 = 4096;
-/// Batches without entries (terms, votes, marks) between two cuts of the log.
+/// Allowance for batches without entries (terms, votes, markers) between two log compactions.
 const OTHER_BATCHES: u64 = 400;
 
 impl World {
@@ -42,23 +42,23 @@ impl World {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
         let status = process.member.node().status();
-        // What the engine does not hold yet must stay; behind it only what slow followers are kept for.
+        // Entries after the checkpoint must stay in the log. Earlier entries are retained only for slow followers.
         let kept = member.storage.engine.0.index.min(status.durable).saturating_sub(status.compacted);
         let limit = shape.keep_entries + shape.keep_entries / 8 + shape.persist_every + 2;
-        // A snapshot may begin and end between two looks, and the log is kept for it meanwhile.
+        // A snapshot transfer can start and finish between two checks, and it delays compaction while it runs.
         let has_sent = std::mem::take(&mut process.has_sent_snapshot);
         let is_sending =
             has_sent || status.progress.iter().any(|peer| peer.is_snapshotting) || process.installing.is_some();
         let persisted = member.storage.engine.0.index;
         let is_over = kept > limit && !is_sending;
-        // It is cut when the engine persists the next time, and no earlier.
+        // The log is compacted only at the next checkpoint.
         process.over_since = is_over.then(|| process.over_since.unwrap_or(persisted));
         let due = process.over_since.map(|since| since + CUTS_MISSED_MAX * shape.persist_every);
         hold!(
             due.is_none_or(|due| persisted < due),
             "I17 {id} keeps {kept} entries that its engine holds, the limit is {limit}"
         );
-        // What it appended as a leader is bounded by what may be uncommitted.
+        // Entries appended as leader are excluded, because the limit on uncommitted entries already bounds them.
         let followed = process.to_write.iter().filter(|(seq, _)| *seq > process.led_upto);
         let waiting: usize = followed.map(|(_, record)| record_bytes(record)).sum();
         let largest = process.member.node().entries().map(Entry::size_bytes).max().unwrap_or_default();
@@ -90,7 +90,7 @@ impl World {
         Ok(())
     }
 
-    /// Everything that would be there in ordinary times is there.
+    /// Whether the cluster is free of faults and can be expected to serve requests.
     fn is_calm(&self) -> bool {
         let is_fine = |id: &MemberId| {
             let Some(member) = self.members.get(id) else { return false };
@@ -112,7 +112,7 @@ impl World {
             && !self.clients_stopped
     }
 
-    /// Something happened that may cost an election.
+    /// Ends the fault-free period, after an event that may cause an election.
     pub(crate) fn disturb(&mut self) {
         self.calm_since = None;
     }
@@ -128,7 +128,7 @@ impl World {
         self.count("calm looks");
         hold!(
             quiet <= limit,
-            "I18 nothing is wrong for {} µs, and no write was acknowledged for {quiet} µs; {}",
+            "I18 no fault was active for {} µs, and no write was acknowledged for {quiet} µs; {}",
             self.now - since,
             self.describe()
         );

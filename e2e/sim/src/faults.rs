@@ -1,4 +1,4 @@
-//! What goes wrong in a run: drawn from its seed, weighted by its profile.
+//! Fault injection. Faults are drawn from the seed, with weights that depend on the profile.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,11 +13,11 @@ use crate::oracle::BrokenPromise;
 use crate::rng::Rng;
 use crate::world::{Shape, World};
 
-/// How lagging a learner may be when it is promoted in a run.
+/// Maximum number of entries by which a learner may lag when it is promoted.
 const LAG_MAX: u64 = 500;
-/// Rates of clocks that go by leases: the slowest runs 5 % behind the fastest and no more.
+/// Range of clock rates when lease reads are enabled. The slowest clock is at most 5% slower than the fastest.
 const LEASE_RATES: [u64; 2] = [975, 1026];
-/// Members ever made in one run.
+/// Maximum number of members created in one run.
 const MEMBERS_MAX: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -31,7 +31,7 @@ pub enum Profile {
     Clock,
     Churn,
     SnapshotHeavy,
-    /// Members that are away under load and come back over links with little to spare.
+    /// Members go down under load and must catch up over links with little spare bandwidth.
     Congested,
     All,
 }
@@ -67,7 +67,7 @@ impl Profile {
         }
     }
 
-    /// Half of all runs have everything at once.
+    /// Draws a profile. About half of all runs use `All`.
     pub fn draw(rng: &mut Rng) -> Profile {
         if rng.chance(500) { Profile::All } else { *rng.pick(&Profile::ALL).expect("there are profiles") }
     }
@@ -105,7 +105,7 @@ enum Fault {
     Stuck,
     Replay,
     HealLinks,
-    /// The store forgets old revisions; not a fault, but it must survive them.
+    /// Compacts old revisions. This is not a fault, but it must work while faults are active.
     Compact,
     Crash,
     PowerLoss,
@@ -118,13 +118,13 @@ enum Fault {
     WriteError,
     ReadError,
     DiskFull,
-    /// So many volumes are full that no majority is left with room, for a while.
+    /// Temporarily fills enough volumes that no majority has free space.
     DiskFullMost,
     Rot,
     Lie,
     CopyVolume,
     OldCopy,
-    /// A log comes back without its end, and no peer can see it by the data directory.
+    /// Removes the tail of a log in a way that peers cannot detect from the data directory's identity.
     ForgetTail,
     LostVolume,
     Twin,
@@ -132,25 +132,25 @@ enum Fault {
     ClockRate,
     ClockJump,
     Pause,
-    /// A driver takes long for each input, or is quick again.
+    /// Makes a member's driver process inputs slowly, or restores its normal speed.
     LateDriver,
-    /// Many writes at a leader that goes on: commit runs ahead of what is applied and persisted.
+    /// Sends a burst of writes to the leader, so that the commit index runs ahead of the applied and persisted state.
     Burst,
-    /// A change is asked of a leader that is cut off at once: its entry will be truncated.
+    /// Proposes a membership change and immediately isolates the leader, so that the entry is later truncated.
     LostChange,
-    /// A removed member was away and comes back with its old disk.
+    /// Restarts a removed member with its old disk.
     RemovedReturns,
     AddLearner,
     Promote,
     Demote,
     Remove,
     Swap,
-    /// A leader enters a joint configuration, and then hears nobody of its old half.
+    /// The leader enters a joint configuration and is partitioned from the outgoing voters.
     JointCut,
     Transfer,
-    /// Replaces a member whose disk is damaged, or removes whoever is dead.
+    /// Replaces a member whose disk is corrupt, or removes a permanently failed member.
     Replace,
-    /// Asks for what must be refused, or for two changes at once.
+    /// Requests an invalid membership change, or two concurrent changes.
     BadChange,
 }
 
@@ -316,19 +316,19 @@ fn weights(profile: Profile) -> Vec<(Fault, u64)> {
     }
 }
 
-/// Draws sizes and often tiny limits.
+/// Draws the cluster size and limits of a run. The limits are often tiny, to exercise edge cases.
 pub fn shape(rng: &mut Rng, profile: Profile) -> Shape {
     let is_congested = profile == Profile::Congested;
     let tiny = !is_congested && (profile == Profile::SnapshotHeavy || rng.chance(500));
     let bytes_per_s = if is_congested { rng.between(50_000, 130_000) } else { rng.between(300_000, 3_000_000) };
-    // What an eighth of a second carries: an answer to a heartbeat is back long before.
+    // Size the window to 125 ms of bandwidth, which is much longer than a heartbeat round trip.
     let window = usize::try_from(bytes_per_s / 8).expect("a small number fits");
     let (max_append_bytes, inflight_bytes_max) = match (tiny, is_congested) {
         (true, _) => (400, 2_000),
         (false, true) => (window / 16, window),
         (false, false) => (1 << 20, 1 << 20),
     };
-    // Mostly a queue holds more than one window.
+    // In most runs the queue holds more than one window.
     let queue_bytes = inflight_bytes_max as u64 * 4 / *rng.pick(&[1, 1, 1, 8]).expect("not empty");
     let wire = (is_congested || rng.chance(300)).then_some(Wire { bytes_per_s, queue_bytes });
     Shape {
@@ -350,7 +350,7 @@ pub fn shape(rng: &mut Rng, profile: Profile) -> Shape {
         wire,
         eager_changes: matches!(profile, Profile::Churn | Profile::All),
         leases: rng.chance(400).then(|| LeaseSettings {
-            // The simulated clocks have no resolution of their own to guard against.
+            // Simulated clocks are exact, so a guard interval of zero is also valid.
             guard_us: *rng.pick(&[0, 1_000, LeaseSettings::DEFAULT.guard_us]).expect("not empty"),
             ..LeaseSettings::DEFAULT
         }),
@@ -360,7 +360,7 @@ pub fn shape(rng: &mut Rng, profile: Profile) -> Shape {
     }
 }
 
-/// Draws and causes faults for as long as `until`.
+/// Draws and injects faults until the time `until`.
 #[derive(Debug)]
 pub struct Faults {
     rng: Rng,
@@ -369,9 +369,9 @@ pub struct Faults {
     pub until: u64,
     /// Members whose disk was filled.
     full: Vec<MemberId>,
-    /// Faults left out, by their number; the others stay as they were drawn.
+    /// Sequence numbers of faults to skip. Skipping a fault does not change the others.
     skip: BTreeSet<u64>,
-    /// What was caused: number, instant, kind.
+    /// The injected faults: sequence number, time and kind.
     pub caused: Vec<(u64, u64, String)>,
     number: u64,
 }
@@ -402,7 +402,7 @@ impl Faults {
             _ => 900_000,
         };
         world.schedule_fault(self.rng.between(20_000, gap));
-        // Each has a generator of its own, so that leaving one out changes no other.
+        // Each fault gets its own generator, so that skipping one does not change the others.
         let mut rng = self.rng.fork();
         self.number += 1;
         if self.skip.contains(&self.number) || world.has_forgetful() {
@@ -420,10 +420,10 @@ impl Faults {
         let voters: Vec<MemberId> = world.config().voters.iter().copied().collect();
         let up = world.up();
         let Some(one) = rng.pick(&up).copied() else { return Ok(()) };
-        // The leader is hit more often than chance would.
+        // Bias faults toward the leader.
         let target = world.leader().filter(|_| rng.chance(400)).unwrap_or(one);
-        // A member whose disk is damaged will not start again. A leader that has not noticed yet could take another one
-        // out and make the lost one part of every quorum: nobody can then be elected, and rightly so.
+        // A member with a corrupt disk will not restart. If the leader removed another voter before noticing, every quorum could require
+        // the failed member, and the cluster would correctly be unable to elect a leader.
         let shrinks = matches!(
             fault,
             Fault::Demote | Fault::Remove | Fault::Swap | Fault::JointCut | Fault::BadChange | Fault::LostChange
@@ -448,7 +448,7 @@ impl Faults {
             Fault::Isolate => {
                 world.count("isolated member");
                 if rng.chance(400) {
-                    // A long tail that nobody else will ever see.
+                    // Give the leader a long uncommitted tail that is never replicated.
                     let count = rng.between(10, 150);
                     world.burst(target, count)?;
                 }
@@ -475,7 +475,7 @@ impl Faults {
                 }
             }
             Fault::Bridge => {
-                // Everybody reaches one member, and nobody else.
+                // Every member can reach only the target.
                 world.count("bridge");
                 for a in &ids {
                     for b in &ids {
@@ -486,7 +486,7 @@ impl Faults {
                 }
             }
             Fault::Chain | Fault::Ring => {
-                // Everybody reaches its neighbours only.
+                // Every member can reach only its neighbors.
                 let is_ring = fault == Fault::Ring;
                 world.count(if is_ring { "ring" } else { "chain" });
                 let last = ids.len().saturating_sub(1);
@@ -500,7 +500,7 @@ impl Faults {
                 }
             }
             Fault::Swizzle => {
-                // Links of one member go one by one and come back in another order.
+                // Cut the target's links one by one, then restore them in a different order.
                 world.count("swizzled links");
                 let mut order: Vec<(MemberId, MemberId)> =
                     ids.iter().flat_map(|peer| [(target, *peer), (*peer, target)]).collect();
@@ -658,7 +658,7 @@ impl Faults {
             }
             Fault::ClockRate => {
                 world.count("clock rate");
-                // Leases allow two clocks to drift apart by 5 %.
+                // Lease reads tolerate a clock drift of at most 5%.
                 let is_bound = world.shape.leases.is_some();
                 let rate = match (is_bound, rng.chance(500)) {
                     (true, true) => *rng.pick(&LEASE_RATES).expect("not empty"),
@@ -670,7 +670,7 @@ impl Faults {
                 }
                 world.set_clock_rate(target, rate);
             }
-            // Leases are for clocks that do neither.
+            // Lease reads assume that clocks neither jump nor stop.
             Fault::ClockJump if world.shape.leases.is_some() => {}
             Fault::ClockJump => {
                 world.count("clock jump");
@@ -769,10 +769,10 @@ impl Faults {
                 if let (Some(new), Some(old)) = (rng.pick(&learners).copied(), rng.pick(&others).copied()) {
                     world.count("joint and cut");
                     if world.shape.leases.is_some() {
-                        // What the old half promised runs out as early as it may, by the leader's clock.
+                        // Slow the leader's clock, so that the outgoing voters' lease grants expire as early as possible relative to it.
                         world.set_clock_rate(leader, LEASE_RATES[0]);
                     }
-                    // Cut first: the entry itself would be a word of the leader's to the old half.
+                    // Cut the links first: replicating the entry would count as leader contact for the outgoing voters.
                     for peer in others {
                         world.net.cut(leader, peer);
                         world.net.cut(peer, leader);
@@ -810,11 +810,11 @@ fn bad_change(world: &mut World, leader: MemberId, rng: &mut Rng) -> Result<(), 
         2 => {
             let members: Vec<MemberId> = config.members.keys().copied().collect();
             let Some(id) = rng.pick(&members) else { return Ok(()) };
-            // An id that an uncommitted entry removes may not be a member at this leader any more; it is still used up.
+            // If an uncommitted entry removes the ID, this leader may no longer list it as a member, but it still cannot be reused.
             world.change_wrongly(leader, None, World::add_learner(*id))
         }
         _ => {
-            // The second of two at once finds the first in flight.
+            // Submit two changes back to back, so that the second arrives while the first is in flight.
             let ids: Vec<MemberId> = config.learners.iter().copied().collect();
             let Some(id) = rng.pick(&ids).copied() else { return Ok(()) };
             world.change(leader, Change::Promote { id, lag_max: LAG_MAX })?;

@@ -1,4 +1,4 @@
-//! How members are fed while nothing is wrong: no entry is sent twice, and who was away is level soon (I17, I18).
+//! Checks replication while no fault is active: entries are not resent, and lagging members catch up promptly (I17, I18).
 
 use std::collections::BTreeSet;
 
@@ -8,16 +8,16 @@ use quorate_raft::wire::Msg;
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::World;
 
-/// Appends that may repeat entries from one disturbance to the next: what was under way when it ended may have been lost.
+/// Appends that may resend entries in one fault-free period. Messages in flight when the last fault ended may have been lost.
 const REPEATS_MAX: u32 = 8;
-/// Who was away is level after this long without any fault, under load.
+/// A lagging member must catch up within this fault-free time, even under load.
 const LEVEL_US: u64 = 3_000_000;
-/// Level means no further behind than what is on its way.
+/// A member counts as caught up if it lags by at most this many entries, which allows for entries in flight.
 const LAG_MAX: u64 = 100;
-/// With a shorter log members are fed by snapshots, which have a pace of their own.
+/// If fewer entries are retained, members catch up by snapshot and the time limit does not apply.
 const KEPT_MIN: u64 = 2_000;
 
-/// What a leader has sent a member since the last disturbance.
+/// The entries that a leader has sent to one follower since the last fault.
 #[derive(Default, Debug)]
 pub(crate) struct Fed {
     calm_since: u64,
@@ -27,7 +27,7 @@ pub(crate) struct Fed {
 }
 
 impl World {
-    /// An append leaves.
+    /// Checks that an outgoing append does not resend entries too often.
     pub(crate) fn check_fed(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), BrokenPromise> {
         let Msg::Append { term, entries, .. } = msg else { return Ok(()) };
         let (Some(calm_since), false) = (self.calm_since, entries.is_empty()) else { return Ok(()) };
@@ -41,13 +41,13 @@ impl World {
         fed.repeats += u32::from(!repeated.is_empty());
         hold!(
             fed.repeats <= REPEATS_MAX,
-            "I17 {from} sends {to} what it has sent before, {} times since all is well, now {repeated:?}",
+            "I17 {from} resent entries to {to} {} times since the last fault, most recently {repeated:?}",
             fed.repeats
         );
         Ok(())
     }
 
-    /// Nobody stays behind while nothing is wrong.
+    /// Checks that every member catches up while no fault is active.
     pub(crate) fn lag_is_bounded(&self) -> Result<(), BrokenPromise> {
         let is_due = self.calm_since.is_some_and(|since| self.now - since >= LEVEL_US);
         let leader = self.leader().and_then(|id| self.members[&id].process.as_ref());
@@ -57,7 +57,7 @@ impl World {
             let held = self.members[id].process.as_ref().map_or(0, |process| process.member.node().status().last_index);
             hold!(
                 held + LAG_MAX >= last,
-                "I18 {id} holds {held} of {last} entries, and nothing has been wrong for {LEVEL_US} µs; {}",
+                "I18 {id} holds {held} of {last} entries, although no fault was active for {LEVEL_US} µs; {}",
                 self.describe()
             );
         }

@@ -1,20 +1,20 @@
-//! A log that lost what it had promised, which its peers cannot tell by the data directory: the leader knows better.
+//! Simulates a log that loses acknowledged entries, in a way that peers cannot detect from the data directory's identity.
 //!
-//! The volume goes back to a copy of the present start. Whoever leads sees the answers of a log that is too short and says
-//! so; the member stops for good before it votes. What no member promises is left out: while such a member has not been
-//! told yet, nothing else goes wrong, and when somebody stands for election all the same, it has been replaced.
+//! The volume is rolled back to a copy taken since the last start. The leader sees from the member's responses that its log is too short
+//! and notifies it, and the member halts permanently before it votes. The product guarantees nothing beyond that, so no other fault is
+//! injected until the member is notified, and if an election starts anyway the member is treated as replaced.
 
 use quorate_raft::types::{Index, MemberId};
 
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{Forgot, World, WorldEvent};
 
-/// A leader that hears a member tells it within this time, start and all.
+/// The leader must notify the member within this time, which includes the member's restart.
 const TOLD_US: u64 = 3_000_000;
 
 impl World {
-    /// A member comes back with an older end of its log, under a leader that knows better and with nothing else wrong.
-    /// True when that was done.
+    /// Restarts a member with a truncated log, if no other fault is active and the leader can detect the loss. Returns whether the fault
+    /// was injected.
     pub fn forget_tail(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
         let Some(leader) = self.leader().filter(|leader| *leader != id) else { return Ok(false) };
         let is_awake = self.members.values().all(|member| !member.paused);
@@ -53,12 +53,12 @@ impl World {
         Ok(true)
     }
 
-    /// A member has forgotten what it promised and was not told yet: nothing else goes wrong meanwhile.
+    /// Whether a member has lost acknowledged entries and has not been notified yet. No other fault is injected during that time.
     pub fn has_forgetful(&self) -> bool {
         self.members.values().any(|member| member.forgot.is_some() && !member.is_dead)
     }
 
-    /// Somebody stands for election: the leader that knew may be gone, and then nobody tells.
+    /// Halts the affected member when an election starts, because a new leader cannot detect the loss.
     pub(crate) fn give_up_forgetful(&mut self) {
         let forgetful = self.members.iter().find(|(_, member)| member.forgot.is_some() && !member.is_dead);
         if let Some(id) = forgetful.map(|(id, _)| *id) {
@@ -67,25 +67,25 @@ impl World {
         }
     }
 
-    /// I14: a member that was told that its log lost what it promised is silent from then on.
+    /// I14: a member must halt once it is notified that its log lost acknowledged entries.
     pub(crate) fn must_have_stopped(&self, id: MemberId, held: Index) -> Result<(), BrokenPromise> {
         let Some(process) = self.members.get(&id).and_then(|member| member.process.as_ref()) else { return Ok(()) };
         let status = process.member.node().status();
         hold!(
             status.has_failed || status.last_index >= held,
-            "I14 {id} was told that it held {held}, its log ends at {}, and it goes on",
+            "I14 {id} keeps running after learning that it acknowledged {held} but its log ends at {}",
             status.last_index
         );
         Ok(())
     }
 
-    /// I14: whoever leads notices and says so.
+    /// I14: the leader must detect the loss and notify the member in time.
     pub(crate) fn forgetful_are_told(&self) -> Result<(), BrokenPromise> {
         for (id, member) in self.members.iter().filter(|(_, member)| !member.is_dead) {
             let since = member.forgot.as_ref().map_or(self.now, |forgot| forgot.since);
             hold!(
                 self.now - since <= TOLD_US,
-                "I14 {id} lost what it had promised, and nobody told it for {TOLD_US} µs; {}",
+                "I14 {id} lost acknowledged entries and was not notified within {TOLD_US} µs; {}",
                 self.describe()
             );
         }

@@ -1,7 +1,7 @@
-//! Who may speak for a member: data directories that are old, copied, empty or another's (I14).
+//! Checks member identity against stale, cloned, empty and swapped data directories (I14).
 //!
-//! The rule itself is the shipped one (`quorate_member::check_identity`). A copy is only put in place when every other member can know
-//! better; one that nobody can tell from the original is beyond what any member promises.
+//! The rule under test is the production code, `quorate_member::check_identity`. A copy is installed only when every other member can
+//! detect it, because the product makes no guarantee about a copy that is indistinguishable from the original.
 
 use quorate_log::Boot;
 use quorate_member::check_identity;
@@ -14,9 +14,9 @@ use crate::world::{VolumeCopy, World};
 const COPIES_MAX: usize = 3;
 
 impl World {
-    /// Whether `to` listens to what comes from this start of `from`.
+    /// Whether `to` accepts messages from this boot of `from`.
     pub(crate) fn admits(&mut self, to: MemberId, from: MemberId, boot: Boot) -> Result<bool, BrokenPromise> {
-        // A connection of an earlier start is refused by its generation alone.
+        // A connection from an earlier boot is rejected by its generation alone.
         let before = self.members.get(&from).and_then(|member| member.process.as_ref());
         let before = before.filter(|process| process.boot == boot).map(|process| *process.log.lineage());
         let before = before.unwrap_or_default();
@@ -31,7 +31,7 @@ impl World {
         let is_current = sender.process.as_ref().is_some_and(|process| process.boot == boot);
         let is_impostor = is_current && sender.lost.is_some();
         let Err(why) = verdict else {
-            hold!(!is_impostor, "I14 {to} listens to {from}, which runs on a copy of its past: {boot:?}");
+            hold!(!is_impostor, "I14 {to} accepts {from}, which runs on a stale copy of its volume: {boot:?}");
             let member = self.members.get_mut(&to).expect("it was there");
             member.seen.insert(from, boot);
             if let Some(process) = member.process.as_mut() {
@@ -46,7 +46,7 @@ impl World {
         hold!(is_impostor, "I14 {to} refuses {from}, which is itself: {why}");
         self.count("old copy refused");
         self.say(|| format!("{to} refuses {from}: {why}"));
-        // It cannot speak to anybody; a person or the operator replaces it.
+        // Every peer rejects this member, so an administrator or the operator has to replace it.
         self.crash(from, false)?;
         if let Some(member) = self.members.get_mut(&from) {
             member.is_dead = true;
@@ -67,12 +67,12 @@ impl World {
         self.input(from, quorate_member::MemberInput::SnapshotSent { to, index, ok: false })
     }
 
-    /// Somebody copies a running member's volume.
+    /// Takes a copy of a running member's volume.
     pub fn copy_volume(&mut self, id: MemberId) {
         let seed = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return };
         let Some(process) = member.process.as_ref() else { return };
-        // What is being written may be in it.
+        // The copy may include writes that are still in flight.
         let status = process.member.node().status();
         let last_index = member.durable.last_index().max(status.last_index);
         let needs_others = status.committed_config.config.voters.iter().any(|voter| *voter != id)
@@ -85,18 +85,18 @@ impl World {
         }
     }
 
-    /// Whether every other member has seen a start of `id` that rules out one of this generation.
+    /// Whether every other live member has seen a boot of `id` that invalidates a boot with this generation.
     fn all_know_better(&self, id: MemberId, generation: u64) -> bool {
         let knows = |seen: Option<&Boot>| seen.is_some_and(|seen| seen.generation >= generation);
         let others = self.members.iter().filter(|(other, member)| **other != id && !member.is_dead);
         others.map(|(_, member)| member.seen.get(&id)).all(knows)
     }
 
-    /// A member comes back on an old copy of its volume. True when that was done. Not on one from when it was the only
-    /// voter: that elects itself and asks nobody, so nobody can tell it.
+    /// Restarts a member on an old copy of its volume, and returns whether it did. Skips copies from when the member was the only voter:
+    /// such a member elects itself without contacting a peer, so the rollback cannot be detected.
     pub fn restore_copy(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
         let Some(copy) = self.members.get(&id).and_then(|member| member.copies.first()) else { return Ok(false) };
-        // The next start raises it by one.
+        // The next boot increments the generation.
         if !copy.needs_others || !self.all_know_better(id, copy.generation + 1) {
             return Ok(false);
         }
@@ -107,10 +107,10 @@ impl World {
         Ok(true)
     }
 
-    /// A member loses its disk and begins anew under its old id.
+    /// Restarts a member with its old ID on an empty disk, and returns whether it did.
     pub fn lose_volume(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
-        // Created at 1, opened at 2. Who founded the cluster alone would found one anew, and needs nobody to listen to it:
-        // that it serves no client until it is told that this is the first time is the shell's (`--await-activation`).
+        // A new directory has generation 1 when created and 2 when opened. A member that bootstrapped the cluster alone would bootstrap
+        // again without contacting a peer. The node prevents that with `--await-activation`, which is not simulated.
         let founded = self.members.get(&id).is_some_and(|member| member.storage.founded_alone());
         if founded || !self.all_know_better(id, 2) {
             return Ok(false);
@@ -134,7 +134,7 @@ impl World {
         self.schedule_restart(id, back);
     }
 
-    /// A second process starts on a copy taken one start ago: nobody may listen to it.
+    /// Starts a duplicate process from a copy taken during the previous boot. Every peer must reject it.
     pub fn start_twin(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
         let nonce = self.rng.next_u64();
         let Some(member) = self.members.get_mut(&id).filter(|member| member.lost.is_none()) else { return Ok(false) };
@@ -152,13 +152,13 @@ impl World {
                 continue;
             }
             let is_refused = check_identity(seen, twin, log.lineage()).is_err();
-            hold!(is_refused, "I14 {other} would listen to a twin of {id}: {twin:?} beside {boot:?}");
+            hold!(is_refused, "I14 {other} would accept a duplicate of {id}: {twin:?}, while the original is {boot:?}");
             self.count("twin refused");
         }
         Ok(true)
     }
 
-    /// A member is started on another member's volume, then on one of another cluster: both are refused, untouched.
+    /// Checks that a member refuses to start on another member's volume or on a volume of another cluster.
     pub fn misplace_volume(&mut self, id: MemberId, other: MemberId) -> Result<(), BrokenPromise> {
         let seeds = (self.rng.next_u64(), self.rng.next_u64());
         let (Some(own), Some(others)) = (self.members.get(&id), self.members.get(&other)) else { return Ok(()) };

@@ -1,10 +1,10 @@
-//! The ledger of seeds: which were run, on which core and log, and what came of it.
+//! The seed ledger, which records the seeds that were run, the commit of the Raft and log code, and the result.
 //!
-//! Only rows of the same core and log count together: a seed that passed on other code proves nothing about this.
+//! Only rows with the same commit are summed, because a seed that passed on other code says nothing about this code.
 
 use std::fmt::Write;
 
-/// Above the rows.
+/// The text that precedes the rows.
 const HEAD: &str = "\
 # Seeds that were run
 
@@ -18,7 +18,7 @@ or the log (`git log -1 --format=%h -- node/raft node/log`); only rows of one co
 /// One run of a range of seeds.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Row {
-    /// From the first to before the second.
+    /// The half-open range of seeds.
     pub seeds: (u64, u64),
     pub commit: String,
     pub failed: u64,
@@ -26,11 +26,11 @@ pub struct Row {
     pub counted_hours: f64,
     pub operations: u64,
     pub faults: u64,
-    /// Simulated time by real time, on all cores.
+    /// Ratio of simulated time to wall-clock time, summed over all cores.
     pub speed: f64,
 }
 
-/// What the rows of one commit add up to.
+/// Totals over the rows of one commit.
 #[derive(Clone, Copy, PartialEq, Default, Debug)]
 pub struct Total {
     pub seeds: u64,
@@ -71,7 +71,7 @@ impl Row {
     }
 }
 
-/// The ledger with one row more.
+/// Returns the ledger with `row` appended.
 pub fn append(ledger: &str, row: &Row) -> String {
     let mut text = if ledger.is_empty() { HEAD.to_owned() } else { ledger.to_owned() };
     write!(text, "{}", row.print()).expect("writing to a string does not fail");
@@ -113,13 +113,13 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_read_back() {
+    fn row_round_trips() {
         let row = row((1, 1001), "abc1234", 2);
         assert_eq!(Row::parse(row.print().trim_end()), Some(row));
     }
 
     #[test]
-    fn only_rows_of_one_commit_count_and_each_seed_once() {
+    fn total_counts_one_commit_and_each_seed_once() {
         let mut ledger = append("", &row((1, 101), "abc", 0));
         for next in [row((51, 151), "abc", 1), row((1, 1001), "other", 0), row((500, 600), "abc", 0)] {
             ledger = append(&ledger, &next);

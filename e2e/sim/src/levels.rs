@@ -1,14 +1,14 @@
-//! Levels of reads: what clients ask for, and what they are owed.
+//! Read consistency levels: draws the level of each read and computes the oldest revision that it may return.
 //!
-//! The member under test decides when a read may be answered. What it owes is known here, from outside: what its client has seen, and
-//! what had been acknowledged to anybody by the instant that it accepts.
+//! The member under test decides when to serve a read. The bound is computed independently, from the state that the client has already seen
+//! and from the writes acknowledged before the read's staleness limit.
 
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish};
 
 use crate::rng::Rng;
 use crate::world::World;
 
-/// Ages that a read accepts.
+/// Staleness limits for bounded reads.
 const AGES_US: [u64; 4] = [0, 20_000, 200_000, 2_000_000];
 
 fn draw_wish(rng: &mut Rng, newest: u64) -> ReadWish {
@@ -25,13 +25,13 @@ fn draw_wish(rng: &mut Rng, newest: u64) -> ReadWish {
 }
 
 impl World {
-    /// How fresh a client's next read must be, and the revision that it shows at least.
+    /// Draws the level of a client's next read, and returns it with the minimum revision of the response.
     pub(crate) fn draw_level(&mut self, client: u64) -> (ReadLevel, i64) {
         let newest = self.client_mut(client).map_or((0, 1), |client| client.newest);
         let level = draw_wish(&mut self.rng, newest.0).level(ReadDefaults::default());
         let seen_at = |from| if from > 0 { newest.1 } else { 1 };
         let owed = match level {
-            // The history is judged as a whole.
+            // The linearizability check at the end of the run covers these reads.
             ReadLevel::Latest(_) => 1,
             ReadLevel::From { from } => seen_at(from),
             ReadLevel::Within { from, .. } if !self.are_clocks_true => seen_at(from),

@@ -1,10 +1,10 @@
-//! Whole clusters of the shipped core and log on a simulated disk, network and clock, from one seed.
+//! Deterministic simulation of whole clusters, running the production Raft and log code.
 //!
-//! Single thread, no clock, no randomness but the seed's: equal seeds give equal runs, as the trace hash shows. The core
-//! (`quorate_raft::Node`) and the log with its recovery (`quorate_log::Log`) are the shipped ones; the network, the disk
-//! below the log, the clocks and the engine are simulated. Every promise is checked while a run goes on (`oracle`,
-//! `watch`; `promises` names them), and every run ends with a healed quorum that must serve and agree. One seed in twenty runs several
-//! clusters that have transactions with each other (`transactions`), and one in ten has registers (`registers`).
+//! A run is single-threaded and takes all randomness from its seed, so equal seeds give equal trace hashes. `quorate_raft::Node` and
+//! `quorate_log::Log`, including its recovery, are the production code. The network, disk, clocks and storage engine are simulated.
+//! Invariants are checked throughout the run (`oracle` and `watch`; `promises` lists them). At the end, faults are healed and a quorum must
+//! serve requests and converge. One seed in twenty runs cross-cluster transactions (`transactions`), and one in ten uses registers
+//! (`registers`).
 
 mod bounds;
 mod clients;

@@ -18,25 +18,26 @@ use crate::storage::SimLog;
 use crate::watch::Watch;
 use crate::world::{SimMember, World, WorldEvent};
 
-/// Operations of a running log within which it dies.
+/// An injected crash happens within this many disk operations.
 const WRITES_AHEAD: u64 = 24;
-/// Reads of a start, about: names, lengths and bytes.
+/// Approximate number of disk reads at startup: directory listings, file sizes and contents.
 const READS_AT_START: u64 = 12;
-/// What the operating system says where a quota is used up.
+/// The errno for an exceeded disk quota.
 const EDQUOT: i32 = 122;
-/// Times a repair may ask others.
+/// Maximum number of rounds in which a repair fetches entries from peers.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
-/// Requests wait less than clients do, so that most clients hear what became of theirs.
+/// Request timeouts are shorter than the client timeout, so that most clients receive a response.
 const PATIENCE: Patience = Patience { whole_us: 1_200_000, leaderless_us: 600_000 };
 
 impl SimMember {
-    /// A copy, or a log that lost its end, that is started again and again would pass for the original one day; by then it has been replaced.
+    /// Treats a member on a stale copy or a truncated log as replaced. Repeated restarts would eventually make it indistinguishable from
+    /// the original.
     fn give_up_copy(&mut self) {
         self.is_dead |= self.lost.is_some() || self.forgot.is_some();
     }
 
-    /// The process runs on, and its clock with it.
+    /// Resumes a paused process and its clock.
     fn wake_up(&mut self, now: u64) {
         self.paused = false;
         if let Some(rate) = self.rate_before.take() {
@@ -46,7 +47,7 @@ impl SimMember {
 }
 
 impl Process {
-    /// One that has done nothing yet, with the state that its engine had.
+    /// Creates a newly started process from the engine's last checkpoint.
     fn started(
         member: Member,
         boot: Boot,
@@ -93,8 +94,7 @@ impl Process {
 }
 
 impl World {
-    /// A damaged log is rebuilt from what is left and from others' entries; what comes of it is judged at the start
-    /// that follows.
+    /// Rebuilds a corrupt log from its intact parts and from peers' entries. The next start verifies the result.
     fn repair(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let Some(member) = self.members.get(&id) else { return Ok(()) };
         let mut repair = member.storage.repair();
@@ -111,13 +111,13 @@ impl World {
                     match member.storage.write_repaired(&mut repair) {
                         Ok(()) => self.count("rot repaired"),
                         Err(error) if error.verdict() == ErrorVerdict::Retry => {
-                            // The volume is full: the damage stays, and so does the wish to mend it.
+                            // The volume is full. The log stays corrupt, and the repair is retried at the next start.
                             member.was_repaired = false;
                             self.schedule_restart(id, 200_000);
                             return Ok(());
                         }
                         Err(error) => {
-                            return Err(BrokenPromise(format!("I13 {id} cannot write what it rebuilt: {error}")));
+                            return Err(BrokenPromise(format!("I13 {id} cannot write its repaired log: {error}")));
                         }
                     }
                     break;
@@ -128,7 +128,7 @@ impl World {
         self.restart(id)
     }
 
-    /// What reachable members hold of a range, and now and then a wrong entry among it.
+    /// Returns the entries in a range from all reachable members, occasionally including an incorrect entry.
     fn others_entries(&mut self, id: MemberId, first: Index, last: Index) -> Vec<Entry> {
         let mut found = Vec::new();
         for peer in self.up() {
@@ -147,7 +147,7 @@ impl World {
         found
     }
 
-    /// Ends a process. With `power`, what was not flushed is gone as the disk decides; else the page cache lives on.
+    /// Kills a process. With `power`, unflushed writes may be lost. Otherwise they survive in the page cache.
     pub fn crash(&mut self, id: MemberId, power: bool) -> Result<(), BrokenPromise> {
         let now = self.now;
         self.disturb();
@@ -160,7 +160,7 @@ impl World {
         member.is_behind = false;
         let was_lying = std::mem::take(&mut member.is_lying);
         if was_lying {
-            // It shows where the newest slot says what was promised, and nowhere else.
+            // A lost flush is detectable only if the newest metadata slot records it as durable, so stop dropping flushes here.
             member.storage.disk.own_up();
         }
         member.storage.disk.lie_about(None);
@@ -171,7 +171,7 @@ impl World {
         member.under_way = under_way;
         self.close_registers(id, power);
         self.say(|| format!("{id} {}", if power { "loses power" } else { "crashes" }));
-        // Clients see their connections break and do not know.
+        // Clients see their connections break, so the outcomes of their requests are unknown.
         for asked in asked {
             if let TokenPurpose::Write(ticket) | TokenPurpose::Read(ticket, _) = asked {
                 self.client_unknown(ticket);
@@ -180,7 +180,7 @@ impl World {
         for ticket in tickets {
             self.client_unknown(ticket);
         }
-        // The other ends see their connections reset, unless the network is cut too or the whole machine is gone.
+        // Peers see a connection reset, unless the link is cut or the machine lost power.
         for peer in self.up() {
             if !power && !self.net.is_cut(id, peer, self.now) {
                 let delay = self.rng.between(100, 1_000);
@@ -201,7 +201,7 @@ impl World {
         let adopted = recovered.entries.is_empty() && recovered.snapshot == member.storage.engine.0;
         let is_impostor = member.lost.is_some() || member.forgot.is_some();
         if is_impostor || adopted && member.durable.snapshot != recovered.snapshot {
-            // The engine was beyond the log, so what the log held before no longer matters; or the volume is another.
+            // The previous log contents no longer apply: either the checkpoint is ahead of the log or the volume was replaced.
             member.durable = crate::oracle::DurableRecords {
                 hard: recovered.hard,
                 snapshot: recovered.snapshot.clone(),
@@ -238,7 +238,7 @@ impl World {
         self.input(id, MemberInput::Tick)
     }
 
-    /// None: it does not start now, or never again.
+    /// Opens a member's log. Returns `None` if the member cannot start, temporarily or permanently.
     fn open_log(&mut self, id: MemberId, nonce: u64) -> Result<Option<(SimLog, Recovered)>, BrokenPromise> {
         let Some(member) = self.members.get_mut(&id).filter(|member| member.process.is_none() && !member.is_dead)
         else {
@@ -289,7 +289,7 @@ impl World {
         }
     }
 
-    /// A hypervisor stops a guest, and the guest's clock with it.
+    /// Pauses a member together with its clock, as a hypervisor does.
     pub fn freeze(&mut self, id: MemberId, for_us: u64) {
         self.pause(id, for_us);
         self.are_clocks_true = false;
@@ -309,7 +309,7 @@ impl World {
         }
         member.wake_up(now);
         self.work_off(id);
-        // A wake that was planned while its clock stood still lies in the far future.
+        // Reschedule, because a wakeup computed while the clock was stopped lies far in the future.
         self.plan_wake(id);
         Ok(())
     }
@@ -328,7 +328,7 @@ impl World {
         }
     }
 
-    /// The machine dies in the middle of one of its next operations on the disk.
+    /// Crashes the machine during one of its next few disk operations.
     pub fn crash_in_a_write(&mut self, id: MemberId) {
         let op = 1 + self.rng.below(WRITES_AHEAD);
         if let Some(member) = self.members.get(&id).filter(|m| m.process.is_some()) {
@@ -336,7 +336,7 @@ impl World {
         }
     }
 
-    /// The process dies, and dies again while it starts.
+    /// Crashes the process, and crashes it again during recovery.
     pub fn crash_in_recovery(&mut self, id: MemberId, power: bool) -> Result<(), BrokenPromise> {
         self.crash(id, power)?;
         if let Some(member) = self.members.get_mut(&id) {
@@ -345,7 +345,7 @@ impl World {
         Ok(())
     }
 
-    /// The process dies, and its next start meets a read that fails.
+    /// Crashes the process and injects a read error into its next start.
     pub fn fail_read_at_start(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         self.crash(id, false)?;
         if let Some(member) = self.members.get_mut(&id) {
@@ -354,7 +354,7 @@ impl World {
         Ok(())
     }
 
-    /// From now on flushes of the log's segments keep nothing, until it shows.
+    /// Makes flushes of log segments report success without persisting anything.
     pub fn lie(&mut self, id: MemberId) {
         if let Some(member) = self.members.get_mut(&id).filter(|m| m.process.is_some()) {
             member.storage.disk.lie_about(Some("wal-"));
@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    /// A flush has lied: the newest slot names it as promised, then the power goes. Nothing but a refusal may follow.
+    /// Exposes a dropped flush: records it as durable in the newest metadata slot, then cuts power. The member must refuse to start.
     pub(crate) fn lie_shows(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -376,7 +376,7 @@ impl World {
         self.restart(id)
     }
 
-    /// Ends the faults of a member's disk and clock.
+    /// Clears a member's disk and clock faults.
     pub fn heal_member(&mut self, id: MemberId) {
         self.end_stall(id);
         let now = self.now;
@@ -395,7 +395,7 @@ impl World {
         self.plan_wake(id);
     }
 
-    /// Fills the disk of a member. Late: it says that it has room, takes every write and refuses at the flush.
+    /// Fills a member's disk. With `is_late`, the disk reports free space and accepts writes, but fails the flush.
     pub fn fill_disk(&mut self, id: MemberId, is_late: bool) {
         if let Some(member) = self.members.get(&id) {
             let used = member.storage.disk.used_bytes();
@@ -407,18 +407,18 @@ impl World {
         }
     }
 
-    /// There is room again.
+    /// Removes the disk's capacity limit.
     pub fn empty_disk(&mut self, id: MemberId) {
         if let Some(member) = self.members.get(&id) {
             member.storage.disk.set_capacity(None);
         }
     }
 
-    /// Damages the promised part of a member's disk and starts it again. It must refuse, or have lost nothing.
+    /// Corrupts durable data on a member's disk and restarts it. The member must either refuse to start or have lost nothing.
     pub fn rot(&mut self, id: MemberId) -> Result<bool, BrokenPromise> {
         let Some(member) = self.members.get_mut(&id) else { return Ok(false) };
         let Some(process) = member.process.as_mut() else { return Ok(false) };
-        // An unsealed last batch that rots is cut like a torn one: a loss this version declares.
+        // Corruption of an unsealed last batch looks like a torn write, so the batch is discarded. This is a known limitation.
         if process.flushing.is_some() {
             return Ok(false);
         }

@@ -1,8 +1,7 @@
-//! Clients that hold locks and sometimes sleep past the end of their leases, and leaders that end leases by the shipped lessor.
+//! Lock clients that sometimes sleep past their lease expiry, and leaders that expire leases with the production lessor.
 //!
-//! Each locker gets a lease, stands in line with a key of it, and writes behind a fence once it is its turn. It renews its lease unless
-//! it sleeps. Whatever it believes when it wakes, its writes must not come after those of the next holder, and no lease may end before
-//! its time.
+//! Each locker obtains a lease, joins the lock's wait queue with a leased key, and makes fenced writes once it holds the lock. It renews
+//! the lease except while it sleeps. A former holder's writes must never follow those of the next holder, and no lease may expire early.
 
 use quorate_audit::{Answer, Call, Outcome};
 use quorate_member::{MemberInput, ReadLevel, Renewal, encode_proposal};
@@ -17,30 +16,30 @@ use crate::rng::Rng;
 use crate::transactions::FederationAnswer;
 use crate::world::{World, WorldEvent};
 
-/// The client numbers of lockers begin here; that of leaders, which end leases, is below everybody's.
+/// First client number of the lockers. Lease expiries by leaders are recorded under the client number `EXPIRIES`.
 pub(crate) const LOCKERS: u64 = 2_000;
 const EXPIRIES: u64 = LOCKERS + 1_000;
-/// Keys in this line hold the lock in turn.
+/// Key prefix of the lock's wait queue.
 pub(crate) const LINE: &str = "lock/";
-/// What only the holder of the lock may write.
+/// The key that only the lock holder may write.
 pub(crate) const STOCK: &str = "stock";
 const PAUSE_US: (u64, u64) = (20_000, 300_000);
 const SLEEP_US: (u64, u64) = (1_000_000, 6_000_000);
-/// What is left of leases is noted from five seconds on.
+/// Lease TTLs in seconds. The remaining time is recorded in the log for TTLs of five seconds or more.
 const TTLS: [u64; 6] = [1, 2, 2, 3, 5, 6];
-/// Leases of one look that end together.
+/// Maximum number of leases expired by one check.
 const ENDED_AT_ONCE: usize = 100;
 const SECOND_US: u64 = 1_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LockStage {
-    /// It has asked for a lease, and looks for another one if that does not come.
+    /// The locker has no lease yet. If a grant does not arrive, it requests another lease.
     Leaseless,
     Leased,
     InLine {
         token: i64,
     },
-    /// By what it knows.
+    /// The locker believes that it holds the lock.
     Holding {
         token: i64,
     },
@@ -51,17 +50,17 @@ pub(crate) struct Locker {
     rng: Rng,
     stage: LockStage,
     lease: i64,
-    /// A write of its is under way.
+    /// Whether the locker has a write in flight.
     is_busy: bool,
-    /// By the world's clock: until when its lease was promised to live.
+    /// The global time until which the lease is guaranteed to live.
     promised: u64,
     writes: u64,
 }
 
-/// A question about leases or locks that only a leader with a majority behind it may answer, and only in this term.
+/// A lease or lock query that may be answered only after a quorum confirms the leader in the current term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LeaderWord {
-    /// Whose turn is it?
+    /// Asks which locker holds the lock.
     Turn {
         locker: usize,
     },
@@ -71,7 +70,7 @@ pub(crate) enum LeaderWord {
         asked: u64,
         term: Term,
     },
-    /// What another cluster asks by this number, of any member.
+    /// A linearizable read by another cluster, identified by its call number. Any member can serve it.
     Latest {
         call: u64,
     },
@@ -81,7 +80,7 @@ pub(crate) enum LeaderWord {
     },
 }
 
-/// Until when a lease may be counted on, once that is true.
+/// A lease deadline that is guaranteed once its renewal succeeds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct LeasePromise {
     locker: usize,
@@ -100,7 +99,7 @@ fn lock_key(lease: i64) -> String {
 }
 
 impl World {
-    /// A locker does what comes next.
+    /// Runs a locker's next step.
     pub(crate) fn locker(&mut self, number: usize) -> Result<(), BrokenPromise> {
         if self.clients_stopped {
             return Ok(());
@@ -178,7 +177,7 @@ impl World {
         self.locker_writes(number, target, call, command)
     }
 
-    /// A write of a locker has ended.
+    /// Handles the outcome of a locker's write.
     pub(crate) fn locker_hears(&mut self, client: u64, outcome: &Outcome) {
         let number = usize::try_from(client - LOCKERS).unwrap_or(usize::MAX);
         let Some(locker) = self.lockers.get_mut(number) else { return };
@@ -187,7 +186,7 @@ impl World {
             (LockStage::Leased, Outcome::Returned { answer: Answer::Put { revision }, .. }) => {
                 LockStage::InLine { token: *revision }
             }
-            // A fence that was refused, or a lock that was given back.
+            // The fenced write was rejected, or the lock was released.
             (LockStage::Holding { .. }, Outcome::Refused)
             | (LockStage::Holding { .. }, Outcome::Returned { answer: Answer::DeleteRange { .. }, .. }) => {
                 LockStage::Leaseless
@@ -202,7 +201,7 @@ impl World {
         }
     }
 
-    // What leaders say.
+    // Leader queries.
 
     fn keep_alive(&mut self, number: usize, target: MemberId) -> Result<(), BrokenPromise> {
         let lease = self.lockers.get(number).map_or(0, |locker| locker.lease);
@@ -211,13 +210,13 @@ impl World {
         self.ask_leader(target, LeaderWord::KeepAlive { locker: number, lease, asked, term })
     }
 
-    /// The term in which this member serves as the leader, by its own word.
+    /// Returns the term in which this member believes that it is the serving leader.
     pub(crate) fn term_served(&mut self, id: MemberId) -> Option<Term> {
         let member = &self.process(id)?.member;
         member.is_serving_leader().then(|| member.node().term())
     }
 
-    /// Looks for leases that have expired, as every leader does now and then.
+    /// Runs the leader's periodic check for expired leases.
     pub(crate) fn look_at_leases(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         match self.term_served(id) {
             Some(term) => self.ask_leader(id, LeaderWord::Expired { term }),
@@ -234,7 +233,7 @@ impl World {
         self.request(id, MemberInput::Read { token, level: ReadLevel::Latest(ReadMode::Index) })
     }
 
-    /// Says what a majority has confirmed, as far as it is applied here.
+    /// Answers the quorum-confirmed queries whose read index this member has applied.
     pub(crate) fn say_words(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         loop {
             let Some(process) = self.process(id) else { return Ok(()) };
@@ -313,7 +312,7 @@ impl World {
         self.request(id, MemberInput::Write { token, payload: encode_proposal(id, token, &command) })
     }
 
-    /// The log says something new of what is left of leases. Whoever renewed one is told now.
+    /// Handles an applied update of the leases' remaining times, and acknowledges the renewal that waited for it.
     pub(crate) fn remainders_written(&mut self, id: MemberId, token: Token, is_done: bool) {
         self.count("remainders of leases written");
         let Some((command, promise)) = self.renewals.remove(&token).filter(|_| is_done) else { return };
@@ -323,9 +322,9 @@ impl World {
         }
     }
 
-    // Judges.
+    // Invariant checks.
 
-    /// I9: a lease lives as long as it was promised.
+    /// I9: a lease must not expire before its guaranteed deadline.
     pub(crate) fn check_expiry(&self, client: u64, call: &Call) -> Result<(), BrokenPromise> {
         let lease = match call {
             Call::DeleteRange { key, .. } if client == EXPIRIES => key.strip_prefix(LINE),

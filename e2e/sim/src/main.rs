@@ -1,4 +1,4 @@
-//! `quorate-sim`: runs seeds and sums them up.
+//! `quorate-sim`: runs a range of seeds and prints a summary.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,10 +16,10 @@ use quorate_sim::shrink::shrink;
 
 /// A run stops after this many failing seeds.
 const VIOLATIONS_MAX: usize = 10;
-/// From this many seeds on a fault class that never happened makes the run red.
+/// A run of at least this many seeds fails if any fault class was never triggered.
 const SEEDS_FOR_ALL_CLASSES: u64 = 1_000;
 
-/// Seeds from the first to before the second.
+/// A number of seeds, or a half-open range.
 #[derive(Clone, Copy, Debug)]
 enum Seeds {
     Count(u64),
@@ -34,7 +34,7 @@ impl std::str::FromStr for Seeds {
             None => number(text).map(Seeds::Count),
             Some((from, to)) => match (number(from)?, number(to)?) {
                 (from, to) if from < to => Ok(Seeds::Range(from, to)),
-                _ => Err(format!("{text:?} holds no seed: write FIRST..END with FIRST below END")),
+                _ => Err(format!("{text:?} is an empty range: write FIRST..END with FIRST below END")),
             },
         }
     }
@@ -132,7 +132,7 @@ fn main() -> ExitCode {
     if sum.is_red(count) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// What a range of seeds did.
+/// Totals over a range of seeds.
 #[derive(Default)]
 struct Sum {
     seeds: u64,
@@ -200,7 +200,7 @@ impl Sum {
     }
 }
 
-/// Runs seeds on all cores; each run is single-threaded, so the order of finishing changes nothing.
+/// Runs seeds on all cores. Each seed runs on one thread, so scheduling does not affect the results.
 fn run_seeds(cli: &Cli, first: u64, count: u64) -> Sum {
     let jobs = cli.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -265,7 +265,7 @@ fn shrunk(cli: &Cli, seed: u64) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// Appends a row to the ledger and says what the rows of this commit add up to.
+/// Appends a row to the ledger and prints the totals for this commit.
 fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result<(), String> {
     let commit = core_and_log_commit()?;
     let row = Row {
@@ -294,13 +294,11 @@ fn enter(file: &Path, sum: &Sum, first: u64, count: u64, seconds: f64) -> Result
     Ok(())
 }
 
-/// The last commit that touched the core or the log; changes that are not committed are told, because nobody can
-/// repeat such a run.
+/// Returns the last commit that touched the Raft or log code. Uncommitted changes are flagged, because such a run is not reproducible.
 fn core_and_log_commit() -> Result<String, String> {
     let git = |args: &[&str]| {
         let output = Command::new("git").args(args).args(["--", "node/raft", "node/log"]).output();
-        let output =
-            output.map_err(|error| format!("a ledger names the commit, but git cannot be started: {error}"))?;
+        let output = output.map_err(|error| format!("cannot run git to find the commit for the ledger: {error}"))?;
         if !output.status.success() {
             return Err(format!("git: {}", String::from_utf8_lossy(&output.stderr).trim()));
         }

@@ -1,4 +1,4 @@
-//! The simulated network: what happens to each message on each directed link.
+//! The simulated network, which delays, drops, duplicates and corrupts messages on each directed link.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,24 +9,23 @@ use quorate_raft::wire::{self, Msg};
 
 use crate::rng::Rng;
 
-/// One in so many messages is remembered for a replay.
+/// On average, one message in this many is saved for replay.
 const REMEMBER_EVERY: u64 = 16;
-/// And so many of them are kept.
+/// Maximum number of saved messages.
 const REMEMBERED_MAX: usize = 256;
-/// What a sender may have under way to a receiver that does not read; more is lost with the connection.
+/// Maximum number of messages queued for a stalled receiver. Further messages are lost.
 const STUCK_MAX: u64 = 300;
-/// Frames of the simulation are small.
 const FRAME_BYTES_MAX: usize = 8 << 20;
 
-/// The state of one directed link. Zero everywhere is a perfect network.
+/// The state of one directed link. The default is a healthy link.
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     cut: bool,
-    /// Cut and whole in turns of this length; 0 is steady.
+    /// The link alternates between up and down at this interval. 0 disables flapping.
     flap_us: u64,
 }
 
-/// Conditions that hold for the whole network for a while.
+/// Temporary conditions that apply to the whole network.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Weather {
     pub loss_per_mille: u64,
@@ -34,7 +33,7 @@ pub struct Weather {
     pub corrupt_per_mille: u64,
     pub delay_min_us: u64,
     pub delay_max_us: u64,
-    /// Now and then a message takes this long, so that messages of old terms arrive late.
+    /// Probability that a message is delayed by `straggler_us`, so that messages from old terms arrive late.
     pub straggler_per_mille: u64,
     pub straggler_us: u64,
 }
@@ -50,22 +49,22 @@ pub const CALM: Weather = Weather {
     straggler_us: 0,
 };
 
-/// What carries appends: they share a connection with a bandwidth, behind a queue.
+/// The connection that carries appends, with limited bandwidth and a bounded queue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wire {
     pub bytes_per_s: u64,
-    /// What finds more than this queued is dropped, and the sender told.
+    /// An append that would exceed this queue size is dropped, and the sender is notified.
     pub queue_bytes: u64,
 }
 
-/// A receiver that does not read for a while: what is sent to it waits, in order.
+/// A receiver that has temporarily stopped reading. Messages to it are queued in order.
 #[derive(Clone, Copy, Debug)]
 struct Stuck {
     until: u64,
     waiting: u64,
 }
 
-/// A message that was on the wire once.
+/// A previously sent message, saved for replay.
 #[derive(Clone, Debug)]
 pub struct Remembered {
     pub from: MemberId,
@@ -73,14 +72,14 @@ pub struct Remembered {
     pub msg: Msg,
 }
 
-/// What became of a frame whose bytes were damaged on the way.
+/// The result of decoding a corrupted frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Damaged {
-    /// The envelope's check or the decoder refused it.
+    /// The checksum or the decoder rejected the frame.
     Refused,
-    /// It reads as the very message that was sent.
+    /// The frame decoded to the original message.
     Unchanged,
-    /// It reads as something else.
+    /// The frame decoded to a different message.
     Accepted,
 }
 
@@ -89,9 +88,9 @@ pub struct Net {
     links: BTreeMap<(MemberId, MemberId), Link>,
     stuck: BTreeMap<MemberId, Stuck>,
     remembered: VecDeque<Remembered>,
-    /// When the last message of a link arrives, while messages may overtake one another.
+    /// Arrival time of the last message on each link, used to detect reordering.
     arrivals: BTreeMap<(MemberId, MemberId), u64>,
-    /// When each link has carried all appends that were sent over it, and when the last of them arrives.
+    /// For each link, when it finishes transmitting the queued appends and when the last of them arrives.
     busy_until: BTreeMap<(MemberId, MemberId), (u64, u64)>,
     pub wire: Option<Wire>,
     pub weather: Weather,
@@ -99,7 +98,7 @@ pub struct Net {
     pub lost: u64,
     pub duplicated: u64,
     pub stragglers: u64,
-    /// When the last append arrives that left in a storm: those that leave later wait behind it.
+    /// Arrival time of the last append sent during a storm. Later appends queue behind it.
     storm_ends: u64,
     pub overtaken: u64,
     pub waited: u64,
@@ -137,7 +136,7 @@ impl Net {
         self.links.entry((from, to)).or_default().flap_us = period_us;
     }
 
-    /// `to` reads nothing until then.
+    /// Stalls the receiver `to` until the given time.
     pub fn stick(&mut self, to: MemberId, until: u64) {
         self.stuck.insert(to, Stuck { until, waiting: 0 });
     }
@@ -156,14 +155,14 @@ impl Net {
         self.links.get(&(from, to)).is_some_and(|l| l.cut || (l.flap_us > 0 && (now / l.flap_us) % 2 == 1))
     }
 
-    /// Nothing is wrong with the network.
+    /// Whether no network fault is active.
     pub fn is_calm(&self, now: u64) -> bool {
         let is_over = self.storm_ends <= now && self.stuck.values().all(|stuck| stuck.until <= now);
         self.links.is_empty() && self.weather == CALM && is_over
     }
 
-    /// Delays of the copies of one message that will arrive; empty when it is lost. Each copy is delayed on its own, so
-    /// messages overtake one another.
+    /// Returns the delay of each delivered copy of a message, or nothing if it is lost. Delays are independent, so messages can be
+    /// reordered.
     pub fn deliveries(&mut self, from: MemberId, to: MemberId, now: u64) -> Vec<u64> {
         if self.is_cut(from, to, now) || self.rng.chance(self.weather.loss_per_mille) {
             self.lost += 1;
@@ -191,8 +190,8 @@ impl Net {
         copies
     }
 
-    /// When an append of this size arrives that is sent now and would take `delay` alone; `None` when it is dropped. Only a
-    /// storm lets one overtake another.
+    /// Returns the arrival time of an append sent now with latency `delay`, or `None` if it is dropped. Appends are reordered only during a
+    /// storm.
     pub fn carry(&mut self, link: (MemberId, MemberId), bytes: u64, now: u64, delay: u64) -> Option<u64> {
         let (busy_until, last_arrival) = self.busy_until.entry(link).or_default();
         let mut left = now;
@@ -221,7 +220,7 @@ impl Net {
         self.rng.between(self.weather.delay_min_us, self.weather.delay_max_us)
     }
 
-    /// Keeps a few messages for later.
+    /// Saves a random sample of messages for replay.
     pub fn remember(&mut self, from: MemberId, to: MemberId, msg: &Msg) {
         if self.rng.below(REMEMBER_EVERY) != 0 {
             return;
@@ -232,18 +231,18 @@ impl Net {
         self.remembered.push_back(Remembered { from, to, msg: msg.clone() });
     }
 
-    /// Messages that were on the wire before and come again.
+    /// Picks saved messages to deliver again.
     pub fn replay(&mut self, count: u64) -> Vec<Remembered> {
         let kept = self.remembered.make_contiguous();
         (0..count).filter_map(|_| self.rng.pick(kept).cloned()).collect()
     }
 
-    /// Whether the next frame is damaged on its way.
+    /// Whether to corrupt the next frame.
     pub fn is_damaging(&mut self) -> bool {
         self.weather.corrupt_per_mille > 0 && self.rng.chance(self.weather.corrupt_per_mille)
     }
 
-    /// Puts a message on the wire, damages its bytes and reads it as a peer would. `trusting`: without the checksum.
+    /// Encodes a message, corrupts the bytes and decodes them as a peer would. `trusting` skips the checksum.
     pub fn damage(&mut self, msg: &Msg, trusting: bool) -> (Damaged, Option<Msg>) {
         let mut bytes = framed(msg);
         match self.rng.below(4) {
@@ -252,7 +251,7 @@ impl Net {
                 bytes.truncate(usize::try_from(keep).expect("a length fits"));
             }
             1 => {
-                // A run of bytes from elsewhere.
+                // Overwrite a short range with random bytes.
                 let at = usize::try_from(self.rng.below(bytes.len() as u64)).expect("a length fits");
                 let end = bytes.len().min(at + 16);
                 for byte in &mut bytes[at..end] {
@@ -275,7 +274,7 @@ impl Net {
     }
 }
 
-/// A message as it is on the wire.
+/// Encodes a message in its wire format.
 pub fn framed(msg: &Msg) -> BytesMut {
     let mut bytes = BytesMut::new();
     let start = frame::begin(&mut bytes);
@@ -284,7 +283,7 @@ pub fn framed(msg: &Msg) -> BytesMut {
     bytes
 }
 
-/// Reads one frame with one message; `None` is refused.
+/// Decodes a frame that holds one message. Returns `None` if the frame is invalid.
 pub fn unframe(bytes: &[u8]) -> Option<Msg> {
     let (header, body) = split(bytes)?;
     let length = frame::body_bytes(header, FRAME_BYTES_MAX).ok()?;
@@ -293,7 +292,7 @@ pub fn unframe(bytes: &[u8]) -> Option<Msg> {
     decode_whole(body)
 }
 
-/// The same without the checksum: what the decoder makes of wild bytes.
+/// Decodes a frame without verifying its checksum, to expose the decoder to corrupt input.
 fn unframe_trusting(bytes: &[u8]) -> Option<Msg> {
     decode_whole(split(bytes)?.1)
 }

@@ -1,4 +1,4 @@
-//! What must never happen, checked while a run goes on. One function for each promise.
+//! Cluster-wide safety invariants, checked throughout a run. Each invariant has its own function.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use quorate_raft::types::{
     Entry, HardState, Index, MemberId, Membership, Payload, Record, Recovered, SnapshotMeta, Term, Token, WriteSeq,
 };
 
-/// A broken promise. The text names the promise, the members and the numbers.
+/// An invariant violation. The text names the invariant, the members and the values involved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokenPromise(pub String);
 
@@ -22,7 +22,7 @@ macro_rules! hold {
 
 pub(crate) use hold;
 
-/// What one member's disk surely holds: every record whose flush was reported, and nothing else.
+/// The data that is guaranteed to be on a member's disk: exactly the records whose flush was reported complete.
 #[derive(Clone, Debug, Default)]
 pub struct DurableRecords {
     pub hard: HardState,
@@ -43,7 +43,7 @@ impl DurableRecords {
         self.entries.get(usize::try_from(at).ok()?).map(|e| e.term)
     }
 
-    /// Follows one durable record. Terms never regress, a vote is never changed within a term (I5).
+    /// Applies one durable record. Checks that terms never decrease and that a vote never changes within a term (I5).
     pub fn follow(&mut self, who: MemberId, record: &Record) -> Result<(), BrokenPromise> {
         match record {
             Record::HardState(hard) => {
@@ -97,7 +97,7 @@ impl DurableRecords {
         Ok(())
     }
 
-    /// Follows a whole batch.
+    /// Applies every record of a batch.
     pub fn follow_all(&mut self, who: MemberId, batch: &[(WriteSeq, Record)]) -> Result<(), BrokenPromise> {
         batch.iter().try_for_each(|(_, record)| self.follow(who, record))
     }
@@ -106,8 +106,8 @@ impl DurableRecords {
         self.hard == found.hard && self.snapshot == found.snapshot && self.entries == found.entries
     }
 
-    /// After a restart everything reported durable is there and nothing else, but for the one batch that was under way:
-    /// all of it or nothing (I1, I5, I14). Takes over which of the two it was.
+    /// Checks that recovery found exactly the durable records, plus all or none of the batch in flight (I1, I5, I14). Updates `self` to
+    /// match the recovered state.
     pub fn check_recovered(
         &mut self,
         who: MemberId,
@@ -121,7 +121,7 @@ impl DurableRecords {
         self.follow_all(who, under_way)?;
         hold!(
             self.equals(found),
-            "I1 the disk of {who} gave back {}, {} was promised, {} with what was under way",
+            "I1 the disk of {who} recovered {}; expected {}, or {} with the batch in flight",
             summary(found.hard, &found.snapshot, &found.entries),
             summary(before.hard, &before.snapshot, &before.entries),
             summary(self.hard, &self.snapshot, &self.entries)
@@ -129,13 +129,13 @@ impl DurableRecords {
         Ok(())
     }
 
-    /// What memory holds above the cut is what the disk holds, once nothing is under way.
+    /// Checks that the in-memory log, term and vote match the disk. No write may be in flight.
     pub fn check_memory(&self, who: MemberId, node: &Node) -> Result<(), BrokenPromise> {
         let same = node.entries().eq(self.entries.iter());
         let status = node.status();
         hold!(
             same && (status.term, status.vote) == (self.hard.term, self.hard.vote),
-            "I5 memory of {who} is not its disk: term {} vote {:?} entries {} to {}, disk {}",
+            "I5 memory of {who} differs from its disk: term {} vote {:?} entries {} to {}, disk {}",
             status.term,
             status.vote,
             status.compacted + 1,
@@ -163,14 +163,14 @@ pub struct Oracle {
     /// The term in which each of them was first seen committed.
     committed_in: Vec<Term>,
     hashes: BTreeMap<Index, u64>,
-    /// Every entry any disk ever held, by its place: fingerprint and the term of the entry before (log matching).
+    /// For the log matching check: the fingerprint and preceding term of every entry ever stored, by index and term.
     stored: BTreeMap<(Index, Term), (u64, Term)>,
-    /// Every configuration any disk ever held, by its place.
+    /// Every configuration ever stored, by index and term.
     configs: BTreeMap<(Index, Term), Membership>,
     bootstrap: Membership,
-    /// Votes that are on disk: by term, who voted for whom.
+    /// Durable votes: for each term, a map from voter to candidate.
     votes: BTreeMap<Term, BTreeMap<MemberId, MemberId>>,
-    /// Commands in the log, by who asked and the token there, and those that were told to be certainly not executed.
+    /// Committed commands, by origin and token. `refused` holds the commands that were reported as definitely not executed.
     executed: BTreeSet<(MemberId, Token)>,
     refused: BTreeSet<(MemberId, Token)>,
     /// The last committed configuration.
@@ -189,10 +189,10 @@ impl Oracle {
         Ok(())
     }
 
-    /// I5, leader completeness, and a majority of the newest configuration voted. Source: Raft thesis §3.6.3, figure 3.2.
+    /// I5: leader completeness, and election by a majority of the newest configuration. Source: Raft thesis §3.6.3, figure 3.2.
     pub fn elected(&self, node: &Node) -> Result<(), BrokenPromise> {
         let (id, term) = (node.id(), node.term());
-        // What counts is when it was committed: a late leader may lack an older entry that a later term committed.
+        // Compare by commit term: a stale leader may lack an older entry that was committed in a later term.
         let before = self.committed_in.partition_point(|committed_in| *committed_in < term);
         if let Some(last) = self.committed[..before].last() {
             let held = node.term_at(last.index);
@@ -213,18 +213,18 @@ impl Oracle {
         Ok(())
     }
 
-    /// The newest configuration in a member's log, found without asking its own bookkeeping.
+    /// Finds the newest configuration in a member's log, independently of the member's own bookkeeping.
     pub fn newest_config(&self, node: &Node) -> &Membership {
         let compacted = node.status().compacted;
         let in_log = |at: &(Index, Term)| at.0 <= compacted || node.term_at(at.0) == Some(at.1);
         let is_there = |at: &(Index, Term)| {
-            // Below the cut only committed configurations count.
+            // In the compacted part of the log, only committed configurations count.
             at.0 > compacted || self.committed.get(at.0 as usize - 1).is_some_and(|entry| entry.term == at.1)
         };
         self.configs.iter().rev().find(|(at, _)| in_log(at) && is_there(at)).map_or(&self.bootstrap, |(_, c)| c)
     }
 
-    /// I5, log matching: equal place, equal entry, and equal entry before. Source: Raft thesis, figure 3.2.
+    /// I5, log matching: entries with the same index and term are equal, and so are their predecessors. Source: Raft thesis, figure 3.2.
     pub fn stored(&mut self, who: MemberId, entry: &Entry, term_before: Option<Term>) -> Result<(), BrokenPromise> {
         let print = fingerprint(entry);
         let Some(term_before) = term_before else { return Ok(()) };
@@ -239,19 +239,18 @@ impl Oracle {
         Ok(())
     }
 
-    /// A leader appended a configuration; it counts from here on, on disk or not.
+    /// Records a configuration that a leader appended. It takes effect immediately, even before it is durable.
     pub fn config_placed(&mut self, at: (Index, Term), config: &Membership) {
         self.configs.entry(at).or_insert_with(|| config.clone());
     }
 
-    /// A vote reached a disk.
+    /// Records a durable vote.
     pub fn voted(&mut self, who: MemberId, hard: &HardState) {
         if let Some(to) = hard.vote {
             self.votes.entry(hard.term).or_default().insert(who, to);
         }
     }
 
-    /// Whether an entry of this term is committed.
     /// The newest configuration that was committed at or before this index.
     pub fn config_at(&self, index: Index) -> &Membership {
         let before = self.committed.iter().rev().skip_while(|entry| entry.index > index);
@@ -266,7 +265,7 @@ impl Oracle {
         self.committed.last().is_some_and(|entry| entry.term >= term)
     }
 
-    /// I5, state machine safety, and I6: what is committed is committed everywhere alike. True when the entry is news.
+    /// I5 (state machine safety) and I6: all members commit the same entry at each index. Returns true if the entry is newly committed.
     pub fn commit(&mut self, who: MemberId, term: Term, entry: &Entry) -> Result<bool, BrokenPromise> {
         let at = usize::try_from(entry.index - 1).expect("a simulated log is short");
         if let Some(known) = self.committed.get(at) {
@@ -283,7 +282,7 @@ impl Oracle {
         if let Some(last) = self.committed.last() {
             hold!(
                 entry.term >= last.term,
-                "I5 committed terms fall at {}: {} after {}",
+                "I5 committed terms decrease at {}: {} after {}",
                 entry.index,
                 entry.term,
                 last.term
@@ -306,8 +305,7 @@ impl Oracle {
         Ok(true)
     }
 
-    /// I5: what is committed lies durably on a quorum of the configuration it was committed under: the newest in the
-    /// leader's log.
+    /// I5: a committed entry is durable on a quorum of the newest configuration in the leader's log.
     pub fn on_a_quorum(entry: &Entry, config: &Membership, holders: &BTreeSet<MemberId>) -> Result<(), BrokenPromise> {
         let half =
             |voters: &BTreeSet<MemberId>| voters.is_empty() || voters.intersection(holders).count() > voters.len() / 2;
@@ -322,7 +320,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// I2: what a member calls certainly not executed is in no log, now or later.
+    /// I2: a command that was reported as definitely not executed must never commit.
     pub fn refused(&mut self, who: MemberId, token: Token) -> Result<(), BrokenPromise> {
         let is_true = !self.executed.contains(&(who, token));
         hold!(is_true, "I2 {who} says that {token:?} was certainly not executed, and it is committed");
@@ -330,7 +328,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// I3: equal applied index, equal state.
+    /// I3: members with the same applied index have the same state.
     pub fn applied(&mut self, who: MemberId, index: Index, hash: u64) -> Result<(), BrokenPromise> {
         let first = *self.hashes.entry(index).or_insert(hash);
         hold!(first == hash, "I3 the state of {who} at {index} hashes to {hash:x}, elsewhere to {first:x}");
@@ -363,8 +361,14 @@ fn successive(old: &Membership, new: &Membership) -> Result<(), BrokenPromise> {
             let moved = old.voters.symmetric_difference(&new.voters).count();
             hold!(moved <= 1, "I6 {moved} voters changed at once: {:?} to {:?}", old.voters, new.voters);
         }
-        (false, true) => hold!(new.voters_outgoing == old.voters, "I6 joint from another old half: {old:?} to {new:?}"),
-        (true, false) => hold!(new.voters == old.voters, "I6 joint left to another new half: {old:?} to {new:?}"),
+        (false, true) => hold!(
+            new.voters_outgoing == old.voters,
+            "I6 the joint configuration has the wrong outgoing voters: {old:?} to {new:?}"
+        ),
+        (true, false) => hold!(
+            new.voters == old.voters,
+            "I6 the voters changed on leaving the joint configuration: {old:?} to {new:?}"
+        ),
         (true, true) => {
             hold!(old.voters == new.voters && old.voters_outgoing == new.voters_outgoing, "I6 a change while joint")
         }

@@ -1,7 +1,8 @@
-//! One running process: the shipped member, its log, its machine, and how inputs and effects go between them.
+//! A simulated process, which routes inputs and effects between the production member, its log and its state machine.
 //!
-//! Obeys the contract of `quorate_member::io` as the driver of the node does: effects in order, a message that waits for a write
-//! leaves once that write is durable, one flush in flight, a failed flush ends the process. It decides nothing about requests.
+//! Like the node's driver, it follows the contract of `quorate_member::io`: effects run in order, a message that depends on a write is sent
+//! once the write is durable, at most one flush is in flight, and a failed flush terminates the process. All decisions about requests are
+//! left to the member.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,58 +25,58 @@ use crate::storage::SimLog;
 use crate::watch::{self, Watch};
 use crate::world::{World, WorldEvent};
 
-/// A snapshot takes five times what a message takes, but one that waits for a stuck receiver waits once.
+/// A snapshot takes five message delays. This caps each delay, so that the wait for a stalled receiver is not multiplied.
 const SNAPSHOT_STEP_US_MAX: u64 = 100_000;
 
-/// What a connection lost is sent again after so long.
+/// Delay before a connection retransmits a lost message.
 const RESEND_US: (u64, u64) = (20_000, 300_000);
 
-/// As long as a member lets a read wait for an entry.
+/// Matches the time for which a member lets a read wait for an entry.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
 /// A flush older than this is reported as a stall.
 const STALL_US: u64 = 500_000;
-/// After a full disk refused a batch it is tried again this much later.
+/// Delay before retrying a batch that failed because the disk was full.
 const NOSPACE_RETRY_US: u64 = 50_000;
-/// Every so many flushes memory and disk are compared.
+/// Memory is compared with the disk once in this many flushes.
 const COMPARE_EVERY: u64 = 16;
-/// After one in so many flushes the log does some of its work that can wait.
+/// The log does background work after one in this many flushes.
 const TEND_EVERY: u64 = 12;
-/// Every so many messages the bytes on the wire are made and read back.
+/// One in this many messages is encoded and decoded to test the codec.
 const CODEC_EVERY: u64 = 8;
 
-/// What a token was given out for.
+/// The kind of request that a token identifies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TokenPurpose {
     Write(Ticket),
-    /// With how much was committed, anywhere, when it was asked; `None` if it accepts less.
+    /// A read, with the cluster-wide commit index at the time of the request, or `None` if stale data is acceptable.
     Read(Ticket, Option<Index>),
-    /// The lease that a client's requests will name.
+    /// The grant of a client's session lease.
     Session(u64),
-    /// A locker's lease, and until when it lives if it is granted.
+    /// The grant of a locker's lease, with its deadline if granted.
     Lease(i64, u64),
     Leader(LeaderWord),
-    /// What is left of leases, or that one was renewed.
+    /// An update of the leases' remaining times, or a renewal.
     Remainders,
     Compaction,
     RegisterEpoch,
-    /// Another cluster called, by this number.
+    /// A call from another cluster, with its call number.
     Transaction(u64),
-    /// The entry that brings the write with this token, which is decided on later.
+    /// The entry that stages the pending write with this token. A later entry commits it or rolls it back.
     Kept(Token),
-    /// Who holds this entry.
+    /// A query for the replicas that hold this entry.
     Replicas(Index),
     Change,
     Transfer,
 }
 
-/// A running process. Gone at a crash.
+/// The volatile state of a member, which is lost in a crash.
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) member: quorate_member::Member,
-    /// Which start of the data directory this is.
+    /// Identifies this boot of the data directory.
     pub(crate) boot: Boot,
-    /// The starts of others it listens to.
+    /// The accepted boot of each peer.
     pub(crate) admitted: BTreeMap<MemberId, Boot>,
     pub(crate) log: SimLog,
     pub(crate) machine: SimMachine,
@@ -89,39 +90,39 @@ pub(crate) struct Process {
     pub(crate) flushing: Option<Vec<(WriteSeq, Record)>>,
     pub(crate) flush_number: u64,
     pub(crate) written: WriteSeq,
-    /// The last write it made as a leader.
+    /// The last write that this process made as leader.
     pub(crate) led_upto: WriteSeq,
     pub(crate) held: VecDeque<(WriteSeq, MemberId, Msg)>,
     pub(crate) staged: Option<(SnapshotMeta, SimMachine)>,
-    /// Since when it leads these voters.
+    /// When this process became leader of the current voters.
     pub(crate) led_since: Option<u64>,
-    /// Since when its volume is nearly full, as looked at from outside.
+    /// When the simulator first saw that the volume was nearly full.
     pub(crate) low_since: Option<u64>,
-    /// The end of its lease is on the calendar.
+    /// Whether a check is scheduled for the end of the leader lease.
     pub(crate) watches_lease: bool,
     pub(crate) installing: Option<(SnapshotMeta, SimMachine)>,
-    /// The engine is making a state durable.
+    /// Whether the engine is writing a checkpoint.
     pub(crate) persisting: bool,
-    /// The latest instant of its clock: one that goes back stands still for it.
+    /// The latest clock reading. If the clock jumps back, the process sees time stand still.
     pub(crate) latest: Time,
-    /// What the engine held when more was first found in memory than the limits say.
+    /// The checkpoint index when the in-memory log first exceeded its limit.
     pub(crate) over_since: Option<Index>,
-    /// It began to send a snapshot since that was last looked at.
+    /// Whether a snapshot transfer started since the last check of the bounds.
     pub(crate) has_sent_snapshot: bool,
     pub(crate) fed: BTreeMap<MemberId, Fed>,
     pub(crate) next_wake: Option<u64>,
-    /// Who waits for an answer, with the instant they asked.
+    /// Outstanding requests, with their start times.
     pub(crate) asked: BTreeMap<Token, (u64, TokenPurpose)>,
-    /// Nobody waits for these any more. A driver that is late may answer them before it hears of that.
+    /// Abandoned requests. A slow driver may still answer them before it processes the cancellation.
     pub(crate) given_up: BTreeSet<Token>,
     pub(crate) reads_ready: Vec<(Index, Ticket)>,
-    /// Questions that a majority has confirmed the leadership for.
+    /// Queries for which a quorum has confirmed the leader.
     pub(crate) words_ready: Vec<(Index, LeaderWord)>,
     pub(crate) lessor: Lessor,
 }
 
 impl Process {
-    /// The state at the applied index, with what a snapshot of it must say.
+    /// Returns the state at the applied index, with its snapshot metadata.
     fn image(&self) -> (SnapshotMeta, SimMachine) {
         let meta = SnapshotMeta {
             index: self.machine.applied(),
@@ -134,7 +135,7 @@ impl Process {
 }
 
 impl World {
-    /// Notes that a token waits for its outcome.
+    /// Registers an outstanding request.
     pub(crate) fn ask(&mut self, id: MemberId, token: Token, asked: TokenPurpose) {
         let now = self.now;
         self.say(|| format!("{id} is asked {token:?} for {asked:?}"));
@@ -148,7 +149,7 @@ impl World {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let clock = member.clock;
         let Some(process) = member.process.as_mut() else { return Ok(()) };
-        // A wake that an earlier one replaced would plan another, and so on without end.
+        // Ignore a superseded wakeup. It would schedule another, and the duplicates would never end.
         if process.next_wake.is_some_and(|planned| planned > now) {
             return Ok(());
         }
@@ -173,7 +174,7 @@ impl World {
         }
     }
 
-    /// Feeds one input and carries out what follows from it.
+    /// Passes one input to the member and executes the resulting effects.
     pub fn input(&mut self, id: MemberId, input: MemberInput) -> Result<(), BrokenPromise> {
         let mut inputs = VecDeque::from([input]);
         while let Some(input) = inputs.pop_front() {
@@ -187,7 +188,7 @@ impl World {
             process.watch.before(latest, &input, process.member.node());
             let is_tick = matches!(input, MemberInput::Tick);
             if is_tick {
-                // A read that arrived at this instant comes before the tick.
+                // Check the lease first, because a read that arrives at this instant is handled before the tick.
                 self.check_lease(id)?;
             }
             let Some(process) = self.process(id) else { return Ok(()) };
@@ -195,7 +196,7 @@ impl World {
             let deadline = process.member.deadline();
             hold!(
                 !is_tick || deadline > time,
-                "I17 {id} wants a tick at {deadline:?} after the one at {time:?}: a loop; {:?}",
+                "I17 {id} would spin: its deadline is {deadline:?} after a tick at {time:?}; {:?}",
                 process.member.node().status()
             );
             for effect in effects {
@@ -226,7 +227,7 @@ impl World {
                 if let Record::SnapshotMark(meta) = &record {
                     hold!(
                         meta.index <= persisted,
-                        "I1 {id} cuts its log at {}, its engine holds {persisted}",
+                        "I1 {id} compacts its log to {}, but its checkpoint is at {persisted}",
                         meta.index
                     );
                 }
@@ -318,7 +319,7 @@ impl World {
                 let is_true = member.lost.is_some() || member.is_rotten || member.is_lying || member.forgot.is_some();
                 hold!(
                     is_true,
-                    "I1 {id} is told that it ends at {last_index} and held {held}, and nothing happened to it"
+                    "I1 {id} is falsely reported to have lost entries: its log ends at {last_index}, and it acknowledged {held}"
                 );
                 self.count("reverted member stopped");
                 self.at(self.now, WorldEvent::Halt { member: id });
@@ -330,7 +331,7 @@ impl World {
         Ok(())
     }
 
-    /// False when it was dropped and the sender knows.
+    /// Sends a Raft message. Returns false if it was dropped and the sender is notified.
     fn send(&mut self, from: MemberId, to: MemberId, msg: Msg) -> Result<bool, BrokenPromise> {
         let member = &self.members[&from];
         if let Some(process) = &member.process {
@@ -353,7 +354,7 @@ impl World {
             };
             let Some(arrival) = arrival else {
                 self.count("append dropped from a full queue");
-                // It may come again.
+                // The dropped entries may legitimately be resent.
                 self.process(from).and_then(|process| process.fed.remove(&to));
                 return Ok(false);
             };
@@ -362,7 +363,7 @@ impl World {
         Ok(true)
     }
 
-    /// What goes over a connection arrives once or never, sooner or later. The sender learns of some that did not leave.
+    /// Sends a peer message, which arrives at most once after an arbitrary delay. Only some send failures are reported to the sender.
     fn tell(&mut self, from: MemberId, to: MemberId, message: PeerMessage, inputs: &mut VecDeque<MemberInput>) {
         let Some(boot) = self.process(from).map(|process| process.boot) else { return };
         let kind = match message {
@@ -375,7 +376,7 @@ impl World {
         match self.net.deliveries(from, to, self.now).first() {
             Some(delay) => self.at(self.now + delay, WorldEvent::Peer { from, to, boot, message }),
             None if !is_cut => {
-                // The connection sends it again.
+                // The connection retransmits the message.
                 let delay = self.rng.between(RESEND_US.0, RESEND_US.1);
                 self.at(self.now + delay, WorldEvent::Peer { from, to, boot, message });
             }
@@ -391,19 +392,19 @@ impl World {
         }
     }
 
-    /// Bytes are damaged on the way: the receiver refuses the frame and resets the connection.
+    /// Corrupts a frame in transit. The receiver must reject it, and then resets the connection.
     fn damaged(&mut self, from: MemberId, to: MemberId, msg: &Msg) -> Result<(), BrokenPromise> {
         let (damaged, read) = self.net.damage(msg, false);
-        hold!(damaged != Damaged::Accepted, "I13 {to} takes damaged bytes of {msg:?} for {read:?}");
+        hold!(damaged != Damaged::Accepted, "I13 {to} decodes a corrupted frame of {msg:?} as {read:?}");
         self.count("corrupted frame");
-        // Without the checksum the decoder makes of it what it may, but never panics.
+        // Without the checksum the decoder may return anything, but it must not panic.
         let _ = self.net.damage(msg, true);
         let delay = self.rng.between(100, 1_000);
         self.at(self.now + delay, WorldEvent::PeerGone { member: to, peer: from });
         Ok(())
     }
 
-    /// Messages that were on the wire before come again.
+    /// Delivers previously sent messages again.
     pub fn replay(&mut self, count: u64) {
         for old in self.net.replay(count) {
             let Some(sender) = self.members.get(&old.from).and_then(|m| m.process.as_ref()) else { continue };
@@ -442,7 +443,7 @@ impl World {
         Ok(())
     }
 
-    /// The apply thread takes all that is waiting.
+    /// Applies all queued entries, as the apply thread does.
     pub(crate) fn apply(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
         let Some(process) = self.alive(id, life) else { return Ok(()) };
         process.is_applying = false;
@@ -510,7 +511,7 @@ impl World {
         self.plan_flush_end(id, took);
     }
 
-    /// A disk that hung works again.
+    /// Ends a disk stall.
     pub fn end_stall(&mut self, id: MemberId) {
         if let Some(member) = self.members.get_mut(&id) {
             member.disk_slowness = 1;
@@ -590,7 +591,7 @@ impl World {
         self.input(id, MemberInput::Written { upto })
     }
 
-    /// The log thread has time for what is not urgent.
+    /// Occasionally runs the log thread's background work.
     fn tend_log(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let draw = self.rng.below(TEND_EVERY);
         let Some(process) = self.process(id) else { return Ok(()) };
@@ -605,7 +606,7 @@ impl World {
         }
     }
 
-    /// A failed flush ends the process; the machine lives on.
+    /// Terminates the process after a failed flush. The machine keeps running.
     pub(crate) fn log_failed(&mut self, id: MemberId, error: &LogError) -> Result<(), BrokenPromise> {
         let back = self.rng.between(1_000, 2_000_000);
         self.schedule_restart(id, back);
@@ -615,18 +616,17 @@ impl World {
             return self.crash(id, power);
         }
         let LogError::Io { operation, source, .. } = error else {
-            return Err(BrokenPromise(format!("I1 the log of {id} refuses what the core writes: {error}")));
+            return Err(BrokenPromise(format!("I1 the log of {id} rejects a write from the Raft node: {error}")));
         };
-        // What promised something has its room already; the rest waits for some.
+        // A full disk must not be fatal: space for essential records is reserved, and other writes wait for free space.
         let is_full = quorate_log::is_shortage(source);
-        hold!(!is_full, "I18 {id} ends because its disk is full: {error}");
+        hold!(!is_full, "I18 {id} exits because its disk is full: {error}");
         self.count(if *operation == "writing" { "write error" } else { "fsync error" });
         self.input(id, MemberInput::WriteFailed)?;
         self.crash(id, false)
     }
 
-    /// The engine makes its state durable now and then, never beyond the local durable index. That takes a while, and
-    /// the member goes on meanwhile.
+    /// Starts a checkpoint when one is due, never beyond the local durable index. The member keeps running while it is written.
     fn maybe_persist(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let every = self.shape.persist_every;
         let (low, high) = self.shape.persist_us;
@@ -647,7 +647,7 @@ impl World {
         Ok(())
     }
 
-    /// The engine has made a state durable.
+    /// Handles a completed checkpoint.
     pub(crate) fn persisted(
         &mut self,
         id: MemberId,
@@ -659,7 +659,7 @@ impl World {
         process.persisting = false;
         let meta = image.0.clone();
         if process.installing.is_some() || meta.index < member.storage.engine.0.index {
-            // A snapshot replaces what this state was.
+            // An installed snapshot supersedes this checkpoint.
             return Ok(());
         }
         let disk_term = member.durable.term_at(meta.index);
@@ -705,7 +705,7 @@ impl World {
         Ok(())
     }
 
-    /// One chunk is damaged or lost on the way.
+    /// Corrupts or drops one snapshot chunk.
     fn damage_chunks(&mut self, chunks: &mut Vec<Bytes>) -> Result<(), BrokenPromise> {
         let at = usize::try_from(self.rng.below(chunks.len() as u64)).expect("an index fits");
         if chunks.len() > 1 && self.rng.chance(300) {
@@ -718,7 +718,7 @@ impl World {
             }
             chunks[at] = Bytes::from(bytes);
         }
-        hold!(SimMachine::restore(chunks.clone()).is_err(), "I13 a damaged snapshot is taken for a whole one");
+        hold!(SimMachine::restore(chunks.clone()).is_err(), "I13 a damaged snapshot was accepted as valid");
         Ok(())
     }
 
@@ -732,7 +732,7 @@ impl World {
         image: (SnapshotMeta, Vec<Bytes>),
     ) -> Result<(), BrokenPromise> {
         let (meta, chunks) = image;
-        // Chunks are damaged or missing: the receiver keeps what it has.
+        // If chunks are corrupt or missing, the receiver keeps its current state.
         let machine = match SimMachine::restore(chunks) {
             Ok(machine) => machine,
             Err(error) => {
@@ -743,7 +743,7 @@ impl World {
         };
         hold!(machine.applied() == meta.index, "I3 a snapshot at {} holds {}", meta.index, machine.applied());
         let arrived = match self.process(to) {
-            // A swap under way keeps its image; the core ignores the newcomer.
+            // An installation in progress keeps its own image, and the Raft node ignores the new snapshot.
             Some(process) => {
                 process.staged = Some((meta.clone(), machine));
                 true
@@ -759,7 +759,7 @@ impl World {
         Ok(())
     }
 
-    /// The engine begins to swap to the staged state.
+    /// Starts installing the staged snapshot.
     fn install(&mut self, id: MemberId, meta: SnapshotMeta) -> Result<(), BrokenPromise> {
         let wait = self.rng.between(100, 30_000);
         let now = self.now;
@@ -778,7 +778,7 @@ impl World {
         Ok(())
     }
 
-    /// The engine has swapped, durably.
+    /// Handles a snapshot installation that has become durable.
     pub(crate) fn installed(&mut self, id: MemberId, life: u64, index: Index) -> Result<(), BrokenPromise> {
         let Some(member) = self.members.get_mut(&id).filter(|m| m.life == life) else { return Ok(()) };
         let Some(process) = member.process.as_mut() else { return Ok(()) };
@@ -809,7 +809,7 @@ impl World {
                 let Some(committed) = committed else { return self.answer_reads(id) };
                 hold!(
                     index >= committed,
-                    "I2 {id} reads at {index} in term {term}, when it was asked {committed} was committed"
+                    "I2 {id} reads at {index} in term {term}, but {committed} was committed before the request"
                 );
             }
             Some((_, TokenPurpose::Leader(word))) => process.words_ready.push((index, word)),
@@ -825,7 +825,7 @@ impl World {
         self.answer_reads(id)
     }
 
-    /// Looks at a lease again just before it ends: if something is wrong with it, then there.
+    /// Schedules a check just before the leader lease expires, when a violation is most likely.
     fn watch_lease(&mut self, id: MemberId) {
         let now = self.now;
         if self.shape.leases.is_none() {
@@ -855,7 +855,7 @@ impl World {
         Ok(())
     }
 
-    /// I7: while a lease holds, a majority of each half gives nobody its vote. Source: Ongaro's thesis §6.4.1.
+    /// I7: while a leader lease is valid, a majority of each voter set refuses to vote. Source: Ongaro's thesis §6.4.1.
     fn check_lease(&self, id: MemberId) -> Result<(), BrokenPromise> {
         let Some(process) = self.members.get(&id).and_then(|m| m.process.as_ref()) else { return Ok(()) };
         if self.shape.leases.is_none() || !process.member.node().is_leader() {
@@ -882,7 +882,7 @@ impl World {
         Ok(())
     }
 
-    /// A change or a transfer was carried out.
+    /// Handles a completed membership change or leadership transfer.
     fn ended(&mut self, id: MemberId, token: Token, what: &'static str) -> Result<(), BrokenPromise> {
         hold!(!self.must_refuse.contains(&token), "I6 {id} grants a change that must be refused: {token:?}");
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
@@ -891,7 +891,7 @@ impl World {
         Ok(())
     }
 
-    /// There will be no answer.
+    /// Handles a failed request.
     fn failed(&mut self, id: MemberId, token: Token, error: &CallError) -> Result<(), BrokenPromise> {
         self.say(|| format!("{id} fails {token:?}: {error}"));
         let may_be_made = *error == CallError::Unknown && self.must_refuse.contains(&token);
@@ -938,11 +938,11 @@ impl World {
         Ok(())
     }
 
-    /// Every request to a process that still runs has an outcome by now.
+    /// Checks that every request older than `age_us` to a running process has an outcome.
     pub fn check_answered(&self, age_us: u64) -> Result<(), BrokenPromise> {
         for (id, member) in &self.members {
             let Some(process) = member.process.as_ref() else { continue };
-            // A read may wait for an entry that a member without its leader never gets.
+            // A read may be waiting for an entry that a member without a leader never receives.
             let wait_us =
                 |asked: &TokenPurpose| if matches!(asked, TokenPurpose::Read(_, None)) { ENTRY_WITHIN_US } else { 0 };
             let is_lost = |(at, asked): &(u64, TokenPurpose)| at + age_us + wait_us(asked) < self.now;
@@ -958,7 +958,7 @@ impl World {
     }
 }
 
-/// What an append takes on the wire; `None` for all other messages.
+/// The wire size of an append, or `None` for other messages.
 fn append_bytes(msg: &Msg) -> Option<u64> {
     const HEAD: usize = 64;
     let Msg::Append { entries, .. } = msg else { return None };

@@ -1,8 +1,8 @@
-//! Registers beside the cores: each member has its replica on a disk of its own, clients read and write through any member, and epochs are
-//! entries of the very log that the cores agree on.
+//! Simulates registers alongside Raft. Each member stores its replica on a separate disk, clients read and write through any member, and
+//! epochs are entries in the Raft log.
 //!
-//! What is under test is `quorate_register`; here is what the node's `registers` module does with it. All draws come from a generator of
-//! their own. In the end one order must explain all calls (I2), and every register can be read (I18).
+//! The code under test is `quorate_register`. This module drives it as the node's `registers` module does, with a separate random
+//! generator. At the end, the history must be linearizable (I2) and every register must be readable (I18).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,18 +27,18 @@ use crate::world::{World, WorldEvent};
 
 const KEYS: [&str; 2] = ["a", "b"];
 const CLIENTS: usize = 3;
-/// The place of whoever reads at the end.
+/// Index of the client that performs the final reads.
 const READER: usize = CLIENTS;
 const PAUSE_US: (u64, u64) = (5_000, 100_000);
-/// How often a member looks whether the epoch is still right.
+/// Interval at which a member checks whether the epoch is current.
 const LOOK_US: (u64, u64) = (100_000, 400_000);
 const FLUSH_US: (u64, u64) = (100, 4_000);
 const CALL_US: u64 = 3_000_000;
-/// What reaches a stopped guest is looked at again so much later.
+/// Retry delay for events addressed to a paused member.
 const STOPPED_US: u64 = 10_000;
 /// Members' clocks differ by multiples of this.
 const SKEW_US: u64 = 700_000;
-/// Once nothing is wrong any more, a register can be read within this.
+/// Once all faults are healed, every register must be readable within this time.
 const READABLE_US: u64 = 20_000_000;
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -52,7 +52,7 @@ pub(crate) enum RegisterEvent {
     Wake { call: u64, member: MemberId },
 }
 
-/// One member asks another, for a call of its own.
+/// A request in flight from the member that coordinates a call to a replica.
 #[derive(Clone, Debug)]
 pub(crate) struct AskUnderway {
     call: u64,
@@ -65,13 +65,13 @@ pub(crate) struct AskUnderway {
 #[derive(Debug)]
 struct SimDesk {
     disk: FaultyDisk,
-    /// None while its member is down, and for good once the member has another volume.
+    /// `None` while the member is down, and permanently once its volume has been replaced.
     keeper: Option<Keeper<FaultyDisk>>,
-    /// It has a file, so it may have promised something.
+    /// Whether the replica's file exists, in which case it may have acknowledged requests.
     has_file: bool,
-    /// The newest that was heard of here.
+    /// The newest epoch that this member knows.
     epoch: Arc<Epoch>,
-    /// The newest of the log that was made durable here.
+    /// The newest epoch from the log that this replica has made durable.
     told: u64,
     waiting: Vec<AskUnderway>,
     flushing: Vec<AskUnderway>,
@@ -89,7 +89,7 @@ struct OpenRegisterCall {
     at: MemberId,
     operation: Operation,
     purpose: CallPurpose,
-    /// For when its next look is planned.
+    /// The time of the call's next scheduled wakeup.
     wakes_at: u64,
 }
 
@@ -98,12 +98,12 @@ pub(crate) struct SimRegisters {
     rng: Rng,
     desks: BTreeMap<MemberId, SimDesk>,
     calls: BTreeMap<u64, OpenRegisterCall>,
-    /// The call that each client waits for, and since when.
+    /// Each client's outstanding call and its start time.
     clients: [Option<(u64, u64)>; CLIENTS + 1],
     numbers: u64,
     order: u64,
     history: Vec<RegisterCall>,
-    /// By the committed entries, of which so many were looked at.
+    /// The number of committed entries scanned so far, and the newest epoch among them.
     newest: (usize, Arc<Epoch>),
 }
 
@@ -171,13 +171,13 @@ impl SimRegisters {
         let owner = RegisterOwner { cluster_id: 1, member_id: id.0, salt };
         let keeper = Keeper::open(desk.disk.clone(), owner, BYTES_MAX, !desk.has_file);
         let keeper = keeper.map_err(|error| BrokenPromise(format!("I1 {id} does not find {error}")))?;
-        // Without a leader it knows no more than its disk.
+        // Until it hears from a leader, the member knows only the epoch on its disk.
         (desk.has_file, desk.told, desk.epoch) = (true, 0, keeper.replica().epoch().clone());
         desk.keeper = Some(keeper);
         Ok(())
     }
 
-    /// What was being written gets as far as some operation of the disk, and nobody hears of it.
+    /// Crashes a replica. A write in flight stops at a random disk operation and is not acknowledged.
     fn close(&mut self, id: MemberId, power: bool) {
         let Some(desk) = self.desks.get_mut(&id) else { return };
         let under_way: Vec<Asked> = desk.flushing.drain(..).map(|question| question.ask.asked).collect();
@@ -199,7 +199,7 @@ impl SimRegisters {
         }
     }
 
-    /// A client hears how its call ended, unless it has given up.
+    /// Reports a call's outcome to its client, unless the client has timed out.
     fn ended(&mut self, number: u64, outcome: Result<Done, Unreached>) {
         let Some(client) = self.clients.iter_mut().find(|one| one.is_some_and(|(call, _)| call == number)) else {
             return;
@@ -234,7 +234,7 @@ impl World {
         self.at(self.now + after_us, WorldEvent::Register(Box::new(event)));
     }
 
-    /// A member's process has started. On a volume that is not its own any more it answers for no register.
+    /// Opens the replica of a newly started member. A member whose volume was replaced serves no registers.
     pub(crate) fn open_registers(&mut self, id: MemberId) -> Result<(), BrokenPromise> {
         let Some(member) = self.members.get(&id).filter(|member| !member.is_gone()) else { return Ok(()) };
         let life = member.life;
@@ -282,7 +282,7 @@ impl World {
         delays.into_iter().for_each(|delay| self.register_later(delay, event.clone()));
     }
 
-    /// Whatever arrives during a flush shares the next one.
+    /// Queues a request. Requests that arrive during a flush are batched into the next flush.
     fn register_asked(&mut self, question: AskUnderway) {
         let id = question.ask.to;
         let Some(registers) = self.registers.as_mut() else { return };
@@ -323,7 +323,7 @@ impl World {
 
     // Epochs.
 
-    /// The newest epoch by the committed entries, and how many those are.
+    /// Returns the number of committed entries and the newest epoch among them.
     fn newest_epoch(&self) -> (usize, Arc<Epoch>) {
         let (looked, mut newest) =
             self.registers.as_ref().map(|registers| registers.newest.clone()).unwrap_or_default();
@@ -340,13 +340,13 @@ impl World {
         (self.oracle.committed.len(), newest)
     }
 
-    /// Whether registers survive that this member is lost for good.
+    /// Whether the registers would survive the permanent loss of this member.
     pub(crate) fn registers_outlive(&self, id: MemberId) -> bool {
         let left = self.members.iter().filter(|(other, member)| **other != id && !member.is_gone());
         self.registers.is_none() || self.newest_epoch().1.outlives(&left.map(|(id, _)| *id).collect())
     }
 
-    /// The configuration that a change expects. None: it would take too many away from registers that are on their way.
+    /// Returns the configuration that a change should expect, or `None` if the change would remove too many replicas during a handover.
     pub(crate) fn after_registers(
         &self,
         leader: MemberId,
@@ -362,7 +362,7 @@ impl World {
         self.newest_epoch().1.outlives(&left).then(|| Some(expect.unwrap_or(committed.at)))
     }
 
-    /// Every member makes durable which epoch the log has. The leader proposes the next one and brings registers to new members.
+    /// Persists the log's current epoch on a member. The leader also proposes the next epoch and copies registers to new members.
     fn follow_epochs(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
         let looked = self.newest_epoch();
         let Some(process) = self.alive(id, life) else { return Ok(()) };
@@ -423,7 +423,7 @@ impl World {
         let Some(desk) = registers.desks.get_mut(&id) else { return Ok(()) };
         let Some((epoch, handover)) = desk.handover.as_mut() else { return Ok(()) };
         let Ok(done) = outcome else {
-            // All begins anew at the next look.
+            // The next check restarts the handover.
             desk.handover = None;
             registers.calls.retain(|_, call| call.at != id || call.purpose != CallPurpose::Handover);
             return Ok(());
@@ -446,7 +446,7 @@ impl World {
         let (wait, at) = (registers.rng.between(PAUSE_US.0, PAUSE_US.1), registers.rng.pick(&up).copied());
         let key = registers.rng.pick(&KEYS).copied().unwrap_or_default();
         let writes = registers.rng.chance(500);
-        // A stopped member may hold a call back for long.
+        // A paused member can delay a call for a long time.
         let is_busy = registers.clients[client].is_some_and(|(_, since)| now - since <= CALL_US);
         self.register_later(wait, RegisterEvent::Client { client });
         at.filter(|_| !is_busy).map_or(Ok(()), |at| self.call_register(client, at, key, writes))
@@ -488,7 +488,7 @@ impl World {
         self.register_call_goes_on(number)
     }
 
-    /// Sends what a call has to ask, and takes its end.
+    /// Sends a call's pending requests and handles its outcome, if it has one.
     fn register_call_goes_on(&mut self, number: u64) -> Result<(), BrokenPromise> {
         let now = self.now;
         let call = self.registers.as_mut().and_then(|registers| registers.calls.get_mut(&number));
@@ -519,11 +519,11 @@ impl World {
         }
     }
 
-    // Judges.
+    // Invariant checks.
 
-    /// I18 and I2: nothing is wrong any more, so every register can be read, and one order explains what was seen of it.
+    /// I18 and I2: after all faults are healed, every register is readable and its history is linearizable.
     pub(crate) fn check_registers(&mut self) -> Result<(), BrokenPromise> {
-        // There are none before all members can have them.
+        // Registers are unavailable until all members support them.
         if self.newest_epoch().1.number == 0 {
             return Ok(());
         }

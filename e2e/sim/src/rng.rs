@@ -1,4 +1,4 @@
-//! The only source of chance in a run: the log's SplitMix64, seeded once, with what only a simulation draws.
+//! The only source of randomness in a run: the log crate's SplitMix64, with helpers for the simulation.
 
 use quorate_log::faulty::SplitMix;
 
@@ -14,7 +14,7 @@ impl Rng {
     }
     /// Uniform in `0..bound`. The bias of the plain remainder does not matter here.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "there is a number to draw");
+        assert!(bound > 0, "the bound must be positive");
         self.0.below(bound)
     }
     /// Uniform in `low..=high`.
@@ -32,7 +32,7 @@ impl Rng {
         let at = usize::try_from(self.below(items.len() as u64)).expect("an index fits");
         items.get(at)
     }
-    /// A generator of its own for one part, so that drawing more there moves nothing elsewhere.
+    /// Derives an independent generator, so that extra draws in one component do not affect the others.
     pub fn fork(&mut self) -> Rng {
         Rng::new(self.next_u64())
     }

@@ -1,7 +1,7 @@
-//! Full volumes of many members at once: the leader takes nothing that grows while no majority has room.
+//! Checks that the leader rejects writes that grow the store while no majority has free disk space.
 //!
-//! Who decides is the shipped member (`quorate_member::disk_space`); here a member measures its simulated volume, and an oracle
-//! looks at the disks themselves.
+//! The production code in `quorate_member::disk_space` makes the decision. Each member measures its simulated volume, and the oracle
+//! inspects the disks independently.
 
 use quorate_member::disk_space::DISK_SPACE_REPORT_EVERY_US;
 use quorate_member::{MemberInput, OwnSpace, PeerVersions};
@@ -12,18 +12,18 @@ use crate::machine;
 use crate::oracle::{BrokenPromise, hold};
 use crate::world::{World, WorldEvent};
 
-/// A leader that hears everybody knows within this time whose volume is nearly full: a member reports every second.
+/// Members report every second, so a leader that is connected to all of them learns of a nearly full volume within this time.
 const KNOWN_US: u64 = 3 * DISK_SPACE_REPORT_EVERY_US;
 
 impl World {
-    /// What a driver looks at now and then: the volume, and who is connected.
+    /// Runs the driver's periodic check of free space and connected peers.
     pub(crate) fn measure(&mut self, id: MemberId, life: u64) -> Result<(), BrokenPromise> {
         let now = self.now;
         let Some(process) = self.alive(id, life) else { return Ok(()) };
-        // A machine that died in the middle of a write ends with that write.
+        // The machine crashed during a write. That write's failure terminates the process.
         let Ok(space) = process.log.space() else { return Ok(()) };
         if !space.is_low {
-            // Small segments come and go: a volume at the edge is nearly full now and not a moment later.
+            // Small segments are created and deleted often, so a volume near the threshold can cross it repeatedly.
             process.low_since = None;
         }
         let mut versions = PeerVersions::default();
@@ -37,8 +37,8 @@ impl World {
         self.look_at_leases(id)
     }
 
-    /// A leader appends these entries. It must not append what grows when it could have known that no majority has room for it, or
-    /// that it has none itself.
+    /// Checks entries that a leader appends. They must not grow the store if the leader has had time to learn that its own volume is nearly
+    /// full, or that no majority has free space.
     pub(crate) fn check_growth(&mut self, id: MemberId, entries: &[Entry]) -> Result<(), BrokenPromise> {
         let now = self.now;
         let is_known = |since: Option<u64>| since.is_some_and(|since| since + KNOWN_US <= now);
@@ -47,13 +47,16 @@ impl World {
         if !is_anybody_low || !entries.iter().any(machine::grows) {
             return Ok(());
         }
-        // Somebody may have got room since the last look.
+        // Space may have been freed since the last check.
         self.look_at_rooms();
         let low = |id: &MemberId| {
             let process = self.members.get(id).filter(|member| !member.paused).and_then(|m| m.process.as_ref());
             process.is_some_and(|process| is_known(process.low_since))
         };
-        hold!(!low(&id), "I17 {id} takes what grows, and its own volume is nearly full for {KNOWN_US} µs and more");
+        hold!(
+            !low(&id),
+            "I17 {id} accepts a growing write, although its volume has been nearly full for {KNOWN_US} µs"
+        );
         let leader = &self.members[&id];
         let Some(process) = leader.process.as_ref().filter(|_| !leader.paused) else { return Ok(()) };
         if !is_known(process.led_since) || !is_known(self.net_calm_since) {
@@ -64,13 +67,13 @@ impl World {
             let without = voters.iter().filter(|id| low(id)).count();
             hold!(
                 2 * without < voters.len() || voters.is_empty(),
-                "I17 {id} takes what grows, and {without} of {voters:?} have had no room for {KNOWN_US} µs and more"
+                "I17 {id} accepts a growing write, although {without} of {voters:?} have been full for {KNOWN_US} µs"
             );
         }
         Ok(())
     }
 
-    /// Looks at the volumes from outside.
+    /// Measures the volumes independently of the members.
     pub(crate) fn look_at_rooms(&mut self) {
         let now = self.now;
         self.net_calm_since = self.net.is_calm(now).then(|| self.net_calm_since.unwrap_or(now));

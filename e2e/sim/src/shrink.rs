@@ -1,12 +1,12 @@
-//! Makes a failing run smaller: fewer faults, less time, fewer clients, as long as it breaks the same promise.
+//! Minimizes a failing run by reducing its faults, duration and clients while it still violates the same invariant.
 
 use std::collections::BTreeSet;
 
 use crate::run::{Options, RunOutcome, run};
 
-/// Runs a shrink may take.
+/// Maximum number of runs in one search.
 const RUNS_MAX: u32 = 600;
-/// Room for what a fault causes, when the time after the last one is cut.
+/// Time allowed for the last fault to take effect when a run is shortened.
 const TAIL_US: u64 = 500_000;
 
 /// The smallest failing run that was found.
@@ -24,7 +24,7 @@ struct ShrinkSearch {
     runs: u32,
 }
 
-/// The promise a violation is about: its first word.
+/// Returns the ID of the violated invariant, which is the first word of the message.
 fn promise(outcome: &RunOutcome) -> Option<String> {
     outcome.violation.as_deref().and_then(|text| text.split_whitespace().next()).map(str::to_owned)
 }
@@ -44,7 +44,7 @@ pub fn shrink(seed: u64, options: &Options) -> Option<Shrunk> {
 }
 
 impl ShrinkSearch {
-    /// Whether the run still fails so; keeps it if it does.
+    /// Runs with these options and keeps them if the same invariant is violated. Returns whether it was.
     fn tries(&mut self, options: Options) -> bool {
         if self.runs >= RUNS_MAX {
             return false;
@@ -62,7 +62,7 @@ impl ShrinkSearch {
         self.best.0.clone()
     }
 
-    /// Faults end earlier.
+    /// Shortens the period in which faults are injected.
     fn cut_time(&mut self) {
         let mut until = self.best.1.lasted_us;
         while until > TAIL_US {
@@ -77,7 +77,7 @@ impl ShrinkSearch {
         self.tries(options);
     }
 
-    /// Faults go, many at a time at first (delta debugging; Zeller, Hildebrandt 2002).
+    /// Removes faults in groups of decreasing size (delta debugging; Zeller, Hildebrandt 2002).
     fn drop_faults(&mut self) {
         let mut size = self.best.1.faults.len().div_ceil(2);
         while size > 0 && self.runs < RUNS_MAX {

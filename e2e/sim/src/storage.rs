@@ -1,4 +1,4 @@
-//! What survives a crash of one member: a simulated disk with the shipped log on it, and its engine's last durable image.
+//! A member's durable state: the production log on a simulated disk, and the engine's last checkpoint.
 
 use quorate_log::faulty::Survival;
 use quorate_log::{DirectoryOwner, FaultyDisk, Log, LogError, Options, Repair, RepairStatus};
@@ -8,9 +8,9 @@ use crate::machine::SimMachine;
 use crate::rng::Rng;
 
 const CLUSTER_ID: u64 = 0x51;
-/// Disk operations of one append, at most: write and flush of batch and slot, a rotation, removals.
+/// Maximum disk operations per append: writing and flushing the batch and metadata slot, a rotation, and deletions.
 const OPS_PER_APPEND: u64 = 9;
-/// Disk operations of a start, about.
+/// Approximate number of disk operations at startup.
 const OPS_PER_START: u64 = 12;
 const META_NAME: &str = "meta";
 const SECTOR_BYTES: usize = 512;
@@ -26,9 +26,9 @@ pub struct Storage {
     bootstrap: SnapshotMeta,
     segment_bytes: u64,
     exists: bool,
-    /// The next start dies at this operation of the disk.
+    /// The disk operation at which the next start crashes.
     dies_at: Option<u64>,
-    /// The engine's last durable image with its position.
+    /// The engine's last checkpoint and its log position.
     pub engine: (SnapshotMeta, SimMachine),
 }
 
@@ -60,13 +60,13 @@ impl Storage {
         }
     }
 
-    /// A new volume for the same member, with nothing on it.
+    /// Returns an empty volume for the same member.
     pub fn empty(&self, seed: u64) -> Storage {
         let mut rng = Rng::new(seed);
         Storage::new(MemberId(self.identity.member_id), self.bootstrap.clone(), self.segment_bytes, &mut rng)
     }
 
-    /// An empty volume of this member bootstraps a cluster of one.
+    /// Whether this member would bootstrap a single-member cluster on an empty volume.
     pub fn founded_alone(&self) -> bool {
         let config = &self.bootstrap.config;
         config.voters.len() == 1 && config.voters.contains(&MemberId(self.identity.member_id))
@@ -76,27 +76,27 @@ impl Storage {
         self.identity
     }
 
-    /// The same member of another cluster.
+    /// Returns an identity with the same member ID in a different cluster.
     pub fn foreign_identity(&self) -> DirectoryOwner {
         DirectoryOwner { cluster_id: CLUSTER_ID + 1, ..self.identity }
     }
 
-    /// Whether a process that is `expected` finds the volume to be somebody else's.
+    /// Whether a process with the identity `expected` refuses to open this volume.
     pub fn is_refused_as(&self, expected: DirectoryOwner) -> bool {
         let opened = Log::open(self.disk.clone(), Options::new(1), Some(&expected));
-        // A volume that was lost is empty until its member joins anew: nobody starts on that either.
+        // A lost volume stays empty until its member rejoins, and opening it fails too.
         matches!(opened, Err(LogError::ForeignIdentity { .. } | LogError::Missing))
     }
 
-    /// Looks at damage; `Wants` is answered through [`Repair::offer`].
+    /// Inspects a corrupt log. Supply any missing entries with [`Repair::offer`].
     ///
     /// # Errors
-    /// What cannot be rebuilt whatever others give.
+    /// The log cannot be rebuilt, even with entries from peers.
     pub fn look(&mut self, repair: &mut Repair) -> Result<RepairStatus, LogError> {
         repair.look(&mut self.disk, Some(&self.identity))
     }
 
-    /// Writes what was rebuilt.
+    /// Writes the repaired log.
     ///
     /// # Errors
     /// The disk fails.
@@ -104,7 +104,7 @@ impl Storage {
         repair.write(&mut self.disk)
     }
 
-    /// A repair of this log, which knows the marks the engine and the bootstrap name.
+    /// Creates a repair that knows the log positions of the bootstrap state and the last checkpoint.
     pub fn repair(&self) -> Repair {
         Repair::new(self.options(1), vec![self.bootstrap.clone(), self.engine.0.clone()])
     }
@@ -113,12 +113,12 @@ impl Storage {
         Options { segment_bytes: self.segment_bytes, ..Options::new(nonce) }
     }
 
-    /// The next start dies in the middle of some operation of the disk.
+    /// Makes the next start crash at a random disk operation.
     pub fn die_at_start(&mut self, rng: &mut Rng) {
         self.dies_at = Some(1 + rng.below(OPS_PER_START));
     }
 
-    /// Opens the log, creating it at the first start, and brings it together with the engine.
+    /// Opens the log, creating it at the first start, and reconciles it with the engine's checkpoint.
     pub fn open(&mut self, nonce: u64) -> Result<(SimLog, Recovered), LogError> {
         if let Some(op) = self.dies_at.take() {
             self.disk.crash_at(self.disk.op_count() + op);
@@ -127,7 +127,7 @@ impl Storage {
         if !self.exists {
             let disk = self.disk.clone();
             match Log::create(disk, options, self.identity, self.bootstrap.clone()) {
-                // A crash came after the last step of an earlier try.
+                // An earlier attempt may have crashed after its last step.
                 Ok(_) | Err(LogError::Exists) => self.exists = true,
                 Err(error) => return Err(error),
             }
@@ -137,20 +137,20 @@ impl Storage {
         Ok((log, recovered))
     }
 
-    /// The process died, perhaps with a batch on its way to the disk: it gets as far as some operation of the disk.
+    /// Simulates a crash. If a batch is in flight, it is written up to a random disk operation.
     pub fn crash(&mut self, mut log: SimLog, flushing: Option<&[(WriteSeq, Record)]>, power: bool, rng: &mut Rng) {
         if let Some(batch) = flushing {
             if !self.disk.is_crashed() {
                 self.disk.crash_at(self.disk.op_count() + 1 + rng.below(OPS_PER_APPEND));
             }
-            // Whether it got through is found at the next start; nobody was told.
+            // The batch was never acknowledged. The next start determines whether it survived.
             let _ = log.append(batch);
         }
         drop(log);
         self.go_down(power, rng);
     }
 
-    /// What a process that ended, or a machine that lost power, leaves behind.
+    /// Applies the effect of a process crash or a power loss to the disk.
     pub fn go_down(&self, power: bool, rng: &mut Rng) {
         if !power {
             return self.disk.process_crash();
@@ -163,7 +163,7 @@ impl Storage {
         self.disk.power_loss(survival);
     }
 
-    /// Damages something that was promised and says what. The member must be down and its tail sealed.
+    /// Corrupts durable data and returns the fault class. The member must be down, and its log tail sealed.
     pub fn rot(&self, rng: &mut Rng) -> &'static str {
         if rng.chance(150) {
             let at = usize::try_from(rng.below(2) * BLOCK_BYTES + rng.below(200)).expect("a small number fits");
@@ -175,7 +175,7 @@ impl Storage {
         let Some(bytes) = self.disk.medium(name) else { return "rot" };
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
         let anywhere = rng.below(used + 1);
-        // Batches begin at blocks, and most of a block is padding that nobody reads.
+        // Batches start at block boundaries, and most of each block is unused padding.
         let at = if rng.chance(700) { anywhere / BLOCK_BYTES * BLOCK_BYTES + rng.below(300) } else { anywhere };
         let at = usize::try_from(at).expect("a simulated file is small");
         match rng.below(10) {
@@ -189,7 +189,7 @@ impl Storage {
                 "misdirected write"
             }
             _ => {
-                // A write that never arrived: the place holds what it held before, zeros.
+                // Simulate a lost write: the sectors still hold zeros.
                 let sectors = usize::try_from(rng.between(1, 8)).expect("a small number fits");
                 self.disk.overwrite(name, at / SECTOR_BYTES * SECTOR_BYTES, &vec![0; sectors * SECTOR_BYTES]);
                 "stale read"

@@ -1,7 +1,7 @@
-//! Rules each member keeps by itself, checked on what it emits. They catch at once what would need luck to do harm.
+//! Per-member Raft invariants, checked against the member's output. They detect bugs that would only rarely cause visible harm.
 //!
-//! Everything here is known from outside: what was delivered, when, and what the disk surely holds. Instants are the
-//! member's own clock. Source: the rules of `quorate_raft`'s modules, Ongaro's thesis §3.6, §4.2, §6.2.
+//! The checks use only external observations: the messages delivered, their times, and the durable records. Times are on the member's own
+//! clock. Source: the rules of `quorate_raft`'s modules, Ongaro's thesis §3.6, §4.2, §6.2.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,34 +12,34 @@ use quorate_raft::{Node, Settings};
 
 use crate::oracle::{BrokenPromise, DurableRecords, hold};
 
-/// What an observer beside one process remembers.
+/// The observer's state for one process.
 #[derive(Debug)]
 pub struct Watch {
     id: MemberId,
     started: Time,
     election_us: u64,
     start_refusal_us: u64,
-    /// A broken connection lifts the refusal to vote.
+    /// Whether the member may vote as soon as its connection to the leader breaks.
     honours_hints: bool,
-    /// Last word of a leader whose term was not over.
+    /// When the last message from a current leader arrived.
     contact: Option<Time>,
     /// Highest index an append or snapshot matched, and in which term.
     matched: (Term, Index),
-    /// As a leader: last answer of each member in this term.
+    /// While leading: when each member last responded in this term.
     heard: (Term, BTreeMap<MemberId, Time>),
     leading_since: Option<(Term, Time)>,
     stalled_since: Option<Time>,
-    /// What the current input is, as far as the rules ask.
+    /// Properties of the current input that the checks need.
     forced_vote: bool,
     is_change: bool,
     is_tick: bool,
-    /// (last term, last index) of whoever asks for a vote.
+    /// The last log term and index of the candidate that requests a vote.
     asked_with: (Term, Index),
     commit_before: Index,
     voters_before: [BTreeSet<MemberId>; 2],
-    /// Whoever sent an append or heartbeat of a lower term and must hear the own one.
+    /// The sender of an append or heartbeat with a stale term, which must get a reply with the current term.
     to_answer: Option<MemberId>,
-    /// It led before the current input, and what its term was then.
+    /// Whether the member was leader before the current input.
     has_led: bool,
     term_before: Term,
 }
@@ -69,7 +69,7 @@ impl Watch {
         }
     }
 
-    /// Before the step: what this input tells.
+    /// Records an input before the member processes it.
     pub fn before(&mut self, now: Time, input: &MemberInput, node: &Node) {
         self.forced_vote = false;
         let is_forwarded =
@@ -81,7 +81,7 @@ impl Watch {
         }
         self.is_tick = matches!(input, MemberInput::Tick);
         self.commit_before = match input {
-            // The engine speaks for itself.
+            // These inputs come from the engine and are not limited by the previous commit index.
             MemberInput::Persisted { .. } | MemberInput::Installed { .. } => Index::MAX,
             _ => node.commit(),
         };
@@ -131,7 +131,7 @@ impl Watch {
         }
     }
 
-    /// A message that was just emitted, whether or not it may leave at once.
+    /// Checks a message when it is emitted, even if it is held until a write is durable.
     pub fn emitted(&mut self, now: Time, to: MemberId, msg: &Msg, node: &Node) -> Result<(), BrokenPromise> {
         let id = self.id;
         if let Msg::AppendReject { term, .. } | Msg::HeartbeatReply { term, .. } = msg
@@ -174,7 +174,7 @@ impl Watch {
         Ok(())
     }
 
-    /// A voter that hears a leader, or that started just now, refuses.
+    /// Checks that a member does not vote shortly after leader contact or after starting.
     fn check_may_vote(&self, now: Time, to: MemberId) -> Result<(), BrokenPromise> {
         let (id, since_start) = (self.id, now.since(self.started));
         hold!(since_start >= self.start_refusal_us, "I5 {id} votes for {to} only {since_start} µs after its start");
@@ -185,33 +185,35 @@ impl Watch {
         Ok(())
     }
 
-    /// It gives nobody its vote now.
+    /// Whether the member must currently refuse all vote requests.
     pub fn refuses_votes(&self, now: Time) -> bool {
         now.since(self.started) < self.start_refusal_us
             || self.contact.is_some_and(|contact| now.since(contact) < self.election_us)
     }
 
-    /// It leads, or led before the current input made it step down.
+    /// Whether the member is leader, or was until the current input.
     pub fn leads(&self, node: &Node) -> bool {
         self.has_led || node.is_leader()
     }
 
-    /// Only own-term entries commit by counting.
+    /// Checks that a leader commits only entries of its own term by counting replicas.
     pub fn committed(&self, upto: (Index, Term), node: &Node) -> Result<(), BrokenPromise> {
         let (id, term) = (self.id, node.term());
-        // One that learned of a later term and follows its leader now does not count.
+        // Skip a former leader that has moved to a later term and now follows another leader.
         if node.is_leader() || (self.has_led && term == self.term_before) {
             hold!(upto.1 == term, "I6 {id} commits {upto:?} by counting in term {term}");
         }
         Ok(())
     }
 
-    /// After the step.
+    /// Checks the member's state after it has processed an input.
     pub fn after(&mut self, now: Time, node: &Node) -> Result<(), BrokenPromise> {
         let id = self.id;
         if let Some(stale) = self.to_answer {
             let term = node.term();
-            return Err(BrokenPromise(format!("I5 {id} lets {stale} lead a term that is over, its own is {term}")));
+            return Err(BrokenPromise(format!(
+                "I5 {id} did not reply to the stale leader {stale} with its term {term}"
+            )));
         }
         if !node.is_leader() {
             self.leading_since = None;
@@ -231,7 +233,7 @@ impl Watch {
         };
         self.leading_since = Some((node.term(), since));
         if !self.is_tick {
-            // After a pause other inputs may come first; they do no harm before the tick that ends the leadership.
+            // After a pause, other inputs may precede the tick that makes the leader step down. That is harmless.
             return Ok(());
         }
         let config = node.status().newest_config.config.clone();
@@ -248,7 +250,7 @@ impl Watch {
         Ok(())
     }
 
-    /// How long ago a majority of each half was last heard.
+    /// Time since the leader last heard from a majority of each voter set.
     fn quorum_silence(&self, now: Time, since: Time, config: &Membership, term: Term) -> u64 {
         let half = |voters: &BTreeSet<MemberId>| {
             let mut silences: Vec<u64> = voters.iter().map(|voter| self.silence(now, since, *voter, term)).collect();
@@ -266,20 +268,20 @@ impl Watch {
         now.since(heard.max(since))
     }
 
-    /// A configuration goes with the entry that held it.
+    /// Checks that truncating a configuration entry also reverts the configuration.
     pub fn truncated(&self, node: &Node) -> Result<(), BrokenPromise> {
         let (id, status) = (self.id, node.status());
         let at = status.newest_config.at;
         hold!(
             at.index <= status.compacted || node.term_at(at.index) == Some(at.term),
-            "I6 {id} goes by the configuration of entry {} of term {}, which it has truncated",
+            "I6 {id} uses the configuration of entry {} of term {}, which it has truncated",
             at.index,
             at.term
         );
         Ok(())
     }
 
-    /// A leader appended a configuration.
+    /// Checks a configuration that the leader has appended.
     pub fn config_appended(&self, now: Time, config: &Membership, node: &Node) -> Result<(), BrokenPromise> {
         let id = self.id;
         let uncommitted = node
@@ -295,21 +297,21 @@ impl Watch {
         }
         let term = node.term();
         let live = |voter: &&MemberId| {
-            // A new leader has heard nobody yet; before its no-op committed it takes no change anyway.
+            // A new leader has no responses yet, but it accepts no change until its no-op entry commits.
             self.silence(now, Time(0), **voter, term) <= 2 * self.election_us
         };
         for voters in [&config.voters, &config.voters_outgoing] {
             let alive = voters.iter().filter(live).count();
             hold!(
                 voters.is_empty() || alive > voters.len() / 2,
-                "I6 {id} takes a change to {voters:?} of whom it hears only {alive}"
+                "I6 {id} accepts a change to {voters:?}, of which only {alive} are reachable"
             );
         }
         Ok(())
     }
 }
 
-/// A message that leaves now: what it promises must be on disk.
+/// Checks that the state which an outgoing message acknowledges is already durable.
 pub fn leaves(
     id: MemberId,
     to: MemberId,
@@ -338,7 +340,7 @@ pub fn leaves(
                 let hard = durable.hard.term;
                 hold!(hard >= *term, "I5 {id} acknowledges in term {term}, its disk holds term {hard}");
             }
-            // The promise is about the leader's entry, so the disk must hold the very one memory holds.
+            // The acknowledgement refers to the leader's entry, so the disk must hold the same entry as memory.
             if let (Some(disk), Some(memory)) = (durable.term_at(*index), node.term_at(*index)) {
                 hold!(
                     disk == memory,

@@ -1,7 +1,7 @@
-//! Watchers: each follows a range of keys through crashes, reconnects and compactions, and writes down what it got.
+//! Simulated watchers. Each follows a key range through crashes, reconnects and compactions, and records the events it receives.
 //!
-//! Served as the node's hub does it: events as they are applied while a watcher keeps up, history from a view when it does
-//! not, nothing twice. What was written down is judged at the end of the run (I4).
+//! As in the node's watch hub, a watcher that keeps up receives live events, a lagging watcher reads history, and no event is delivered
+//! twice. The records are checked at the end of the run (I4).
 
 use quorate_audit::history::{Batch, in_range};
 use quorate_audit::{KeyChange, history::WatchLog};
@@ -12,9 +12,9 @@ use crate::oracle::BrokenPromise;
 use crate::rng::Rng;
 use crate::world::{World, WorldEvent};
 
-/// How often a watcher looks after itself.
+/// Interval between a watcher's polls.
 const LOOK_US: (u64, u64) = (20_000, 400_000);
-/// A queue that is full: one event in so many finds it so.
+/// One in this many events finds the watcher's queue full.
 const BEHIND_EVERY: u64 = 24;
 
 #[derive(Debug)]
@@ -23,11 +23,11 @@ pub(crate) struct SimWatcher {
     log: WatchLog,
     /// Logs of watches that a compaction ended.
     ended: Vec<WatchLog>,
-    /// The member and life it is connected to.
+    /// The member and process lifetime that the watcher is connected to.
     at: Option<(MemberId, u64)>,
-    /// It gets events as they are applied; else it reads history.
+    /// Whether the watcher receives live events instead of reading history.
     is_live: bool,
-    /// First revision it has not seen; 0 before it began.
+    /// The first unseen revision, or 0 before the watch starts.
     next: i64,
 }
 
@@ -57,7 +57,7 @@ impl SimWatcher {
         !filtered && in_range(&self.log.key, &self.log.range_end, &change.key)
     }
 
-    /// Changes of one or more whole revisions arrive.
+    /// Records the changes of one or more complete revisions.
     fn receive(&mut self, changes: impl IntoIterator<Item = KeyChange>, next: i64) {
         let events: Vec<KeyChange> = changes.into_iter().filter(|change| self.wants(change)).collect();
         if let Some(revision) = events.last().map(|event| event.revision) {
@@ -66,7 +66,7 @@ impl SimWatcher {
         self.next = next;
     }
 
-    /// A compaction took what it wanted: the watch ends, and a new one begins where history begins.
+    /// Ends a watch whose next revision was compacted, and starts a new one at the oldest available revision.
     fn compacted(&mut self, revision: i64) {
         let log = WatchLog { batches: Vec::new(), ..self.log.clone() };
         self.ended.push(std::mem::replace(&mut self.log, log));
@@ -88,7 +88,7 @@ impl World {
         self.at(self.now + wait, WorldEvent::Watcher { watcher: at });
     }
 
-    /// A watcher finds a member if it has none, reads what it missed, and is now and then told how far it is.
+    /// Reconnects a watcher if needed, delivers missed events, and occasionally sends a progress notification.
     pub(crate) fn watcher_looks(&mut self, at: usize) -> Result<(), BrokenPromise> {
         self.watcher_later(at);
         let mut watcher = std::mem::replace(&mut self.watchers[at], SimWatcher::new(0, Rng::new(0)));
@@ -115,7 +115,7 @@ impl World {
             watcher.begin(machine.revision() + 1);
         }
         if watcher.is_live {
-            // Not before its start: this member may be behind what it has seen elsewhere.
+            // Send no progress notification if this member is behind the revisions that the watcher saw elsewhere.
             let is_past_start = watcher.next == machine.revision() + 1;
             if is_past_start && watcher.rng.chance(300) {
                 let revision = machine.revision();
@@ -138,7 +138,7 @@ impl World {
         }
     }
 
-    /// A member has applied one revision.
+    /// Delivers a newly applied revision to the member's live watchers.
     pub(crate) fn watch_events(&mut self, id: MemberId, life: u64, applied: &AppliedCommand) {
         if !self.watchers.iter().any(|watcher| watcher.is_live && watcher.at == Some((id, life))) {
             return;
@@ -157,7 +157,7 @@ impl World {
         }
     }
 
-    /// A snapshot moved a member's state without events: its watchers read history.
+    /// Switches a member's watchers to reading history, because installing a snapshot produces no events.
     pub(crate) fn watchers_jump(&mut self, id: MemberId) {
         for watcher in self.watchers.iter_mut().filter(|watcher| watcher.at.is_some_and(|(at, _)| at == id)) {
             watcher.is_live = false;

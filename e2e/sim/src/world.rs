@@ -1,6 +1,6 @@
 //! One simulated cluster: its members, the network between them, clients, and the order of events.
 //!
-//! What one member does with an input is in `process`, crashes and starts in `lives`, clients in `clients`.
+//! See `process` for input handling, `lives` for crashes and restarts, and `clients` for the workload.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -32,10 +32,10 @@ use crate::storage::Storage;
 use crate::transactions::FederationAnswer;
 use crate::watchers::SimWatcher;
 
-/// A cluster that needs more events than this per run is in a loop.
+/// A run that exceeds this number of events is assumed to be in an infinite loop.
 const EVENTS_MAX: u64 = 3_000_000;
 
-/// Clients that want the same lock.
+/// Number of clients that compete for the lock.
 const LOCKER_COUNT: usize = 3;
 /// Lower bounds of election timeouts; the upper ones are twice that.
 const ELECTION_US: [u64; 2] = [150_000, 300_000];
@@ -48,23 +48,23 @@ pub struct Shape {
     pub think_us: u64,
     pub keep_entries: u64,
     pub persist_every: u64,
-    /// How long the engine takes to make a state durable; 0 and 0 is at once.
+    /// Range of checkpoint durations. `(0, 0)` is instantaneous.
     pub persist_us: (u64, u64),
     pub flush_us: (u64, u64),
-    /// Between commit and apply; 0 and 0 applies at once.
+    /// Range of delays between commit and apply. `(0, 0)` applies immediately.
     pub apply_us: (u64, u64),
     pub segment_bytes: u64,
     pub max_append_bytes: usize,
     pub inflight_bytes_max: usize,
-    /// What appends travel over; without it each takes as long as any message.
+    /// Bandwidth limit for appends. Without it, an append has the same delay as any other message.
     pub wire: Option<Wire>,
-    /// Somebody asks each new leader for a change at once.
+    /// Request a membership change from each leader as soon as it is elected.
     pub eager_changes: bool,
-    /// Lease reads are on: clocks keep to the drift that is allowed, and run on while a guest is paused.
+    /// Enables lease reads. Clocks then stay within the allowed drift and keep running while a member is paused.
     pub leases: Option<LeaseSettings>,
-    /// Lease reads are switched on or off with restarts, one member after the other.
+    /// Each restart may enable or disable lease reads on that member.
     pub mixed_leases: bool,
-    /// Election timeouts are changed with restarts, one member after the other.
+    /// Each restart may change that member's election timeout.
     pub mixed_timeouts: bool,
     pub watchers: usize,
 }
@@ -78,7 +78,7 @@ pub(crate) enum WorldEvent {
     Deliver {
         from: MemberId,
         to: MemberId,
-        /// Which start of the sender it came from.
+        /// The sender's boot when it sent the message.
         boot: Boot,
         msg: Msg,
     },
@@ -100,13 +100,13 @@ pub(crate) enum WorldEvent {
         member: MemberId,
         life: u64,
     },
-    /// A client asks something of a member.
+    /// A client request arrives at a member.
     Request {
         member: MemberId,
         life: u64,
         input: Box<MemberInput>,
     },
-    /// A driver that is late takes the next of what waits for it.
+    /// A slow driver processes its next queued input.
     Work {
         member: MemberId,
         life: u64,
@@ -116,14 +116,14 @@ pub(crate) enum WorldEvent {
         member: MemberId,
         life: u64,
     },
-    /// What members say to each other besides the messages of the core.
+    /// A non-Raft message between members.
     Peer {
         from: MemberId,
         to: MemberId,
         boot: Boot,
         message: PeerMessage,
     },
-    /// The last instant of a lease, unless it was made longer.
+    /// The last instant of a leader lease, unless it has been extended.
     LeaseEnds {
         member: MemberId,
         life: u64,
@@ -133,20 +133,20 @@ pub(crate) enum WorldEvent {
         life: u64,
         index: Index,
     },
-    /// The engine has made a state durable.
+    /// The engine has completed a checkpoint.
     Persisted {
         member: MemberId,
         life: u64,
         image: Box<(SnapshotMeta, SimMachine)>,
     },
-    /// A watcher looks for what it missed, or for another member.
+    /// A watcher catches up or reconnects.
     Watcher {
         watcher: usize,
     },
-    /// The bounds are looked at.
+    /// The periodic check of the bounds.
     Look,
     Register(Box<RegisterEvent>),
-    /// A directed link breaks or is mended.
+    /// A directed link is cut or restored.
     Link {
         from: MemberId,
         to: MemberId,
@@ -161,7 +161,7 @@ pub(crate) enum WorldEvent {
     Locker {
         locker: usize,
     },
-    /// A client sends a write again whose outcome it does not know.
+    /// A client retries a write whose outcome is unknown.
     SendAgain {
         ticket: Ticket,
     },
@@ -174,14 +174,14 @@ pub(crate) enum WorldEvent {
         is_whole: bool,
         image: Box<(SnapshotMeta, Vec<Bytes>)>,
     },
-    /// A change asked of a leader that has just been elected.
+    /// A membership change is requested from a newly elected leader.
     Eager {
         member: MemberId,
     },
     Restart {
         member: MemberId,
     },
-    /// It was told that it may never speak again.
+    /// The member halts permanently.
     Halt {
         member: MemberId,
     },
@@ -192,7 +192,7 @@ pub(crate) enum WorldEvent {
 }
 
 impl WorldEvent {
-    /// The member whose process must run to see this.
+    /// The member whose process must be running to handle this event.
     pub(crate) fn receiver(&self) -> Option<MemberId> {
         match self {
             WorldEvent::Wake { member, .. }
@@ -226,12 +226,12 @@ impl WorldEvent {
     }
 }
 
-/// A member's own clock: runs at another rate than the world's.
+/// A member's local clock, which can drift from the global simulated time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     world: u64,
     local: u64,
-    /// Parts per thousand; 1000 is true, 0 stands still.
+    /// Rate in parts per thousand: 1000 is accurate and 0 is stopped.
     rate: u64,
 }
 
@@ -254,7 +254,7 @@ impl Clock {
     pub(crate) fn rate(&self) -> u64 {
         self.rate
     }
-    /// The last instant of the world at which this clock reads less than `local`.
+    /// The last global time at which this clock reads less than `local`.
     pub(crate) fn world_before(&self, local: Time, now: u64) -> u64 {
         let ahead = local.0.saturating_sub(self.read(now).0);
         (now + (ahead * 1000).div_ceil(self.rate.max(1))).saturating_sub(1)
@@ -267,48 +267,48 @@ impl Clock {
 #[derive(Debug)]
 pub struct SimMember {
     pub(crate) storage: Storage,
-    /// What the disk surely holds, by what was reported durable.
+    /// The records that were reported durable, and so must be on disk.
     pub(crate) durable: DurableRecords,
     pub(crate) clock: Clock,
-    /// The clock's rate before it was stopped with its guest.
+    /// The clock's rate before the member was frozen.
     pub(crate) rate_before: Option<u64>,
     pub(crate) life: u64,
-    /// Its election timeout, and that of its last run.
+    /// The current election timeout and that of the previous process.
     pub(crate) election_us: (u64, u64),
-    /// It goes by leases, if the cluster does.
+    /// Whether this member uses lease reads, if the run enables them.
     pub(crate) has_leases: bool,
     pub(crate) process: Option<Process>,
     pub(crate) paused: bool,
-    /// The newest start of each other member it has seen, kept durably.
+    /// The newest boot seen of each peer. This survives restarts.
     pub(crate) seen: BTreeMap<MemberId, Boot>,
     /// Copies of its volume, oldest first.
     pub(crate) copies: Vec<VolumeCopy>,
-    /// It runs on an old copy or an empty disk under its old id: what it held before, as it was promised.
+    /// Set if the member runs on a stale copy or an empty disk under its old ID. Holds its previously durable records.
     pub(crate) lost: Option<DurableRecords>,
-    /// Its log lost what it had promised, and nobody has told it yet.
+    /// Set if the log lost acknowledged entries and the member has not been notified yet.
     pub(crate) forgot: Option<Forgot>,
-    /// Flushes of its log keep nothing.
+    /// Whether log flushes report success without persisting anything.
     pub(crate) is_lying: bool,
-    /// Its next start meets a read that fails.
+    /// Whether a read fails during the next start.
     pub(crate) read_fails: bool,
     /// A repair was tried since it last ran.
     pub(crate) was_repaired: bool,
     /// Factor on flush times.
     pub disk_slowness: u64,
     pub(crate) waiting: Waiting,
-    /// It works off what waits for it.
+    /// Whether the driver is working through a backlog of inputs.
     pub(crate) is_behind: bool,
-    /// How long its driver takes for an input; 0 is at once.
+    /// Time that the driver takes per input. 0 is instantaneous.
     pub(crate) handling_us: u64,
-    /// Its disk was found damaged: it never starts again, a person or the operator replaces it.
+    /// Whether the member has failed permanently and must be replaced.
     pub is_dead: bool,
-    /// Damage was done to it.
+    /// Whether corruption was injected into the member's disk.
     pub(crate) is_rotten: bool,
-    /// The batch that was on its way to the disk at the last crash.
+    /// The batch that was being written at the last crash.
     pub(crate) under_way: Vec<(WriteSeq, Record)>,
 }
 
-/// What a member's log had promised and lost, and since when.
+/// The durable records that a member's log held before it lost entries, and the time of the loss.
 #[derive(Debug)]
 pub(crate) struct Forgot {
     pub(crate) durable: DurableRecords,
@@ -319,16 +319,16 @@ pub(crate) struct Forgot {
 #[derive(Debug)]
 pub(crate) struct VolumeCopy {
     pub(crate) storage: Storage,
-    /// Starts of the data directory when it was taken.
+    /// The data directory's boot count when the copy was taken.
     pub(crate) generation: u64,
-    /// Where its log ends at the latest.
+    /// An upper bound on the copy's last log index.
     pub(crate) last_index: Index,
-    /// By its own configuration it can lead only with others' votes.
+    /// Whether the copy's configuration requires votes from other members to elect a leader.
     pub(crate) needs_others: bool,
 }
 
 impl SimMember {
-    /// It will never speak for itself again, or is about to be found out.
+    /// Whether the member has failed permanently, or has lost data and will fail once that is detected.
     pub(crate) fn is_gone(&self) -> bool {
         self.is_dead || self.is_lying || self.lost.is_some() || self.forgot.is_some()
     }
@@ -352,9 +352,9 @@ pub struct World {
     handled: u64,
     pub(crate) clients: Vec<Client>,
     pub(crate) lockers: Vec<Locker>,
-    /// Renewals that count once the log says so.
+    /// Lease renewals that take effect when their log entries are applied.
     pub(crate) renewals: BTreeMap<Token, (LeaseRemainders, LeasePromise)>,
-    /// What members have said to other clusters since that was last taken.
+    /// Responses to other clusters that have not been collected yet.
     pub(crate) answered_calls: Vec<(u64, FederationAnswer)>,
     pub(crate) clients_stopped: bool,
     pub calls: Calls,
@@ -362,21 +362,21 @@ pub struct World {
     pub(crate) values: u64,
     next_id: u64,
     hash: u64,
-    /// Changes that must be refused, whatever the state.
+    /// Membership changes that must be rejected in any state.
     pub(crate) must_refuse: BTreeSet<Token>,
     pub(crate) watchers: Vec<SimWatcher>,
-    /// None: this cluster has no registers.
+    /// `None` if this run does not use registers.
     pub(crate) registers: Option<Box<SimRegisters>>,
-    /// Since when the network is whole, as looked at now and then.
+    /// Start of the current period without network faults, sampled periodically.
     pub(crate) net_calm_since: Option<u64>,
-    /// Since when nothing was wrong that could keep a majority from serving.
+    /// Start of the current period without faults that could make the cluster unavailable.
     pub(crate) calm_since: Option<u64>,
     pub(crate) last_ack: u64,
-    /// No clock was ever moved or made to run at another rate.
+    /// Whether no clock has ever jumped or drifted in this run.
     pub(crate) are_clocks_true: bool,
-    /// Highest term seen, now and then, for its growth.
+    /// Periodic samples of the highest term, used to measure its growth.
     pub(crate) terms: Vec<(u64, Term)>,
-    /// Most terms that began within the time they are compared over.
+    /// The largest number of terms started within one measurement window.
     pub most_terms: u64,
 }
 
@@ -537,7 +537,7 @@ impl World {
         self.at(self.now + after_us, WorldEvent::Restart { member });
     }
 
-    /// Links that were to break later stay whole.
+    /// Cancels all scheduled link changes.
     pub fn forget_links(&mut self) {
         self.events.retain(|_, event| !matches!(event, WorldEvent::Link { .. }));
     }
@@ -576,7 +576,7 @@ impl World {
         self.on_time(event).map_or(Ok(()), |event| self.take(event))
     }
 
-    /// The receiver sees this event now.
+    /// Handles an event immediately.
     pub(crate) fn take(&mut self, event: WorldEvent) -> Result<(), BrokenPromise> {
         match event {
             WorldEvent::Wake { member, life } => self.wake(member, life),
@@ -656,7 +656,7 @@ impl World {
         self.members.get_mut(&id)?.process.as_mut()
     }
 
-    /// A member starts, perhaps with other settings than before.
+    /// Draws the settings for a member's next start.
     pub(crate) fn draw_settings(&mut self, id: MemberId) {
         let draw = self.shape.mixed_timeouts.then(|| self.rng.chance(500));
         let has_leases = !self.shape.mixed_leases || self.rng.chance(500);
@@ -697,7 +697,7 @@ impl World {
         if let Some(member) = self.members.get_mut(&id) {
             member.clock.jump(now, by_us);
             if let Some(process) = member.process.as_mut() {
-                // What others told of their room may seem to be long ago.
+                // After a jump, peers' disk space reports may appear to have expired.
                 (process.low_since, process.led_since) = (None, process.led_since.map(|_| now));
             }
         }
@@ -706,7 +706,7 @@ impl World {
 
     // Membership.
 
-    /// The leader of the highest term, as the members say.
+    /// The member with the highest term among those that consider themselves leader.
     pub fn leader(&self) -> Option<MemberId> {
         let leading = |(id, member): (&MemberId, &SimMember)| {
             let node = member.process.as_ref()?.member.node();
@@ -720,7 +720,7 @@ impl World {
         Token(self.tokens)
     }
 
-    /// Asks `id` for a change, compared with the configuration it has committed.
+    /// Requests a membership change from `id`, conditional on its committed configuration.
     pub fn change(&mut self, id: MemberId, change: Change) -> Result<(), BrokenPromise> {
         let Some(process) = self.process(id) else { return Ok(()) };
         let expect = Some(process.member.node().status().committed_config.at);
@@ -740,7 +740,7 @@ impl World {
         self.ask_change(id, token, expect, change)
     }
 
-    /// Somebody removes or demotes a member the moment a leader is elected.
+    /// Removes or demotes a random member immediately after an election.
     fn eager_change(&mut self, leader: MemberId) -> Result<(), BrokenPromise> {
         let members: Vec<MemberId> = self.config().members.keys().copied().collect();
         let Some(id) = self.rng.pick(&members).copied() else { return Ok(()) };
@@ -750,7 +750,7 @@ impl World {
         self.ask_change(leader, token, None, change)
     }
 
-    /// No member's log holds a configuration other than the newest committed one.
+    /// Whether all members are running and have the newest committed configuration as their latest.
     pub fn is_config_settled(&self) -> bool {
         let same = |member: &SimMember| {
             member.process.as_ref().is_none_or(|p| *p.member.node().status().newest_config.config == self.oracle.config)
@@ -759,7 +759,7 @@ impl World {
         members.filter_map(|id| self.members.get(id)).all(|member| member.process.is_some() && same(member))
     }
 
-    /// Whether one more voter can be lost for good: without a majority of intact copies the right answer is to refuse.
+    /// Whether this voter can be lost permanently while a majority of intact copies remains.
     pub fn may_lose(&self, id: MemberId) -> bool {
         let voters = &self.config().voters;
         let gone = voters.iter().filter(|id| self.members.get(id).is_some_and(SimMember::is_gone)).count();
@@ -769,7 +769,7 @@ impl World {
             && self.registers_outlive(id)
     }
 
-    /// A member runs on a copy of its past and nobody has told it yet.
+    /// Whether a member runs on a stale copy or an empty disk and has not been rejected yet.
     pub fn has_impostor(&self) -> bool {
         self.members.values().any(|member| member.lost.is_some() && !member.is_dead)
     }
@@ -807,7 +807,7 @@ impl World {
         self.input(id, MemberInput::Transfer { token, to })
     }
 
-    /// A new member with an empty disk that waits to be told; the change that adds it goes to `leader`.
+    /// Starts a new member on an empty disk and asks `leader` to add it as a learner.
     pub fn join(&mut self, leader: MemberId) -> Result<(), BrokenPromise> {
         let id = MemberId(self.next_id);
         self.next_id += 1;
@@ -832,7 +832,7 @@ impl World {
         self.counts.get("writes acknowledged").copied().unwrap_or_default()
     }
 
-    /// Members of the committed configuration that run, with applied index and state hash.
+    /// The applied index and state hash of each running member of the committed configuration.
     pub fn states(&self) -> Vec<(MemberId, Index, u64)> {
         let state = |(id, member): (&MemberId, &SimMember)| {
             let machine = &member.process.as_ref()?.machine;
@@ -841,7 +841,7 @@ impl World {
         self.members.iter().filter_map(state).collect()
     }
 
-    /// What each running member says of itself, for a message.
+    /// Summarizes the status of each running member for an error message.
     pub fn describe(&self) -> String {
         let line = |(id, member): (&MemberId, &SimMember)| {
             let status = member.process.as_ref()?.member.node().status();
@@ -853,8 +853,7 @@ impl World {
         format!("[{}], configuration {:?}", lines.join("; "), self.config())
     }
 
-    /// I1, I2 and I4: what clients saw is one order of calls that agrees with real time, nothing acknowledged is missing,
-    /// and watchers saw what they were promised.
+    /// I1, I2 and I4: the client history is linearizable, no acknowledged write is missing, and watchers received the correct events.
     pub fn check_history(&mut self) -> Result<(), BrokenPromise> {
         let mut reference = SimMachine::new();
         let changes = self.oracle.committed.iter().filter_map(|entry| reference.apply(entry));

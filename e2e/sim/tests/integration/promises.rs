@@ -1,12 +1,12 @@
-//! What the simulator checks has a name that people read.
+//! Checks that every invariant ID in the simulator has a readable name.
 
 use std::path::Path;
 
 use quorate_sim::promises::PROMISES;
 
-/// Every `"I5 ..` in the sources is the text of a violation.
+/// A string literal that starts with an ID such as `I5` is a violation message.
 #[test]
-fn every_promise_that_is_checked_has_a_name() {
+fn every_checked_invariant_has_a_name() {
     let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = 0;
     let mut paths = vec![sources];
@@ -24,5 +24,5 @@ fn every_promise_that_is_checked_has_a_name() {
             assert!(!is_violation || PROMISES.iter().any(|(known, _, _)| *known == short), "{short} has no name");
         }
     }
-    assert!(found > PROMISES.len(), "violations are written otherwise by now");
+    assert!(found > PROMISES.len(), "too few violation messages found; has their format changed?");
 }
