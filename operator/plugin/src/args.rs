@@ -1,4 +1,4 @@
-//! The command line, with examples to learn from.
+//! Command-line arguments and help examples.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_and_nonsense_is_named() {
+    fn durations_are_parsed_and_invalid_ones_rejected() {
         assert_eq!(duration("90s"), Ok(Duration::from_secs(90)));
         assert_eq!(duration("2h"), Ok(Duration::from_secs(7_200)));
         assert_eq!(duration("7"), Ok(Duration::from_secs(7)));

@@ -1,7 +1,7 @@
-//! How much of the time a cluster of some size serves, from how much of the time a machine is up.
+//! Estimates a cluster's availability from its size and the availability of its nodes and zones.
 //!
-//! Pure. Machines fail independently of each other, and so do zones; a zone fails as a whole. What people do to a cluster, and bugs, are
-//! not in it: no figure here promises anything, but it says what another member or zone is worth.
+//! The model assumes that nodes and zones fail independently, and that a zone fails as a whole. It ignores human error and bugs, so the
+//! figures are useful for comparing layouts but are not guarantees. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_api::spec::REPLICAS_MAX;
 
-/// Of a ConsistentCluster, and so the last in the table.
+/// The maximum size of a ConsistentCluster, which is the last row of the table.
 const MEMBERS_MAX: usize = REPLICAS_MAX as usize;
 const MINUTES_PER_YEAR: f64 = 365.25 * 24.0 * 60.0;
 
@@ -40,26 +40,26 @@ fn share(text: &str) -> Result<f64, String> {
     share.filter(is_share).ok_or_else(|| "give a share of the time between 0 and 1, such as 0.999 or 99.9%".to_owned())
 }
 
-/// Members in their failure domains, and how much of the time nodes and domains are up.
+/// The distribution of members over failure domains, with the availability of nodes and domains.
 #[derive(Clone, PartialEq, Debug)]
 struct Fleet {
-    /// Members in each domain.
+    /// Number of members in each domain.
     domains: Vec<usize>,
     node: f64,
     domain: f64,
 }
 
-/// What is up at one moment.
+/// How many members and domains are up at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 struct UpCount {
     members: usize,
-    /// Those with at least one member.
+    /// Domains with at least one running member.
     domains: usize,
-    /// Of the first two.
+    /// How many of the first `NAMED` domains are up.
     named: usize,
 }
 
-/// Domains that a policy such as `FIRST 2 (zone-a, zone-b)` names.
+/// Number of domains listed in a policy such as `FIRST 2 (zone-a, zone-b)`.
 const NAMED: usize = 2;
 
 impl Fleet {
@@ -74,7 +74,7 @@ impl Fleet {
         self.domains.iter().sum()
     }
 
-    /// The chance of everything that can be up together.
+    /// The probability of each possible `UpCount`.
     fn chances(&self) -> BTreeMap<UpCount, f64> {
         let mut chances = BTreeMap::from([(UpCount::default(), 1.0)]);
         for (at, size) in self.domains.iter().enumerate() {
@@ -95,7 +95,7 @@ impl Fleet {
         chances
     }
 
-    /// The chance that 0, 1, … members of one domain are up.
+    /// The probability that exactly 0, 1, … members of one domain are up.
     fn domain_chances(&self, size: usize) -> Vec<f64> {
         let mut chances = vec![1.0];
         for _ in 0..size {
@@ -111,7 +111,7 @@ impl Fleet {
         chances
     }
 
-    /// The share of the time in which something does not hold. Summed up by itself, as one minus nearly one would lose its digits.
+    /// The probability that `holds` is false. It is summed directly, because subtracting from 1 would lose precision.
     fn lacks(&self, holds: impl Fn(UpCount) -> bool) -> f64 {
         self.chances().into_iter().filter(|(up, _)| !holds(*up)).map(|(_, chance)| chance).sum()
     }
@@ -122,7 +122,7 @@ fn majority(members: usize) -> usize {
 }
 
 /// # Errors
-/// The flag, its value and the remedy.
+/// A flag is out of range. The message names the flag, its value and the valid range.
 pub fn availability(args: &AvailabilityArgs) -> Result<String> {
     let members = args.members;
     ensure!((1..=MEMBERS_MAX).contains(&members), "--members {members}: give a size from 1 to {MEMBERS_MAX}");
@@ -141,7 +141,7 @@ pub fn availability(args: &AvailabilityArgs) -> Result<String> {
     Ok(out)
 }
 
-/// What must be up for each kind of request, and how many members can be lost whichever they are.
+/// Prints the availability of each kind of request, and how many arbitrary member failures it tolerates.
 fn requests(out: &mut String, fleet: &Fleet) {
     let (members, domains) = (fleet.members(), fleet.domains.len());
     row(out, &format!("WITH {members}, SERVED ARE"), ["MAY FAIL", "OF THE TIME", "MINUTES A YEAR NOT"]);
@@ -166,17 +166,17 @@ fn requests(out: &mut String, fleet: &Fleet) {
 }
 
 fn row(out: &mut String, name: &str, [may_fail, share, minutes]: [&str; 3]) {
-    writeln!(out, "{name:<39}{may_fail:<10}{share:<18}{minutes}").expect("a String takes all");
+    writeln!(out, "{name:<39}{may_fail:<10}{share:<18}{minutes}").expect("writing to a String cannot fail");
 }
 
-/// As many nines as there are, and a digit behind them.
+/// Formats availability as a percentage, with all leading nines and one more digit.
 fn percent(lacks: f64) -> String {
     const DIGITS_MAX: f64 = 12.0;
     let digits = (-(lacks * 100.0).log10()).ceil().clamp(0.0, DIGITS_MAX) as usize + 1;
     format!("{:.digits$} %", (1.0 - lacks) * 100.0)
 }
 
-/// Two digits that count.
+/// Formats downtime in minutes per year, with at least two significant digits.
 fn minutes(lacks: f64) -> String {
     const LEAST: f64 = 1e-4;
     let minutes = lacks * MINUTES_PER_YEAR;
@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    /// Looks at every combination of nodes and domains that are up and down.
+    /// Computes the same probability by enumerating every up/down combination of nodes and domains.
     fn enumerated(fleet: &Fleet, holds: &dyn Fn(UpCount) -> bool) -> f64 {
         let (members, domains) = (fleet.members(), fleet.domains.len());
         let chance = |is_up: bool, share: f64| if is_up { share } else { 1.0 - share };
@@ -221,7 +221,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn sums_are_what_counting_every_case_gives(
+        fn probabilities_match_exhaustive_enumeration(
             domains in proptest::collection::vec(1_usize..4, 1..4),
             node in 0.01..0.9999,
             domain in 0.01..1.0,
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_spread_evenly_and_the_tables_say_what_they_survive() {
+    fn members_are_spread_evenly_and_tables_show_failure_tolerance() {
         let of = |text| {
             Fleet::of(5, &AvailabilityLine::try_parse_from(["a", "--node=0.9", "--zone=0.99", text]).unwrap().args)
                 .domains
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_value_and_the_remedy() {
+    fn errors_name_the_flag_value_and_remedy() {
         for (line, message) in [
             ("--node 99.9", "invalid value '99.9' for '--node <SHARE>': give a share of the time between 0 and 1"),
             ("--node 1", "invalid value '1' for '--node <SHARE>': give"),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_keep_the_digits_that_count() {
+    fn figures_keep_their_significant_digits() {
         assert_eq!([1e-3, 2.998e-6, 0.5].map(percent), ["99.90 %", "99.99970 %", "50.0 %"]);
         assert_eq!([1e-3, 2.998e-6, 1e-8, 1e-12].map(minutes), ["526", "1.6", "0.0053", "less than 0.0001"]);
     }

@@ -1,4 +1,4 @@
-//! `kubectl quorate backup` and `restore`: by the same calls as every client, through a port-forward.
+//! `kubectl quorate backup` and `restore`, which use the client API through a port-forward.
 
 use std::path::{Path, PathBuf};
 
@@ -13,7 +13,7 @@ use crate::connect::Connection;
 use crate::transactions::reach;
 
 /// # Errors
-/// No member can be reached or gives what is asked for, or the file cannot be written.
+/// No member is reachable, the requested consistency is unavailable, or the file cannot be written.
 pub async fn save(
     connection: &Connection,
     cluster: &str,
@@ -29,7 +29,7 @@ pub async fn save(
 }
 
 /// # Errors
-/// The file is no backup, no member can be reached, or the cluster has keys already.
+/// The file is not a backup, no member is reachable, or the cluster already has keys.
 pub async fn restore(
     connection: &Connection,
     cluster: &str,

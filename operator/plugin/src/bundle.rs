@@ -1,6 +1,6 @@
-//! The support bundle: what those who help ask for first, in one file. No Secret is put into it.
+//! The support bundle: an archive of diagnostic data that never includes Secrets.
 //!
-//! What cannot be read is named in the bundle and stops nothing: a bundle is made when things are broken.
+//! Read failures are listed in the bundle and are not fatal, because bundles are collected from broken clusters.
 
 use std::fs::File;
 use std::path::Path;
@@ -29,10 +29,10 @@ use crate::observe;
 use crate::planned::{Planned, caveats};
 use crate::screen;
 
-/// The operator's own pods, wherever they are.
+/// Label selector for the operator's pods in any namespace.
 const OPERATOR: &str = "app.kubernetes.io/name=quorate-operator";
 
-/// Files of a bundle as they come together.
+/// A bundle that is being written.
 struct Bundle {
     folder: String,
     archive: tar::Builder<GzEncoder<File>>,
@@ -44,7 +44,7 @@ struct Bundle {
 /// Writes the bundle; returns how many files are in it and what could not be read.
 ///
 /// # Errors
-/// The cluster cannot be read at all, or the file not be written.
+/// The cluster cannot be read, or the file cannot be written.
 pub async fn write(connection: &Connection, name: &str, path: &Path, tail: u32) -> Result<(u32, Vec<String>)> {
     let found = connection.found(name).await?;
     let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -94,7 +94,7 @@ impl Bundle {
     }
 }
 
-/// An object as people read it: without the bookkeeping of who owns which field.
+/// Serializes an object as YAML, without `managedFields`.
 fn yaml(object: &impl Serialize) -> Result<String> {
     let mut value = serde_json::to_value(object)?;
     strip(&mut value);
@@ -140,7 +140,7 @@ where
     }
 }
 
-/// Events about the cluster and about everything that carries its name.
+/// Adds the Events of the cluster and its objects.
 async fn events(bundle: &mut Bundle, connection: &Connection, name: &str) -> Result<()> {
     let api = Api::<Event>::namespaced(connection.client.clone(), &connection.namespace);
     let list = match api.list(&ListParams::default()).await {
@@ -156,7 +156,7 @@ async fn events(bundle: &mut Bundle, connection: &Connection, name: &str) -> Res
     bundle.add("events.txt", &(lines.join("\n") + "\n"))
 }
 
-/// Whether an object of this name can be one of the cluster's: its own, or a member's.
+/// Whether this object name could belong to the cluster or one of its members.
 fn is_about(cluster: &str, object: &str) -> bool {
     let shared = [
         names::client_service,
@@ -186,7 +186,7 @@ fn event_line(event: &Event) -> String {
     )
 }
 
-/// What the members say themselves, and what the planner makes of it.
+/// Adds the members' status reports and the resulting plan.
 async fn reports(bundle: &mut Bundle, connection: &Connection, found: &OwnedObjects, seconds: u64) -> Result<()> {
     let intent = Intent::of(&found.cluster);
     let (seen, refusal) = observe::observed(connection, &intent).await?;
@@ -232,7 +232,7 @@ async fn log(bundle: &mut Bundle, pods: &Api<Pod>, pod: &str, file: &str, tail: 
     }
 }
 
-/// The operator's Deployments and logs. Whoever may not see other namespaces gets a bundle without them.
+/// Adds the operator's Deployments and logs, if the user may read other namespaces.
 async fn operator(bundle: &mut Bundle, client: &Client, tail: u32) -> Result<()> {
     let ours = ListParams::default().labels(OPERATOR);
     match Api::<Deployment>::all(client.clone()).list(&ours).await {
@@ -265,14 +265,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bookkeeping_is_left_out() {
+    fn managed_fields_are_omitted() {
         let mut value = serde_json::json!([{"metadata": {"name": "a", "managedFields": [1]}, "spec": {}}]);
         strip(&mut value);
         assert_eq!(value, serde_json::json!([{"metadata": {"name": "a"}, "spec": {}}]));
     }
 
     #[test]
-    fn a_namesake_in_part_is_somebody_else() {
+    fn objects_of_a_similarly_named_cluster_are_excluded() {
         let member = names::member("orders", 7, 1, 0);
         for own in ["orders", "orders-leader", &member, &names::pod(&member), &names::volume(&member)] {
             assert!(is_about("orders", own), "{own}");

@@ -1,4 +1,4 @@
-//! Colours, or none. Text is the same either way.
+//! Optional terminal colors. The text is the same with or without them.
 
 use std::io::IsTerminal;
 
@@ -18,7 +18,7 @@ pub struct Colors {
     is_on: bool,
 }
 
-/// Foregrounds that read well on dark and light grounds, one for each member in turn.
+/// Foreground colors that are legible on dark and light backgrounds, assigned to members in rotation.
 const MEMBERS: [u8; 6] = [36, 35, 34, 33, 32, 31];
 
 impl Colors {

@@ -1,4 +1,4 @@
-//! The way to the API server, and the cluster a command is about. Errors say what to do.
+//! Connects to the API server and looks up the cluster that a command refers to. Errors include a remedy.
 
 use anyhow::{Result, bail};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -10,7 +10,7 @@ use quorate_operator::kubernetes::client::config;
 
 use crate::args::ConnectArgs;
 
-/// A client and the namespace commands are about.
+/// A Kubernetes client and the namespace that commands operate in.
 #[derive(Clone)]
 pub struct Connection {
     pub client: Client,
@@ -23,7 +23,7 @@ impl std::fmt::Debug for Connection {
     }
 }
 
-/// A cluster with the records and pods that are its own.
+/// A cluster with its member StatefulSets and pods.
 #[derive(Debug, Clone)]
 pub struct OwnedObjects {
     pub cluster: ConsistentCluster,
@@ -45,7 +45,7 @@ impl Connection {
     }
 
     /// # Errors
-    /// There is none of that name; the error names those there are.
+    /// The cluster does not exist. The error lists the existing clusters.
     pub async fn cluster(&self, name: &str) -> Result<ConsistentCluster> {
         match self.clusters().get_opt(name).await.map_err(|e| explain(&e, "read ConsistentClusters"))? {
             Some(cluster) => Ok(cluster),
@@ -54,22 +54,22 @@ impl Connection {
     }
 
     /// # Errors
-    /// They cannot be listed.
+    /// The list request fails.
     pub async fn list(&self) -> Result<Vec<ConsistentCluster>> {
         let listed = self.clusters().list(&ListParams::default()).await;
         Ok(listed.map_err(|e| explain(&e, "list ConsistentClusters"))?.items)
     }
 
-    /// Of every namespace.
+    /// Lists the clusters in all namespaces.
     ///
     /// # Errors
-    /// They cannot be listed.
+    /// The list request fails.
     pub async fn list_all(&self) -> Result<Vec<ConsistentCluster>> {
         let listed = Api::all(self.client.clone()).list(&ListParams::default()).await;
         Ok(listed.map_err(|e| explain(&e, "list ConsistentClusters of all namespaces"))?.items)
     }
 
-    /// A cluster, its records and its pods.
+    /// Reads a cluster with its member StatefulSets and pods.
     ///
     /// # Errors
     /// One of them cannot be read.
@@ -93,7 +93,7 @@ fn missing(name: &str, namespace: &str, others: &[ConsistentCluster]) -> String 
     }
 }
 
-/// What an API server's refusal means and what helps.
+/// Converts an API server error into a message with a remedy.
 pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
     match error {
         kube::Error::Api(status) if status.code == 404 => anyhow::anyhow!(
@@ -110,7 +110,7 @@ pub fn explain(error: &kube::Error, what: &str) -> anyhow::Error {
     }
 }
 
-/// An error with what is behind it, each said once: that a name is not known, or a connection refused, is at the end.
+/// Formats an error and its chain of causes without repetition. The root cause, such as a refused connection, comes last.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_keeps_a_connection_from_being_made_is_told() {
+    fn connection_errors_include_the_root_cause() {
         let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "connection refused");
         let error = kube::Error::Service(anyhow::Error::new(refused).context("client error (Connect)").into());
         let told = explain(&error, "list pods").to_string();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_cluster_is_told_with_those_there_are() {
+    fn missing_cluster_error_lists_existing_clusters() {
         let other = ConsistentCluster::new("orders", quorate_api::ConsistentClusterSpec::default());
         assert!(missing("order", "shop", &[other]).contains("there is orders"));
         assert!(missing("order", "shop", &[]).contains("--namespace"));

@@ -1,6 +1,6 @@
-//! A way to every member, with a certificate, and etcdctl at this end of it.
+//! Runs etcdctl against all members, through port-forwards and with a client certificate.
 //!
-//! The certificate lies in a directory that only this user may read, and goes with the command.
+//! The certificate is stored in a private temporary directory that is deleted when the command exits.
 
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt;
@@ -21,14 +21,15 @@ use crate::forward::{ForwardFailure, forward};
 use crate::logs::chosen;
 use crate::port::MemberPort;
 
-/// Entries of the Secret, and the variables by which etcdctl is told of their files.
+/// Keys of the Secret, each with the environment variable that passes its file to etcdctl.
 const FILES: [(&str, &str); 3] =
     [("ca.crt", "ETCDCTL_CACERT"), ("tls.crt", "ETCDCTL_CERT"), ("tls.key", "ETCDCTL_KEY")];
 
-/// What etcdctl gets to end by itself once it is interrupted.
+/// Grace period for etcdctl to exit after an interrupt.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Runs etcdctl with `args` and returns its exit code; without any, keeps the way open for other programs until it is interrupted.
+/// Runs etcdctl with `args` and returns its exit code. If `args` is empty, keeps the port-forwards open for other programs until
+/// interrupted.
 ///
 /// # Errors
 /// No member has a pod, the certificate cannot be read, or there is no such program.
@@ -55,7 +56,7 @@ pub async fn run(connection: &Connection, cluster: &str, program: &Path, args: &
     outcome
 }
 
-/// A cluster with those of its pods that run, and the members in them.
+/// Returns a cluster with its running pods, and the names of their members.
 ///
 /// # Errors
 /// There is no such cluster, or none of its pods runs.
@@ -75,13 +76,13 @@ fn has_own_credentials(args: &[String]) -> bool {
     variables.iter().any(|name| std::env::var_os(name).is_some() || is_given(name, args))
 }
 
-/// Nothing where the caller brings a certificate of its own.
+/// Writes the client certificate to a temporary directory. Returns `None` if the user supplies a certificate.
 async fn certificate(connection: &Connection, port: &MemberPort) -> Result<Option<TempDir>> {
     if std::env::var_os("ETCDCTL_CERT").is_some() {
         return Ok(None);
     }
     let data = port.certificate(connection).await?;
-    let directory = tempfile::tempdir().context("no directory for the certificate can be made")?;
+    let directory = tempfile::tempdir().context("cannot create a directory for the certificate")?;
     for (entry, _) in FILES {
         let bytes = data.get(entry).with_context(|| format!("the clients' Secret has no {entry}"))?;
         let mut options = std::fs::OpenOptions::new();
@@ -121,7 +122,7 @@ async fn etcdctl(program: &Path, args: &[String], variables: &[(&str, String)]) 
         .with_context(|| format!("cannot start {}; install etcdctl, or name it with --program", program.display()))?;
     let status = tokio::select! {
         status = child.wait() => status?,
-        // A terminal interrupts both: the certificate is to go with this command all the same.
+        // Ctrl-C reaches both processes. Handle it here, so that the certificate is still deleted.
         interrupt = interrupted() => {
             interrupt?;
             if tokio::time::timeout(PATIENCE, child.wait()).await.is_err() {
@@ -133,18 +134,18 @@ async fn etcdctl(program: &Path, args: &[String], variables: &[(&str, String)]) 
     Ok(status.code().unwrap_or(1))
 }
 
-/// etcdctl saves a snapshot from a single member, and refuses to choose. Any will do.
+/// Whether the command is `snapshot save`, which etcdctl accepts only with a single endpoint.
 fn wants_one_member(args: &[String]) -> bool {
     args.windows(2).any(|words| words == ["snapshot", "save"])
 }
 
-/// Whether a flag says what the variable would: etcdctl refuses to be told twice.
+/// Whether `args` has the flag that corresponds to this variable. etcdctl rejects a setting that is given both ways.
 fn is_given(variable: &str, args: &[String]) -> bool {
     let flag = format!("--{}", variable.trim_start_matches("ETCDCTL_").to_ascii_lowercase().replace('_', "-"));
     args.iter().any(|arg| arg.split('=').next() == Some(&flag))
 }
 
-/// Until somebody wants this to end.
+/// Waits for SIGINT, SIGTERM or SIGHUP.
 async fn interrupted() -> Result<()> {
     let [mut int, mut term, mut hup] =
         [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?];
@@ -161,12 +162,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcdctl_is_told_where_to_go_and_what_to_show_and_nothing_twice() {
+    fn variables_set_endpoints_and_certificates_unless_flags_do() {
         let endpoints = ["https://127.0.0.1:1".to_owned(), "https://127.0.0.1:2".to_owned()];
         let told = variables(&endpoints, Some(Path::new("/tmp/x")));
         assert_eq!(told[0], ("ETCDCTL_ENDPOINTS", "https://127.0.0.1:1,https://127.0.0.1:2".to_owned()));
         assert!(told.contains(&("ETCDCTL_KEY", "/tmp/x/tls.key".to_owned())), "{told:?}");
-        assert_eq!(variables(&endpoints, None).len(), 1, "plain text takes no certificate");
+        assert_eq!(variables(&endpoints, None).len(), 1, "plaintext needs no certificate");
         let args = ["--endpoints=https://127.0.0.1:2", "get", "--cert"].map(str::to_owned);
         let given = told.iter().map(|(name, _)| *name).filter(|name| is_given(name, &args));
         assert_eq!(given.collect::<Vec<_>>(), ["ETCDCTL_ENDPOINTS", "ETCDCTL_CERT"]);

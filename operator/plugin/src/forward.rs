@@ -1,4 +1,4 @@
-//! Ports of this machine that lead to pods, while this program runs.
+//! Forwards local ports to pods for as long as this program runs.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -9,24 +9,24 @@ use kube::Api;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpListener;
 
-/// Why a port-forward could not be opened, the first time.
+/// The first error from opening a port-forward.
 #[derive(Debug, Clone, Default)]
 pub struct ForwardFailure(Arc<Mutex<Option<String>>>);
 
 impl ForwardFailure {
     fn note(&self, text: String) {
-        self.0.lock().expect("no panic happens while this is noted").get_or_insert(text);
+        self.0.lock().expect("the lock is not poisoned").get_or_insert(text);
     }
 
     pub fn take(&self) -> Option<String> {
-        self.0.lock().expect("no panic happens while this is noted").take()
+        self.0.lock().expect("the lock is not poisoned").take()
     }
 }
 
-/// Listens on a free port; every connection to it leads to this port of the pod.
+/// Listens on a free local port and forwards each connection to `port` of the pod.
 ///
 /// # Errors
-/// This machine gives no listening socket.
+/// No local port can be bound.
 pub async fn forward(pods: Api<Pod>, pod: String, port: u16, failed: ForwardFailure) -> Result<SocketAddr> {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.context("no port of 127.0.0.1 is free")?;
     let local = listener.local_addr()?;
@@ -37,7 +37,7 @@ pub async fn forward(pods: Api<Pod>, pod: String, port: u16, failed: ForwardFail
                 match pods.portforward(&pod, &[port]).await {
                     Ok(mut forwarder) => {
                         if let Some(mut stream) = forwarder.take_stream(port) {
-                            // Either side may end it.
+                            // Either side may close the connection.
                             let _ = copy_bidirectional(&mut socket, &mut stream).await;
                         }
                     }

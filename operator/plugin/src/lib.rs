@@ -1,7 +1,8 @@
-//! `kubectl quorate`: what a person asks about a cluster, and what a person asks of it.
+//! `kubectl quorate`: inspects clusters and requests operations on them.
 //!
-//! Shows what the operator wrote into the status; asks by annotations the planner obeys under its own guards. It never changes a
-//! member, a pod or a volume itself. Text is made in pure modules (`screen`, `planned`, `user_request`, `merge`, `availability`); `main` and the others fetch.
+//! The plugin displays the status that the operator writes, and makes requests through annotations, which the planner executes subject to
+//! its safety checks. It never modifies a member, pod or volume directly. `screen`, `planned`, `user_request`, `merge` and `availability`
+//! are pure; `main` and the other modules do the I/O.
 
 pub mod args;
 pub mod availability;

@@ -1,4 +1,4 @@
-//! Fetches the members' logs and prints them in order of time.
+//! Fetches the members' logs and prints them in timestamp order.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::colors::{Colors, Tone};
 use crate::connect::{Connection, OwnedObjects};
 use crate::merge::{self, LogLine};
 
-/// While following, a line waits this long for earlier ones of other members.
+/// With `--follow`, each line is buffered this long so that earlier lines from other members can precede it.
 const WINDOW: Duration = Duration::from_millis(300);
-/// A log that ended is looked for again after this while following.
+/// With `--follow`, delay before reopening a log stream that has ended.
 const REOPEN_AFTER: Duration = Duration::from_secs(1);
-/// Lines on their way from the members to the screen.
+/// Maximum number of queued lines.
 const QUEUE: usize = 4_096;
 
 #[derive(Debug, Clone)]
@@ -49,10 +49,10 @@ impl LogSelection {
     }
 }
 
-/// The members whose logs are wanted, by name.
+/// Returns the names of the selected members, or of all members if `wanted` is empty.
 ///
 /// # Errors
-/// A name that is no member's.
+/// A requested member has no pod.
 pub fn chosen(found: &OwnedObjects, wanted: &[String]) -> Result<Vec<String>> {
     let label = |pod: &Pod| pod.metadata.labels.as_ref().and_then(|l| l.get(names::LABEL_MEMBER)).cloned();
     let mut known: Vec<String> = found.pods.iter().filter_map(label).collect();
@@ -64,7 +64,7 @@ pub fn chosen(found: &OwnedObjects, wanted: &[String]) -> Result<Vec<String>> {
 }
 
 /// # Errors
-/// There is no pod to read from, or nobody reads any more.
+/// No log can be read, or standard output is closed.
 pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection, colors: Colors) -> Result<()> {
     let found = connection.found(cluster).await?;
     let members = chosen(&found, &wanted.members)?;
@@ -97,7 +97,7 @@ pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection
         format!("{name} {}{}\n", time.unwrap_or_default(), line.text)
     };
     let mut held: Vec<LogLine> = Vec::new();
-    // Of the first line that is held.
+    // When the oldest buffered line must be printed.
     let mut due = None;
     loop {
         let come = match due {
@@ -105,7 +105,7 @@ pub async fn print(connection: &Connection, cluster: &str, wanted: &LogSelection
             _ => Ok(receiver.recv().await),
         };
         match come {
-            // All of it is merged at once, unless it never ends.
+            // Without `--follow`, buffer all lines and merge them once.
             Ok(Some(line)) if !wanted.follow || held.len() < QUEUE => {
                 due.get_or_insert_with(|| Instant::now() + WINDOW);
                 held.push(line);
@@ -133,7 +133,7 @@ fn write_all(lines: &[LogLine], shown: &impl Fn(&LogLine) -> String) -> Result<(
     Ok(quorate_process::print(&lines.iter().map(shown).collect::<String>())?)
 }
 
-/// Hands the lines of one member on.
+/// Streams one member's log lines to the printer.
 struct LogReader {
     pods: Api<Pod>,
     sets: Api<StatefulSet>,
@@ -143,7 +143,7 @@ struct LogReader {
 }
 
 impl LogReader {
-    /// Every line there is; who follows goes on with the next container and the next pod while there is such a member.
+    /// Reads the whole log. With `--follow`, continues across container and pod restarts for as long as the member exists.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -155,7 +155,7 @@ impl LogReader {
         while wanted.follow && !self.sender.is_closed() && self.is_there().await {
             tokio::time::sleep(REOPEN_AFTER).await;
             let params = match last {
-                // It is asked for in whole seconds, rounded.
+                // Go back one second, because the API rounds this time to whole seconds.
                 Some(last) => LogParams {
                     since_time: Some(last - Duration::from_secs(1)),
                     since_seconds: None,
@@ -164,7 +164,7 @@ impl LogReader {
                 },
                 None => wanted.clone(),
             };
-            // There is no container yet, or its node does not answer.
+            // This fails if the container does not exist yet or its node is unreachable.
             if let Ok(next) = self.pods.log_stream(&pod, &params).await {
                 self.some(next, &mut last).await;
             }
@@ -172,12 +172,12 @@ impl LogReader {
         Ok(())
     }
 
-    /// Whom the API server cannot tell of may come back with it.
+    /// Whether the member still exists. Assumes that it does if the API server is unavailable.
     async fn is_there(&self) -> bool {
         self.sets.get_opt(&self.member).await.map_or(true, |set| set.is_some())
     }
 
-    /// One stream to its end, without what is not after `last`, which moves along.
+    /// Reads one stream to its end, skipping lines up to the timestamp `last` and advancing it.
     async fn some(&self, stream: impl AsyncBufRead, last: &mut Option<Timestamp>) {
         let known = *last;
         let mut lines = pin!(stream.lines());
@@ -188,7 +188,7 @@ impl LogReader {
             }
             *last = line.time.or(*last);
             if self.sender.send(line).await.is_err() {
-                // Nobody reads any more.
+                // The receiver has been dropped.
                 return;
             }
         }

@@ -1,4 +1,4 @@
-//! `kubectl-quorate`: the command line around the library. kubectl finds it in PATH and runs it as `kubectl quorate`.
+//! The `kubectl-quorate` executable. kubectl finds it in PATH and runs it as `kubectl quorate`.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -91,7 +91,7 @@ async fn command(cli: Cli) -> Result<ExitCode> {
         Command::Etcdctl { cluster, program, args } => {
             match etcdctl::run(&connect().await?, cluster, program, args).await? {
                 0 => Ok(()),
-                // It has said why.
+                // etcdctl has already printed the error.
                 code => std::process::exit(code),
             }
         }
@@ -148,7 +148,7 @@ async fn status(connection: &Connection, name: &str, output: Output, colors: Col
     }
 }
 
-/// A status says everything but whose it is.
+/// Returns the status together with the cluster's namespace and name.
 fn named(cluster: &ConsistentCluster) -> Value {
     let meta = &cluster.metadata;
     json!({"namespace": meta.namespace, "name": meta.name, "status": cluster.status})
@@ -211,7 +211,7 @@ fn read_manifest(path: &Path) -> Result<Value> {
     Ok(parsed.map_err(|problem| anyhow!("{}: {problem}", path.display()))?.0)
 }
 
-/// The cluster as it would be, which the API server says, and what changes.
+/// Applies the manifest as a server-side dry run, and returns the resulting cluster and the changed fields.
 async fn edited(connection: &Connection, name: &str, manifest: &Value) -> Result<(ConsistentCluster, Vec<String>)> {
     let api = connection.clusters();
     let live = api.get_opt(name).await.map_err(|e| explain(&e, "read the ConsistentCluster"))?;

@@ -1,11 +1,11 @@
-//! Lines of several logs in order of their times. Pure.
+//! Merges the lines of several logs by timestamp. No I/O.
 
 use k8s_openapi::jiff::Timestamp;
 
-/// A line as the kubelet gives it, split at its time.
+/// A log line from the kubelet, split into timestamp and text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// Nothing for a line without a time: it stays behind the one before it.
+    /// `None` if the line has no timestamp. Such a line stays after its predecessor.
     pub time: Option<Timestamp>,
     pub member: usize,
     pub text: String,
@@ -28,7 +28,7 @@ pub fn merged(mut lines: Vec<LogLine>) -> Vec<LogLine> {
             last.resize(line.member + 1, None);
         }
         line.time = line.time.or(last[line.member]);
-        // A clock that went back must not tear a log apart.
+        // Keep a member's lines in order even if its clock went backward.
         line.time = line.time.max(last[line.member]);
         last[line.member] = line.time;
     }
@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_members_are_in_order_of_time() {
+    fn lines_are_merged_by_timestamp() {
         let lines = vec![
             line(0, "2026-01-02T03:04:05.100Z first"),
             line(0, "2026-01-02T03:04:05.300Z third"),
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_a_time_and_a_clock_that_goes_back_keep_a_logs_order() {
+    fn missing_or_decreasing_timestamps_keep_a_members_order() {
         let lines = vec![
             line(0, "2026-01-02T03:04:05Z panicked at"),
             line(0, "   somewhere"),

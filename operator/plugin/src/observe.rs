@@ -1,5 +1,5 @@
-//! What the planner needs to know, read as the operator reads it: objects from the API server, and the members' own reports through a
-//! port-forward to each pod. Reads only.
+//! Builds the planner's input as the operator does, from Kubernetes objects and from member reports fetched through port-forwards.
+//! Read-only.
 
 use std::sync::Arc;
 
@@ -17,10 +17,10 @@ use quorate_plan::{ClusterIdentity, Intent};
 use crate::connect::Connection;
 use crate::forward::{ForwardFailure, forward};
 
-/// One observation, with the reports of every member that could be reached; and why some could not, where that is known.
+/// Returns an observation with the reports of all reachable members, and the reason why others were unreachable, if known.
 ///
 /// # Errors
-/// This machine gives no listening socket.
+/// No local port can be bound.
 pub async fn observed(connection: &Connection, intent: &Intent) -> Result<(ObservedCluster, Option<String>)> {
     let mut seen = observe(&connection.client, &Zones::default(), intent, None).await;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
@@ -36,7 +36,7 @@ pub async fn observed(connection: &Connection, intent: &Intent) -> Result<(Obser
     Ok((seen, refusal.or(failed.take())))
 }
 
-/// MemberClients that speak TLS take who shows the operator's certificate: a person who may read that Secret may ask them.
+/// Loads the operator's client certificate if the members require TLS. Returns an error message if its Secret cannot be read.
 async fn show_certificate(
     connection: &Connection,
     identity: &ClusterIdentity,
@@ -54,7 +54,7 @@ async fn show_certificate(
     }
 }
 
-/// MemberClients whose pods run and who still gave no report.
+/// Members whose pods are running but that returned no report.
 pub fn silent(seen: &ObservedCluster) -> Vec<String> {
     let told = |record: &str| seen.observation.reports.iter().any(|w| w.record == record);
     let asked = seen.admin_urls.keys().filter(|record| !told(record));

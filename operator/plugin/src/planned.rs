@@ -1,4 +1,4 @@
-//! The planner's answer as text, in the words of `status.plan`, and what an edit changes. Pure.
+//! Formats a plan as `status.plan` does, and lists the fields that an edit changes. No I/O.
 
 use std::fmt::Write as _;
 
@@ -9,20 +9,20 @@ use serde_json::{Value, json};
 
 use crate::screen::plan_lines;
 
-/// A plan that machines read, too.
+/// A plan for text or machine-readable output.
 #[derive(Serialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Planned {
     /// Steady, Act, Wait or Blocked.
     pub decision: &'static str,
-    /// A stable word: the step, or the reason.
+    /// A stable identifier: the name of the step, or the reason.
     pub reason: String,
     pub message: String,
-    /// What the edit changes, `path: old -> new`.
+    /// The changed fields, as `path: old -> new`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<String>,
     pub plan: Vec<PlannedStepStatus>,
-    /// What nobody told, so that the plan may be another one.
+    /// Missing information that could make the operator's actual plan differ.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
 }
@@ -93,7 +93,7 @@ fn differ(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     found.push(format!("{path}: {} -> {}", shown(old), shown(new)));
 }
 
-/// The merge patch that `kubectl apply` would make of a file: what it has, and null for what the last file had and it has not.
+/// Computes the merge patch that `kubectl apply` would send: the file's fields, plus null for fields removed since the last apply.
 pub fn as_applied(file: &Value, last: Option<&Value>) -> Value {
     let mut patch = file.clone();
     let parts = [&["spec"][..], &["metadata", "labels"], &["metadata", "annotations"]];
@@ -124,13 +124,13 @@ fn forget(patch: &mut Value, last: &Value) {
     }
 }
 
-/// What `kubectl apply` wrote of the file it applied last.
+/// Parses the annotation in which `kubectl apply` stores the last applied manifest.
 pub fn last_applied(cluster: &ConsistentCluster) -> Option<Value> {
     let annotations = cluster.metadata.annotations.as_ref()?;
     serde_json::from_str(annotations.get("kubectl.kubernetes.io/last-applied-configuration")?).ok()
 }
 
-/// Says what a plan could not take into account.
+/// Lists the information that was unavailable to the plan.
 pub fn caveats(plan: &Plan, silent: &[String], refusal: Option<String>) -> Vec<String> {
     let told = |member: &String| {
         format!("{member} did not answer through a port-forward, so this plan treats it as unreachable")
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_file_no_longer_has_is_removed_and_what_it_never_had_stays() {
+    fn patch_removes_only_previously_applied_fields() {
         let last = json!({
             "metadata": {"name": "orders", "namespace": "shop", "annotations": {}, "labels": {"team": "a", "old": "yes"}},
             "spec": {"replicas": 3, "options": {"quotaBackendBytes": "4Gi"}, "keys": ["zone", "host"]},
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_is_told_leaf_by_leaf() {
+    fn changes_are_listed_per_leaf_field() {
         let old = json!({"replicas": 3, "storage": {"size": "1Gi"}, "image": "a"});
         let new = json!({"replicas": 5, "storage": {"size": "1Gi", "storageClassName": "fast"}, "image": "a"});
         assert_eq!(changes(&old, &new), ["spec.replicas: 3 -> 5", "spec.storage.storageClassName: (absent) -> fast"]);

@@ -1,5 +1,5 @@
-//! `kubectl quorate tx`: transactions across clusters, as the members tell of them. Ends one only by the members' own call, which refuses what
-//! is not safe.
+//! `kubectl quorate tx`: lists, shows and resolves cross-cluster transactions. Resolution uses the members' API, which rejects unsafe
+//! requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,17 +24,17 @@ use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 use crate::screen::{ago, table};
 
-/// A member may wait for a leader first.
+/// Allows time for the member to wait for a leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Includes opening the port-forward.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A ping can queue behind a backup in a slow port-forward.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
-/// Of the keys that a transaction in doubt locks, so many are named.
+/// Maximum number of locked keys shown for an in-doubt transaction.
 const KEYS_SHOWN: usize = 3;
 
 /// # Errors
-/// No member can be asked, or it refuses, with its reason.
+/// No member is reachable, or the member rejects the request.
 pub async fn run(connection: &Connection, command: &TransactionsCommand) -> Result<()> {
     match command {
         TransactionsCommand::List { cluster, over, json } => list(connection, cluster.as_deref(), *over, *json).await,
@@ -85,7 +85,7 @@ async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_jso
     Ok(print(&if as_json { format!("{}\n", as_value(&listed)) } else { rows(&listed) })?)
 }
 
-/// The cluster that coordinates a transaction: its id begins with the id of that cluster.
+/// Finds the cluster that coordinates a transaction. A transaction ID starts with the coordinator's cluster ID.
 async fn coordinator(connection: &Connection, id: &str, cluster: Option<&str>) -> Result<String> {
     if let Some(name) = cluster {
         return Ok(name.to_owned());
@@ -124,7 +124,7 @@ async fn resolve(
     Ok(print(&shown(&ended))?)
 }
 
-/// What a cluster is asked to do. One that coordinates a transaction may have prepared a share of it, too.
+/// Describes what a resolve request would do. The coordinator can also be a prepared participant.
 fn intended(
     cluster: &ConsistentCluster,
     id: &str,
@@ -164,8 +164,8 @@ async fn client(connection: &Connection, cluster: &str) -> Result<TransactionsCl
     Ok(TransactionsClient::new(reach(connection, cluster, None).await?))
 }
 
-/// Reaches a member of the cluster through a port-forward, any of them unless one is named; whoever it is, it asks its leader.
-/// The caller limits the duration of its calls.
+/// Connects through a port-forward to the named member, or to any running member. The member forwards requests to its leader. The caller
+/// must set timeouts on its calls.
 ///
 /// # Errors
 /// No member has a pod that can be reached, or the clients' certificate cannot be read.
@@ -219,7 +219,7 @@ fn keys(keys: &[impl AsRef<[u8]>]) -> String {
     }
 }
 
-/// Those of all clusters, a line each.
+/// Formats the transactions of all clusters, one per line.
 pub fn rows(listed: &[(String, pb::ListTransactionsResponse)]) -> String {
     let mut rows = Vec::new();
     for (cluster, answer) in listed {
@@ -250,7 +250,7 @@ pub fn rows(listed: &[(String, pb::ListTransactionsResponse)]) -> String {
     table(&["CLUSTER", "TRANSACTION", "STATE", "AGE", "PARTICIPANTS"], &rows, 5)
 }
 
-/// One transaction with what is known of each participant.
+/// Formats one transaction with the state of each participant.
 pub fn shown(transaction: &pb::Transaction) -> String {
     use pb::TransactionState as State;
     let state = transaction.state();
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_doubt_comes_with_the_keys_that_it_locks() {
+    fn in_doubt_transactions_show_their_locked_keys() {
         let keys = ["a", "b", "c", "d", "e"].map(|key| key.into()).to_vec();
         let in_doubt = vec![pb::InDoubt { id: "2e.1.7".to_owned(), age_ms: 200_000, keys }];
         let coordinated = vec![transaction(pb::TransactionState::Preparing, [0, 0])];
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn each_participant_is_told_with_what_is_known_of_it() {
+    fn each_participants_state_is_shown() {
         let text = shown(&transaction(pb::TransactionState::Committing, [17, 0]));
         assert!(text.contains("orders voted yes, and applied it at revision 17"), "{text}");
         assert!(text.contains("stock voted yes, and is told to commit"), "{text}");

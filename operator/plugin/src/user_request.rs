@@ -1,12 +1,12 @@
-//! Requests of the commands that change something: what is written, and when it is done. Pure.
+//! Converts mutating commands into request annotations, and determines when a request is complete. No I/O.
 //!
-//! Refuses at once what the operator would hold up for ever, with the reason; everything else is the planner's to decide.
+//! Requests that the operator could never execute are rejected immediately, with the reason. The planner decides all others.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterStatus, Requests, Transfer, names};
 
-/// What a person asks for.
+/// An operation that the user requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UserRequest {
     Transfer { to: Option<String> },
@@ -16,14 +16,14 @@ pub enum UserRequest {
     Replace { member: String },
 }
 
-/// A request that was understood: the annotations it makes, and what it waits for.
+/// A validated request: the annotations to write and the goal to wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnotationRequest {
     pub requests: Requests,
     pub goal: Goal,
 }
 
-/// What must be so for a request to be fulfilled.
+/// The condition under which a request is complete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Goal {
     Leads {
@@ -36,11 +36,11 @@ pub enum Goal {
     Runs {
         member: String,
     },
-    /// Pods by member, with the UIDs that must be gone.
+    /// Each member to restart, with the UID of the pod that must be replaced.
     Renewed {
         pods: Vec<(String, String)>,
     },
-    /// The id that must be gone, and how many voters there must be.
+    /// The member to replace, with the ID that must leave the cluster.
     Replaced {
         member: String,
         id: String,
@@ -51,11 +51,11 @@ pub enum Goal {
 pub enum RequestProgress {
     Done(String),
     Waiting(String),
-    /// It will not happen any more.
+    /// The request can no longer succeed.
     Missed(String),
 }
 
-/// What is read of a cluster's objects.
+/// The Kubernetes objects of one cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterObjects<'a> {
     pub cluster: &'a ConsistentCluster,
@@ -82,7 +82,7 @@ impl ClusterObjects<'_> {
         self.records.iter().find(|r| r.metadata.name.as_deref() == Some(member))
     }
 
-    /// Taken out, or never there.
+    /// Whether the member was removed or never existed.
     fn is_gone(&self, member: &str) -> bool {
         let mut members = self.cluster.status.iter().flat_map(|status| &status.members);
         self.record(member).is_none() && !members.any(|m| m.name == member)
@@ -93,10 +93,10 @@ impl ClusterObjects<'_> {
     }
 }
 
-/// Turns what is asked into annotations.
+/// Validates a request and converts it into annotations.
 ///
 /// # Errors
-/// Why it cannot be, and what helps, as one sentence.
+/// The request is impossible. The message gives the reason and a remedy.
 pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<AnnotationRequest, String> {
     let cluster = seen.cluster;
     let status = seen.status();
@@ -127,7 +127,7 @@ pub fn request(seen: ClusterObjects<'_>, ask: &UserRequest) -> Result<Annotation
     Ok(AnnotationRequest { requests, goal })
 }
 
-/// What is moot is swept out with the next request. Fences stand until they are lifted.
+/// Drops obsolete requests, so that the next write cleans them up. Fences remain until they are explicitly removed.
 fn still_open(mut requests: Requests, seen: ClusterObjects<'_>, status: &ConsistentClusterStatus) -> Requests {
     requests.restarts.retain(|member, uid| seen.pod_uid(member) == Some(uid));
     requests.replaced.retain(|_, id| status.members.iter().any(|m| m.id.as_ref() == Some(id)));
@@ -141,7 +141,7 @@ fn listed(items: impl Iterator<Item = String>) -> String {
     if items.is_empty() { "none".to_owned() } else { items.join(", ") }
 }
 
-/// The id of a member, by name.
+/// Looks up a member's ID by name.
 fn known(status: &ConsistentClusterStatus, member: &str) -> Result<String, String> {
     let found = status.members.iter().find(|m| m.name == member);
     let found = found.ok_or_else(|| {
@@ -229,7 +229,7 @@ fn restart(
     Ok(Goal::Renewed { pods })
 }
 
-/// How far a request is.
+/// Determines the progress of a request.
 pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
     let status = seen.status();
     let waiting = || RequestProgress::Waiting(why(&status));
@@ -289,7 +289,7 @@ pub fn progress(seen: ClusterObjects<'_>, goal: &Goal) -> RequestProgress {
     }
 }
 
-/// What the operator says it does or waits for.
+/// The operator's current activity or blocker, taken from the status conditions.
 fn why(status: &ConsistentClusterStatus) -> String {
     let text = |kind: &str| status.condition(kind).filter(|c| c.reason != "Idle").map(|c| c.message.clone());
     let held = status.condition("Stalled").filter(|c| c.status == ConditionStatus::True).map(|c| c.message.clone());

@@ -1,4 +1,4 @@
-//! Writes a request and stays until it is fulfilled.
+//! Writes a request and waits for it to complete.
 
 use std::time::{Duration, Instant};
 
@@ -12,11 +12,11 @@ use crate::user_request::{self, ClusterObjects, Goal, RequestProgress, UserReque
 
 pub const MANAGER: &str = "kubectl-quorate";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Somebody else wrote the object in between; more often than this is no coincidence.
+/// Maximum number of attempts when the write conflicts with concurrent updates.
 const TRIES: u32 = 5;
 
 /// # Errors
-/// It is refused, cannot be written, or is not fulfilled in time.
+/// The request is rejected, cannot be written, or does not complete in time.
 pub async fn ask(connection: &Connection, cluster: &str, ask: &UserRequest, wait: &WaitArgs) -> Result<()> {
     let goal = write(connection, cluster, ask).await?;
     if wait.no_wait {
@@ -35,7 +35,7 @@ async fn write(connection: &Connection, name: &str, ask: &UserRequest) -> Result
             request.requests.annotations().into_iter().map(|(key, text)| (key.to_owned(), json!(text))).collect();
         let change = json!({"metadata": {
             "uid": found.cluster.metadata.uid,
-            // What was decided on is what is changed.
+            // Fail if the object has changed since the request was validated.
             "resourceVersion": found.cluster.metadata.resource_version,
             "annotations": annotations,
         }});
@@ -61,7 +61,7 @@ async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: D
             Err(_) if matches!(connection.clusters().get_opt(name).await, Ok(None)) => {
                 RequestProgress::Missed(format!("{name} was deleted meanwhile"))
             }
-            // The request stands, whoever looks at it.
+            // A failed read does not affect the request, so keep waiting.
             Err(error) => RequestProgress::Waiting(format!("{error:#}")),
         };
         match progress {

@@ -1,6 +1,6 @@
-//! What requests become, what is refused at once, and when they count as done.
+//! Tests how requests are validated, converted into annotations and recognized as complete.
 
-#![allow(clippy::unwrap_used, reason = "a file or an answer that is not there is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a missing file or response should fail the test")]
 
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::Pod;
@@ -13,7 +13,7 @@ const B: &str = "orders-b7xk2";
 const C: &str = "orders-c4mzq";
 const D: &str = "orders-d9wpt";
 
-/// A cluster as the situations show it, with its records and pods.
+/// A cluster loaded from a fixture, with its StatefulSets and pods.
 struct World {
     cluster: ConsistentCluster,
     records: Vec<StatefulSet>,
@@ -60,7 +60,7 @@ impl World {
         request(self.seen(), ask)
     }
 
-    /// Takes the request as written, as the API server would.
+    /// Stores the request's annotations, as the API server would.
     fn asked(&mut self, ask: &UserRequest) -> Goal {
         let AnnotationRequest { requests, goal } = self.ask(ask).unwrap();
         let written = requests.annotations().into_iter().filter_map(|(key, text)| Some((key.to_owned(), text?)));
@@ -78,7 +78,7 @@ fn fence(member: &str) -> UserRequest {
 }
 
 #[test]
-fn leadership_goes_to_the_follower_that_is_furthest_in_the_term_of_now() {
+fn transfer_targets_the_most_up_to_date_follower_in_the_current_term() {
     let mut world = World::of("healthy");
     let goal = world.asked(&UserRequest::Transfer { to: None });
     assert_eq!(goal, Goal::Leads { member: D.to_owned(), term: 4 });
@@ -93,7 +93,7 @@ fn leadership_goes_to_the_follower_that_is_furthest_in_the_term_of_now() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_what_helps() {
+fn impossible_requests_are_rejected_with_a_remedy() {
     let refused = |situation: &str, ask: UserRequest| World::of(situation).ask(&ask).unwrap_err();
     let to = |name: &str| UserRequest::Transfer { to: Some(name.to_owned()) };
     for (situation, ask, word) in [
@@ -136,12 +136,12 @@ fn a_member_is_fenced_when_it_is_stopped_and_its_pod_is_gone() {
     assert!(matches!(progress(world.seen(), &goal), RequestProgress::Waiting(_)));
     world.no_pod(D);
     assert!(matches!(progress(world.seen(), &goal), RequestProgress::Done(_)));
-    // A member that is down already may always be.
+    // A member that is already down can always be fenced.
     assert!(World::of("one_member_down").ask(&fence(C)).is_ok());
 }
 
 #[test]
-fn restarts_name_pods_and_are_done_when_others_are_ready() {
+fn restart_completes_when_the_replacement_pods_are_ready() {
     let mut world = World::of("healthy");
     let goal = world.asked(&UserRequest::Restart { member: None });
     assert_eq!(world.requests().restarts.len(), 3);
@@ -150,19 +150,19 @@ fn restarts_name_pods_and_are_done_when_others_are_ready() {
     world.pod(C, "new");
     world.pod(D, "new");
     assert_eq!(progress(world.seen(), &goal), RequestProgress::Done("3 restarted".to_owned()));
-    // The next request sweeps out what is moot.
+    // The next request removes obsolete entries.
     world.asked(&UserRequest::Restart { member: Some(B.to_owned()) });
     assert_eq!(world.requests().restarts.len(), 1);
 }
 
 #[test]
-fn a_replacement_is_done_when_id_and_record_are_gone() {
+fn replacement_completes_when_the_id_and_statefulset_are_gone() {
     let mut world = World::of("healthy");
     let goal = world.asked(&UserRequest::Replace { member: C.to_owned() });
     assert_eq!(world.requests().replaced[C], "a2");
     assert!(matches!(progress(world.seen(), &goal), RequestProgress::Waiting(_)));
     world.cluster.status.as_mut().unwrap().members.retain(|m| m.name != C);
-    assert!(matches!(progress(world.seen(), &goal), RequestProgress::Waiting(_)), "its record is still there");
+    assert!(matches!(progress(world.seen(), &goal), RequestProgress::Waiting(_)), "the StatefulSet still exists");
     world.records.retain(|r| r.metadata.name.as_deref() != Some(C));
     assert!(matches!(progress(world.seen(), &goal), RequestProgress::Done(_)));
 }

@@ -1,6 +1,6 @@
-//! What reaches the API server when something is asked for: one merge of annotations, made on the version that was read.
+//! Checks that a request reaches the API server as one merge patch of annotations, conditional on the resource version.
 
-#![allow(clippy::unwrap_used, reason = "a file or an answer that is not there is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a missing file or response should fail the test")]
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 const MEMBER: &str = "orders-d9wpt";
 
-/// Changes that were asked for, as they came.
+/// The patches received, in order.
 type Changes = Arc<Mutex<Vec<Value>>>;
 
 fn cluster() -> Value {
@@ -66,7 +66,7 @@ fn fence() -> UserRequest {
 }
 
 #[tokio::test]
-async fn a_request_is_one_change_on_the_version_that_was_read() {
+async fn request_is_one_patch_conditional_on_the_resource_version() {
     let (connection, changes) = server(0);
     wait::ask(&connection, "orders", &fence(), &at_once()).await.unwrap();
     let changes = changes.lock().unwrap();
@@ -78,7 +78,7 @@ async fn a_request_is_one_change_on_the_version_that_was_read() {
 }
 
 #[tokio::test]
-async fn a_conflict_is_tried_again_and_not_for_ever() {
+async fn conflicts_are_retried_a_limited_number_of_times() {
     let (connection, changes) = server(1);
     wait::ask(&connection, "orders", &fence(), &at_once()).await.unwrap();
     assert_eq!(changes.lock().unwrap().len(), 2);
@@ -88,7 +88,7 @@ async fn a_conflict_is_tried_again_and_not_for_ever() {
 }
 
 #[tokio::test]
-async fn who_waits_in_vain_is_told_that_the_request_stands() {
+async fn timeout_error_says_that_the_request_remains_active() {
     let (connection, _) = server(0);
     let patience = WaitArgs { no_wait: false, timeout: Duration::ZERO };
     let error = wait::ask(&connection, "orders", &fence(), &patience).await.unwrap_err();
