@@ -1,4 +1,4 @@
-//! What the cluster promises to its clients about writes and reads. Members take a change of these without a restart.
+//! The cluster's write and read guarantees. Members apply changes to these fields without a restart.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! `spec.network`: who may connect to the members, and the Service by which clients find them.
+//! `spec.network`: the NetworkPolicy and the client Service.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ impl ClientService {
         *self == ClientService::default()
     }
 
-    /// Clients come from outside the Kubernetes cluster.
+    /// Whether the Service accepts clients from outside the Kubernetes cluster.
     pub fn is_external(&self) -> bool {
         matches!(self.kind, Some(ServiceType::NodePort | ServiceType::LoadBalancer))
     }

@@ -180,7 +180,7 @@ pub enum TolerationOperator {
 }
 
 impl TolerationOperator {
-    /// As a pod's spec writes it.
+    /// The value as it appears in a pod spec.
     pub fn as_str(self) -> &'static str {
         match self {
             TolerationOperator::Equal => "Equal",
@@ -199,7 +199,7 @@ pub enum TaintEffect {
 }
 
 impl TaintEffect {
-    /// As a pod's spec writes it.
+    /// The value as it appears in a pod spec.
     pub fn as_str(self) -> &'static str {
         match self {
             TaintEffect::Any => "",
@@ -210,7 +210,7 @@ impl TaintEffect {
     }
 }
 
-/// Gives a limit to every text, list, map and number below that names none.
+/// Recursively adds a default limit to every string, list, map and number in the schema that has none.
 pub(crate) fn bounded(schema: &mut Schema) {
     let is = |kind: &str| match schema.get("type") {
         Some(Value::String(one)) => one == kind,

@@ -1,4 +1,4 @@
-//! Amounts of CPU, memory and storage: a text or a plain number, as in a pod.
+//! CPU, memory and storage quantities, written as a string or a number as in a pod spec.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer};
@@ -27,12 +27,12 @@ pub(crate) fn read_optional<'de, D: Deserializer<'de>>(from: D) -> Result<Option
     Ok(Option::<TextOrNumber>::deserialize(from)?.map(String::from))
 }
 
-/// Thousandths (`512m`) are left out: of a byte they are a slip.
+/// The schema of a size. It rejects the suffix `m` (`512m`), because millibytes are always a typo.
 pub(crate) fn size(_: &mut SchemaGenerator) -> Schema {
     schema(r"^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$")
 }
 
-/// Where nothing is no value, an API server fills in the default.
+/// A size that is not nullable, so that the API server replaces null with the default.
 pub(crate) fn required_size(generator: &mut SchemaGenerator) -> Schema {
     let mut schema = size(generator);
     schema.insert("nullable".to_owned(), false.into());

@@ -1,10 +1,10 @@
-//! `spec.transactions`: with which other clusters this one has transactions. Members take a change of these without a restart.
+//! `spec.transactions`: the clusters with which this one runs transactions. Members apply changes without a restart.
 
 use kube_derive::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Most clusters that one names, and most namespaces that it allows.
+/// Maximum number of participants, and of allowed namespaces.
 pub const PARTICIPANTS_MAX: usize = 15;
 
 /// Other clusters with which this one can have transactions: all of a transaction takes effect in every cluster, or nothing of it.

@@ -7,8 +7,8 @@ pub(crate) const DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(n
 /// The same without days, for fields that a CEL rule passes to `duration()`.
 pub(crate) const CEL_DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$";
 
-/// Bytes of a size as users write it, such as `20Gi` or `1.5Gi`; absent when it is not one. Thousandths of bytes are a slip: who writes
-/// `512m` means `512Mi`.
+/// Parses a size such as `20Gi` or `1.5Gi` into bytes. Returns `None` if it is invalid or uses the suffix `m`, since `512m` is a typo for
+/// `512Mi`.
 pub fn size_bytes(text: &str) -> Option<u64> {
     if text.ends_with('m') { None } else { quantity_bytes(text) }
 }
@@ -33,8 +33,8 @@ fn whole_bytes(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
-/// Bytes of a quantity as an API server writes it, who may have turned `1024Ti` into `1Pi` and `1.5Gi` into `1610612736`, or keep what
-/// somebody else wrote (`1e9`, `1500m`). Rounded up; absent when it is not one.
+/// Parses a Kubernetes quantity into bytes, rounded up. Accepts normalized forms (`1Pi` for `1024Ti`, `1610612736` for `1.5Gi`) and forms
+/// that other clients write (`1e9`, `1500m`). Returns `None` if it is invalid.
 pub fn quantity_bytes(text: &str) -> Option<u64> {
     if let Some(bytes) = whole_bytes(text) {
         return Some(bytes);
@@ -56,7 +56,7 @@ pub fn quantity_bytes(text: &str) -> Option<u64> {
     u64::try_from(digits.checked_mul(times)?.div_ceil(scale.checked_mul(over)?)).ok()
 }
 
-/// Milliseconds of a duration as Go and Kubernetes write it, such as `150ms`, `10m` or `1h30m0s`; absent when it is not one.
+/// Parses a Go-style duration such as `150ms`, `10m` or `1h30m0s` into milliseconds. Returns `None` if it is invalid.
 pub fn duration_ms(text: &str) -> Option<u64> {
     u64::try_from(quorate_duration::parse(text).ok()?.as_nanos().div_ceil(1_000_000)).ok()
 }
@@ -67,12 +67,12 @@ pub fn portable_duration(text: &str) -> String {
     duration_ms(text).filter(|_| !is_portable).map_or_else(|| text.to_owned(), |ms| format!("{ms}ms"))
 }
 
-/// Milliseconds since the Unix epoch of a time that `rfc3339` wrote; absent when it is not one.
+/// Parses an RFC 3339 time into milliseconds since the Unix epoch. Returns `None` if it is invalid.
 pub fn unix_ms(text: &str) -> Option<u64> {
     u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok()
 }
 
-/// Thousandths of a core of an amount such as `500m`, `2` or `0.5`; absent when it is not one.
+/// Parses a CPU quantity such as `500m`, `2` or `0.5` into millicores. Returns `None` if it is invalid.
 pub fn cpu_millis(text: &str) -> Option<u64> {
     if let Some(millis) = text.strip_suffix('m') {
         return millis.parse().ok();
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_durations_are_read_or_refused() {
+    fn sizes_and_durations_are_parsed_or_rejected() {
         assert_eq!(size_bytes("20Gi"), Some(20 << 30));
         assert_eq!(size_bytes("1500M"), Some(1_500_000_000));
         assert_eq!(size_bytes("7"), Some(7));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn quantities_are_read_in_every_form_that_an_api_server_has() {
+    fn all_kubernetes_quantity_forms_are_parsed() {
         for (text, bytes) in [
             ("1Pi", 1u64 << 50),
             ("2P", 2_000_000_000_000_000),
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_those_of_the_calendar() {
+    fn rfc3339_times_round_trip() {
         for ms in [0, 951_782_400_000, 1_709_251_199_000, 1_735_689_600_000, 4_107_542_400_000] {
             assert_eq!(unix_ms(&rfc3339(ms)), Some(ms));
         }
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_what_go_and_kubernetes_write() {
+    fn durations_follow_the_go_syntax() {
         let both =
             [("150ms", 150), ("90s", 90_000), ("10m0s", 600_000), ("1h30m", 5_400_000), ("1s500ms", 1_500), ("0s", 0)];
         for (text, ms) in both {

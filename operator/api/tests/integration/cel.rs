@@ -1,4 +1,4 @@
-//! The CRD's rules refuse what they should, with a message that names the field and the remedy, and nothing else.
+//! Checks that the CRD's validation rules reject exactly the invalid specs, with messages that name the field and the remedy.
 
 use kube_cel::{ValidationErrors, Validator};
 use kube_core::CustomResourceExt;
@@ -69,7 +69,7 @@ fn defaults_are_accepted_and_names_are_bounded() {
 }
 
 #[test]
-fn members_apart_need_nodes_among_the_failure_domains() {
+fn anti_affinity_requires_the_hostname_failure_domain() {
     use quorate_api::{FailureDomainKey, PodAntiAffinity};
     let with = |keys: Vec<FailureDomainKey>, apart| {
         cluster("orders", move |spec| {
@@ -85,7 +85,7 @@ fn members_apart_need_nodes_among_the_failure_domains() {
 }
 
 #[test]
-fn timing_is_whole_and_leaves_three_heartbeats() {
+fn custom_timing_must_be_complete_and_allow_three_heartbeats() {
     accepted(&cluster("orders", custom(Some("50ms"), Some("150ms"))));
     accepted(&cluster("orders", custom(Some("500ms"), Some("2s"))));
     refused(&cluster("orders", custom(Some("50ms"), Some("149ms"))), &["election", "3 heartbeats", "raise"]);
@@ -97,10 +97,10 @@ fn timing_is_whole_and_leaves_three_heartbeats() {
 }
 
 #[test]
-fn volumes_grow_and_never_shrink_or_move() {
+fn volumes_can_expand_but_not_shrink_or_change_class() {
     let sized = |size: &str| cluster("orders", |spec| spec.storage.size = size.to_owned());
     validate_cel_update(&sized("2Gi"), &sized("1Gi")).expect("growing is accepted");
-    validate_cel_update(&sized("1024Mi"), &sized("1Gi")).expect("the same size in other words is accepted");
+    validate_cel_update(&sized("1024Mi"), &sized("1Gi")).expect("the same size in another unit is accepted");
     update_refused(&sized("2Gi"), &sized("1Gi"), &["spec.storage.size", "shrink", "set it to the old size"]);
     let mut mistyped = sized("200Gi");
     mistyped.status.get_or_insert_default().expanding_from = Some((2u64 << 30).to_string());
@@ -117,11 +117,12 @@ fn volumes_grow_and_never_shrink_or_move() {
         cluster
     };
     validate_cel_update(&replace(sized("1Gi")), &sized("2Gi")).expect("shrinking by replacement is accepted");
-    validate_cel_update(&replace(classed(Some("fast"))), &classed(Some("slow"))).expect("and so is another class");
+    validate_cel_update(&replace(classed(Some("fast"))), &classed(Some("slow")))
+        .expect("changing the class by replacement is accepted");
 }
 
 #[test]
-fn a_memory_limit_holds_the_quota_and_half_as_much_again() {
+fn memory_limit_must_be_at_least_one_and_a_half_times_the_quota() {
     let with = |limit: Option<&str>, quota: Option<&str>| {
         cluster("orders", |spec| {
             spec.resources.limits.memory = limit.map(str::to_owned);
@@ -142,7 +143,7 @@ fn a_memory_limit_holds_the_quota_and_half_as_much_again() {
 }
 
 #[test]
-fn retention_is_written_as_its_mode_counts() {
+fn retention_format_must_match_the_compaction_mode() {
     use quorate_api::AutoCompactionMode;
     let with = |mode: Option<AutoCompactionMode>, retention: Option<&str>| {
         cluster("orders", |spec| {
@@ -173,7 +174,7 @@ fn pausing_and_scaling_are_always_editable() {
 }
 
 #[test]
-fn tls_has_one_source_and_moves_one_step() {
+fn tls_has_one_source_and_its_mode_changes_one_step_at_a_time() {
     let issuer = IssuerRef { name: "house".into(), kind: "Issuer".into(), group: "cert-manager.io".into() };
     let by = |issuer: &IssuerRef| Some(CertManager { private_key_algorithm: None, issuer_ref: issuer.clone() });
     accepted(&cluster("orders", |spec| spec.tls.peer.cert_manager = by(&issuer)));
@@ -192,7 +193,7 @@ fn tls_has_one_source_and_moves_one_step() {
 }
 
 #[test]
-fn a_source_of_certificates_changes_only_while_nobody_uses_one() {
+fn certificate_source_changes_only_while_tls_is_disabled() {
     let from = |mode: TlsMode, secret: Option<&str>| {
         cluster("orders", |spec| {
             spec.tls.peer.mode = Some(mode);
@@ -202,14 +203,15 @@ fn a_source_of_certificates_changes_only_while_nobody_uses_one() {
     for mode in [TlsMode::Preferred, TlsMode::Required] {
         update_refused(&from(mode, Some("peers")), &from(mode, None), &["source", "Disabled"]);
         update_refused(&from(mode, None), &from(mode, Some("peers")), &["source", "Disabled"]);
-        validate_cel_update(&from(mode, Some("others")), &from(mode, Some("peers"))).expect("a name is no source");
+        validate_cel_update(&from(mode, Some("others")), &from(mode, Some("peers")))
+            .expect("renaming the Secret does not change the kind of source");
     }
     validate_cel_update(&from(TlsMode::Disabled, Some("peers")), &from(TlsMode::Disabled, None))
         .expect("nobody uses one");
 }
 
 #[test]
-fn who_may_reach_members_is_named_by_pods_or_by_addresses() {
+fn network_peers_have_either_selectors_or_a_cidr() {
     let from = |peer: NetworkPeer| cluster("orders", |spec| spec.network.allow_from = vec![peer]);
     let pods = || NetworkPeer { pod_selector: Some(Labels::default()), ..NetworkPeer::default() };
     let cidr = Some("10.0.0.0/8".to_owned());

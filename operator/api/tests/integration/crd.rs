@@ -1,6 +1,6 @@
-//! The CRD in the repository is the one these types generate, and it says what it should.
+//! Checks that the committed CRDs match the Rust types, and that their schemas are well formed.
 //!
-//! `UPDATE=1 cargo test -p quorate-api` writes it anew.
+//! `UPDATE=1 cargo test -p quorate-api` regenerates them.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,25 +14,25 @@ fn repository() -> PathBuf {
 }
 
 #[test]
-fn the_crd_in_the_repository_is_the_generated_one() {
+fn committed_crds_match_the_generated_ones() {
     for GeneratedCrd { plural, yaml: generated, .. } in quorate_api::definitions() {
         let path = repository().join(format!("crds/quorate.dev_{plural}.yaml"));
         if std::env::var_os("UPDATE").is_some() {
             std::fs::write(&path, &generated).unwrap();
         }
         let stored = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(stored == generated, "{} is out of step; run `cargo xtask crds`", path.display());
+        assert!(stored == generated, "{} is out of date; run `cargo xtask crds`", path.display());
     }
 }
 
 #[test]
-fn the_examples_are_read_without_a_field_left_over() {
+fn examples_parse_without_unknown_fields() {
     let paths = std::fs::read_dir(repository().join("examples")).unwrap().map(|entry| entry.unwrap().path());
     let texts = paths.filter(|path| path.extension().is_some_and(|end| end == "yaml")).map(|path| {
         let text = std::fs::read_to_string(&path).unwrap();
         (path, text)
     });
-    // Others are Jobs around a cluster, which a scenario applies.
+    // The other examples are Jobs, which an end-to-end scenario applies.
     let manifests: Vec<_> = texts.filter(|(_, text)| text.contains("\nkind: ConsistentCluster\n")).collect();
     assert!(manifests.len() >= 4);
     for (path, text) in manifests {
@@ -61,7 +61,7 @@ fn schemas<'a>(path: &str, schema: &'a Value, found: &mut Vec<(String, &'a Value
 
 /// `kubectl` reads YAML 1.1, in which `On` without quotes is a boolean.
 #[test]
-fn no_value_is_taken_for_a_boolean() {
+fn no_enum_value_parses_as_a_yaml_boolean() {
     const BOOLEANS: [&str; 8] = ["y", "yes", "n", "no", "true", "false", "on", "off"];
     let version = version();
     let mut found = Vec::new();
@@ -77,7 +77,7 @@ fn no_value_is_taken_for_a_boolean() {
 }
 
 #[test]
-fn every_field_of_the_spec_is_typed_bounded_and_no_field_is_open() {
+fn every_spec_field_is_typed_and_bounded() {
     let version = version();
     let mut found = Vec::new();
     schemas("spec", &version["schema"]["openAPIV3Schema"]["properties"]["spec"], &mut found);
@@ -108,9 +108,9 @@ fn every_field_of_the_spec_is_typed_bounded_and_no_field_is_open() {
     }
 }
 
-/// As in a pod: `cpu: 1` is a number to YAML.
+/// As in a pod spec, `cpu: 1` is a YAML number.
 #[test]
-fn amounts_are_texts_or_numbers() {
+fn quantities_can_be_strings_or_numbers() {
     let spec = serde_json::json!({
         "storage": {"size": 1_073_741_824}, "options": {"quotaBackendBytes": "1.5Gi", "maxRequestBytes": 1_048_576},
         "resources": {"limits": {"cpu": 1, "memory": "1Gi"}},
@@ -129,9 +129,9 @@ fn amounts_are_texts_or_numbers() {
     assert_eq!(quantities.count(), 7);
 }
 
-/// Tools that wait for a cluster take one without a generation in its status to be done.
+/// Deployment tools consider a resource ready if its status has no `observedGeneration`.
 #[test]
-fn a_new_cluster_has_a_status_that_describes_none_of_its_generations() {
+fn default_status_has_an_observed_generation_of_minus_one() {
     let status = version()["schema"]["openAPIV3Schema"]["properties"]["status"]["default"].clone();
     assert_eq!(status, serde_json::json!({"observedGeneration": -1}));
     let status: quorate_api::ConsistentClusterStatus = serde_json::from_value(status).expect("a status");
@@ -174,9 +174,9 @@ fn scale_and_columns_read_fields_that_exist() {
     }
 }
 
-/// What kustomize is not told of keeps its old name, and pods wait for a Secret that is not there.
+/// kustomize updates only the name references that it knows. A missed one leaves pods waiting for a Secret that does not exist.
 #[test]
-fn kustomize_is_told_of_every_name_that_it_may_change() {
+fn kustomize_configuration_lists_every_name_reference() {
     const ENDS: [&str; 8] = [
         "claimName",
         "SecretRef/name",

@@ -1,4 +1,4 @@
-//! When a status is worth a write.
+//! Tests which status changes require a write.
 
 use quorate_api::{
     Condition, ConditionStatus, ConsistentClusterStatus, LeaderStatus, MemberStatus, PlannedStepStatus, RaftStatus,
@@ -33,7 +33,7 @@ fn status() -> ConsistentClusterStatus {
 }
 
 #[test]
-fn volatile_numbers_alone_are_no_reason_to_write() {
+fn volatile_values_alone_do_not_trigger_a_write() {
     let changes: [fn(&mut ConsistentClusterStatus); 7] = [
         |s| s.last_observed_time = None,
         |s| s.raft.as_mut().unwrap().commit_index += 1,
@@ -51,7 +51,7 @@ fn volatile_numbers_alone_are_no_reason_to_write() {
 }
 
 #[test]
-fn every_real_change_is_a_reason_to_write() {
+fn every_significant_change_triggers_a_write() {
     let changes: [fn(&mut ConsistentClusterStatus); 8] = [
         |s| s.observed_generation = Some(4),
         |s| s.replicas = 5,
