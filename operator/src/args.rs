@@ -79,12 +79,13 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    /// What no flag can tell by itself.
+    /// Validates constraints that involve several flags.
     ///
     /// # Errors
     /// Two flags contradict each other.
     pub fn check(&self) -> Result<()> {
-        // The last third of its life is the time in which everybody comes to trust the next one, which takes a fifth of a leaf's at most.
+        // The next CA is distributed during the last third of the current CA's lifetime. That takes at most a fifth of a leaf certificate's
+        // lifetime.
         ensure!(
             self.authority_lifetime >= self.certificate_lifetime,
             "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: an authority must last at least as long as \
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_lasts_as_long_as_what_it_signs() {
+    fn ca_lifetime_must_cover_the_certificate_lifetime() {
         checked(&[]).expect("the defaults");
         checked(&["--certificate-lifetime", "600", "--authority-lifetime", "600"]).expect("as long");
         let error = checked(&["--authority-lifetime", "3600"]).expect_err("shorter").to_string();

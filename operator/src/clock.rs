@@ -1,4 +1,4 @@
-//! The wall clock and the kernel's randomness, read here and nowhere else.
+//! The operator's only access to the wall clock and to the kernel's random number generator.
 
 use std::io::Read;
 use std::time::{SystemTime, UNIX_EPOCH};

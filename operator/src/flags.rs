@@ -1,4 +1,4 @@
-//! Flags of the members' program that `spec.options` sets, in every platform.
+//! Converts `spec.options` into member flags, for both Kubernetes and local mode.
 
 use quorate_api::{AutoCompactionMode, LogFormat, LogLevel, Options, units};
 use quorate_plan::ValidatedCluster;
@@ -6,7 +6,7 @@ use quorate_plan::ValidatedCluster;
 /// Sets `--max-cluster-version`. A 0.1 member ignores the variable, but would reject the flag.
 pub const MAX_CLUSTER_VERSION: &str = "QUORATE_MAX_CLUSTER_VERSION";
 
-/// Nothing for what is left out: members have their own defaults.
+/// Unset options produce no flag, so that the member's defaults apply.
 pub fn of_options(cluster: &ValidatedCluster) -> Vec<String> {
     let Options {
         quota_backend_bytes: _,

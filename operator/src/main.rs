@@ -1,4 +1,4 @@
-//! `quorate-operator`: the command line around the library.
+//! The `quorate-operator` executable.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use quorate_operator::local::{self, LocalArgs};
 use quorate_process::Log;
 use tracing_subscriber::EnvFilter;
 
-/// Gives back what a burst of work took: the standard one keeps as much for each of its threads.
+/// jemalloc returns memory to the system after a burst of work, whereas the system allocator retains it per thread.
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -68,9 +68,9 @@ fn run(args: RunArgs, log: &Log) -> Result<()> {
 
 fn run_local(args: LocalArgs, log: &Log) -> Result<()> {
     if std::io::stdout().is_terminal() {
-        // The table has the terminal for itself.
+        // Log to a file, because the status table occupies the terminal.
         std::fs::create_dir_all(&args.data_dir)
-            .with_context(|| format!("--data-dir {}: cannot make it", args.data_dir.display()))?;
+            .with_context(|| format!("--data-dir {}: cannot create the directory", args.data_dir.display()))?;
         let file = std::fs::File::options().create(true).append(true).open(args.data_dir.join("operator.log"))?;
         let subscriber = tracing_subscriber::fmt().with_env_filter(filter("info")?).with_ansi(false);
         subscriber.with_writer(Log::to(file)).log_internal_errors(false).init();

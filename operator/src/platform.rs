@@ -1,6 +1,7 @@
-//! What the loop needs of a platform: somebody who reads everything, and somebody who makes one change.
+//! The interface between the reconcile loop and a platform: an `Observer` reads the state, and an `Executor` makes one change.
 //!
-//! Must not decide. A performer sends a step's preconditions along; one that fails is news, and the loop observes again.
+//! Implementations make no decisions. An executor sends each step's preconditions with the change, and if one fails the loop observes
+//! again.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -11,21 +12,21 @@ use quorate_proto::admin::v1::TlsPlane;
 
 use crate::members::AdminCredentials;
 
-/// One reading of a platform.
+/// The state of a cluster as read from its platform.
 #[derive(Debug, Clone, Default)]
 pub struct ObservedCluster {
     pub observation: Observation,
-    /// Admin URL of each record's process, as far as there is one to ask.
+    /// The admin URL of each member that has a process to query, by member name.
     pub admin_urls: BTreeMap<String, String>,
-    /// For each admin URL that is https: what to show, and whom to expect.
+    /// The client certificate and expected server name for each HTTPS admin URL.
     pub admin_tls: BTreeMap<String, AdminTls>,
-    /// What members said they use of certificates, by record.
+    /// The certificates that each member reports using, by member name.
     pub tls: BTreeMap<String, Vec<TlsPlane>>,
-    /// Pods that end, and to which clients are still sent.
+    /// Terminating pods that still receive client traffic.
     pub ending: Vec<TerminatingPod>,
-    /// Volumes that tools which prune by labels would take for their own and delete.
+    /// Volumes that label-based pruning tools would mistake for their own and delete.
     pub prunable: Vec<PrunableVolume>,
-    /// Pods that are as their record wants them, and that Kubernetes counts as not rolled out.
+    /// Pods that match their template, but that Kubernetes considers out of date.
     pub renamed: Vec<RenamedRevision>,
     /// The leader Service exists and is owned by the cluster.
     pub has_leader_service: bool,
@@ -37,7 +38,7 @@ pub struct TerminatingPod {
     pub uid: String,
 }
 
-/// What the newest revision of a pod's StatefulSet is called.
+/// A pod, with the name of its StatefulSet's newest revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenamedRevision {
     pub pod: String,
@@ -60,7 +61,7 @@ pub struct AdminTls {
 }
 
 impl ObservedCluster {
-    /// Where the member with this id answered in this pass, or where its record's process should answer.
+    /// The admin URL at which this member responded in this pass, or else the URL of its member record.
     pub fn admin_url_of(&self, id: MemberId) -> Option<&str> {
         let report = self.observation.reports.iter().find(|w| w.member_id == id).map(|w| w.record.as_str());
         let record = || self.observation.records.iter().find(|r| r.member_id == Some(id)).map(|r| r.name.as_str());
@@ -68,35 +69,35 @@ impl ObservedCluster {
     }
 }
 
-/// Where a new member will be reached; written into the configuration when it is added.
+/// The URLs of a new member, which are written to the Raft configuration when it is added.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberUrls {
     pub peer: Vec<String>,
     pub client: Vec<String>,
 }
 
-/// Why a step was not carried out, by what the loop does next.
+/// Why a step failed, classified by how the loop reacts.
 #[derive(Debug, thiserror::Error)]
 pub enum ActError {
     /// A precondition no longer holds: not an error, observe again.
     #[error("{0}")]
     Conflict(String),
-    /// It failed, or its outcome is not known: observe again after a pause, and say so in the status.
+    /// The step failed or its outcome is unknown. The loop reports this in the status and observes again after a delay.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Reads the objects of a platform; the members' own reports are added by the loop. Never fails as a whole: what could not be read is
-/// named in the observation. Changes nothing but certificates, without which members cannot be asked.
+/// Reads a platform's objects, to which the loop adds the members' reports. It never fails as a whole, but lists unreadable parts in the
+/// observation. The only objects it modifies are the certificates needed to query members.
 pub trait Observer {
     fn observe(&self, intent: &Intent) -> impl Future<Output = ObservedCluster> + Send;
 
-    /// A reading that costs nothing and may lag, where there is one. With what it takes to speak with members. No step rests on it.
+    /// Returns a cheap but possibly stale observation with member credentials, if the platform has a cache. No step may be based on it.
     fn observe_cached(&self, _intent: &Intent) -> impl Future<Output = Option<ObservedCluster>> + Send {
         std::future::ready(None)
     }
 
-    /// Adds to a reading what it takes to speak with members, now that it is known what is wanted of them.
+    /// Adds the credentials for querying members, once the intent is known.
     fn equip(&self, _intent: &Intent, _seen: &mut ObservedCluster) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -107,7 +108,7 @@ pub trait Executor {
     /// Carries out one step.
     ///
     /// # Errors
-    /// See `ActError`; after either, nothing is assumed about what happened.
+    /// See `ActError`. After either variant, the caller makes no assumption about what took effect.
     fn act(
         &self,
         intent: &Intent,
@@ -117,6 +118,6 @@ pub trait Executor {
 
     fn urls(&self, intent: &Intent, record: &str) -> Result<MemberUrls, ActError>;
 
-    /// Hears how each step ended. A platform whose observations say what is put off remembers it.
+    /// Receives the outcome of each step, so that a platform can report postponed steps in later observations.
     fn note(&self, _intent: &Intent, _step: &Step, _outcome: &Result<(), ActError>) {}
 }

@@ -1,4 +1,5 @@
-//! Metrics and health of the operator itself. Health never depends on the API server, or its loss would restart every operator.
+//! Serves the operator's metrics and health endpoints. Health does not depend on the API server, so that its outage does not restart every
+//! operator.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -19,14 +20,14 @@ pub struct Health {
 }
 
 impl Health {
-    /// Up and waiting for the Lease, or working.
+    /// Marks the operator as ready, whether it holds the Lease or is waiting for it.
     pub fn set_ready(&self) {
         self.ready.store(true, Ordering::Relaxed);
     }
 }
 
-/// Listens for `serve`. As for members, `0.0.0.0` is every address there is, of IPv6 too where the machine has it: a pod is probed at
-/// whichever comes first.
+/// Binds the listener for `serve`. As for members, `0.0.0.0` includes IPv6 where available, because the kubelet probes the pod's first
+/// address, which may be of either family.
 pub async fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
     if address.ip().is_unspecified()
         && let Ok(socket) = TcpSocket::new_v6()
@@ -53,7 +54,7 @@ pub async fn serve(listener: TcpListener, metrics: Arc<Metrics>, health: Arc<Hea
         .route("/readyz", get(readyz))
         .with_state(ServerState { metrics, health });
     if let Err(error) = axum::serve(listener, router).await {
-        tracing::error!("metrics are not served any more: {error}");
+        tracing::error!("the metrics server stopped: {error}");
     }
 }
 

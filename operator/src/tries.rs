@@ -1,7 +1,7 @@
-//! What was tried of late and did not last: a step that is refused, or that is done again and again because somebody undoes it. Pure:
-//! time is an argument.
+//! Exponential backoff for steps that keep failing, or that must be repeated because another actor keeps undoing them. The current time is
+//! passed in, so the module is pure.
 //!
-//! Each time the next try waits twice as long. The planner is told meanwhile, and goes on with the rest.
+//! The delay doubles with each attempt. The planner skips postponed steps and continues with the others.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,22 +12,22 @@ use crate::platform::ActError;
 
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// What was not tried for this long begins anew.
+/// A step's backoff resets after this long without an attempt.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(150);
-/// So often a step may have to be done again before it looks like a quarrel: people delete things, too.
+/// A step may be repeated this often before it counts as a conflict with another controller, since users also delete objects.
 const DONE_MAX: u32 = 8;
-/// Of each cluster, the newest.
+/// Maximum number of steps tracked per cluster. The newest are kept.
 const TRIES_MAX: usize = 32;
 
-/// By the UID of a cluster.
+/// Recent attempts, by cluster UID.
 #[derive(Debug, Default)]
 pub struct Tries(HashMap<String, Vec<Try>>);
 
 #[derive(Debug)]
 struct Try {
-    /// Without the versions it was decided on.
+    /// The step without its resource versions.
     step: Step,
-    /// How often it was refused, or done beyond what is usual.
+    /// Number of failures, plus repetitions beyond `DONE_MAX`.
     vain: u32,
     done: u32,
     why: String,
@@ -48,7 +48,7 @@ impl Try {
 }
 
 impl Tries {
-    /// A precondition that failed says nothing about the step.
+    /// Records the outcome of a step. A failed precondition does not count against it.
     pub fn note(&mut self, uid: &str, step: &Step, outcome: &Result<(), ActError>, now: Instant) {
         let (step, tries) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
         tries.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
@@ -73,7 +73,7 @@ impl Tries {
         tries.drain(..surplus);
     }
 
-    /// What is not to be tried now.
+    /// The steps that are currently backing off.
     pub fn put_off(&self, uid: &str, now: Instant) -> Vec<PutOff> {
         let tries = self.0.get(uid).into_iter().flatten().filter(|tried| tried.is_put_off(now));
         tries.map(|tried| PutOff { step: tried.step.clone(), why: tried.why.clone() }).collect()
@@ -93,7 +93,7 @@ mod tests {
         quorate_plan::ObjectStep::ApplyObjects { hash: "h".to_owned(), policy, unserved: Vec::new() }.into()
     }
 
-    /// How often a step is tried in ten minutes by somebody who does it whenever it is not put off.
+    /// Counts the attempts in ten minutes if a step is retried whenever its backoff allows.
     fn tried_in_ten_minutes(outcome: &Result<(), ActError>) -> usize {
         let (mut tries, start) = (Tries::default(), Instant::now());
         let often = (0..12_000).filter(|nth| {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_or_undone_is_tried_less_and_less_often_and_never_given_up() {
+    fn failed_or_undone_steps_back_off_but_are_never_abandoned() {
         let refused = tried_in_ten_minutes(&Err(ActError::Failed("exceeded quota".to_owned())));
         assert!((10..=15).contains(&refused), "{refused}");
         let undone = tried_in_ten_minutes(&Ok(()));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn another_wish_is_tried_at_once_and_a_quarrel_is_forgotten() {
+    fn backoff_is_per_step_and_expires() {
         let (mut tries, now) = (Tries::default(), Instant::now());
         tries.note("c1", &step("a"), &Err(ActError::Failed("no".to_owned())), now);
         let told = tries.put_off("c1", now);

@@ -1,6 +1,7 @@
-//! Local mode: the same manifest, planner and status, with members as child processes, and directories for records and volumes.
+//! Local mode uses the same manifest, planner and status as Kubernetes, but runs members as child processes and stores member records and
+//! volumes in directories.
 //!
-//! This loop is the controller; `supervisor` stands in for the kubelet. Neither decides about members.
+//! This loop acts as the controller, and `supervisor` as the kubelet. All decisions about members are left to the planner.
 
 mod manifest;
 mod platform;
@@ -30,13 +31,13 @@ use manifest::Manifest;
 use platform::LocalPlatform;
 use screen::Screen;
 
-/// Between two looks at a cluster that is as wanted.
+/// Reconcile interval while the cluster matches its spec.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// After a step that failed, so that a platform that refuses everything is not asked in a hot loop.
+/// Delay after a failed step, which prevents a busy loop if every step fails.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// How often numbers that move all the time reach `status.json`.
+/// Interval at which constantly changing values are written to `status.json`.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
-/// Where clients reach the voters, comma separated, as etcdctl takes them.
+/// File with the voters' client URLs, comma-separated as etcdctl expects.
 const ENDPOINTS: &str = "endpoints";
 
 #[derive(Args, Debug, Clone)]
@@ -64,14 +65,14 @@ pub struct LocalArgs {
 /// Runs the manifest's cluster until it is interrupted.
 ///
 /// # Errors
-/// The manifest is refused, the directory is taken or cannot be written, or the member program is missing.
+/// The manifest is invalid, the directory is in use or not writable, or the member program is missing.
 pub async fn run(args: LocalArgs) -> Result<()> {
     let mut interrupts = StopSignals::new()?;
     let node_bin = find_program(&args.node_bin)?;
     std::fs::create_dir_all(&args.data_dir)
-        .with_context(|| format!("--data-dir {}: cannot make it", args.data_dir.display()))?;
+        .with_context(|| format!("--data-dir {}: cannot create the directory", args.data_dir.display()))?;
     let data_dir = args.data_dir.canonicalize()?;
-    // Before anything is ended or thrown away: nothing of this would come up.
+    // Validate the manifest before stopping any process or deleting any data.
     let mut manifest = Manifest::new(&args.file);
     manifest.check()?;
     let metrics = Arc::new(Metrics::new());
@@ -143,7 +144,7 @@ impl LocalRun {
         })
     }
 
-    /// Files for people and scripts: that one cannot be written is no reason to stop anybody.
+    /// Updates the status and endpoint files and the screen. A write failure is logged and does not stop the cluster.
     fn tell(&mut self, pass: &PassResult) {
         let news = self.told.events_of(self.status.as_ref(), pass);
         self.told.is_in_status();
@@ -158,16 +159,16 @@ impl LocalRun {
             self.wrote = Some(Instant::now());
         }
         let of_voters: Vec<_> = endpoints.iter().filter(|e| e.is_voter).map(|e| e.client.as_str()).collect();
-        // While no member answers, who votes is what it was.
+        // Keep the previous list of voters while no member responds.
         if (endpoints.is_empty() || !of_voters.is_empty())
             && let Err(error) = store::write_if_changed(&self.data_dir.join(ENDPOINTS), &(of_voters.join(",") + "\n"))
         {
-            tracing::warn!("the file of endpoints is old: {error:#}");
+            tracing::warn!("cannot update the endpoints file: {error:#}");
         }
         self.screen.show(pass, &endpoints, &news);
     }
 
-    /// Followers first, the leader last, so that nobody stands for an election that helps nobody.
+    /// Stops the followers before the leader, to avoid a pointless election.
     async fn stop(&mut self, interrupts: &mut StopSignals) {
         self.screen.say("stopping the members; their data is kept");
         let leader = self.status.as_ref().and_then(|s| s.leader.as_ref()).map(|l| l.name.clone());
@@ -197,7 +198,7 @@ fn read_status(data_dir: &Path) -> Option<ConsistentClusterStatus> {
     serde_json::from_slice(&text).ok()
 }
 
-/// A path, or a name that is looked up beside this program and then in PATH.
+/// Resolves a path, or looks up a bare name in this program's directory and then in PATH.
 fn find_program(program: &Path) -> Result<PathBuf> {
     if program.components().count() > 1 {
         return program
@@ -213,7 +214,7 @@ fn find_program(program: &Path) -> Result<PathBuf> {
         .with_context(|| format!("--node-bin: no program {} beside this one or in PATH", program.display()))
 }
 
-/// Ctrl-C, and what service managers and closing terminals send.
+/// SIGINT, SIGTERM and SIGHUP.
 struct StopSignals {
     int: tokio::signal::unix::Signal,
     term: tokio::signal::unix::Signal,

@@ -1,9 +1,9 @@
-//! The planner speaks of pods; here members are processes.
+//! Adapts the planner's messages to local mode, where members are processes instead of pods.
 
-/// What ends a word, beside a blank.
+/// Punctuation that can surround a word.
 const MARKS: [char; 8] = [',', ';', ':', '.', '(', ')', '"', '\n'];
 
-/// The text with processes in place of pods. Names stay, whatever is in them.
+/// Replaces the words "pod" and "pods". Names that contain them are left unchanged.
 pub(super) fn of_processes(text: &str) -> String {
     let said = |word: &str| match word.trim_matches(MARKS) {
         "pod" => word.replace("pod", "process"),
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_pod_is_spoken_of_and_names_stay() {
+    fn pod_becomes_process_except_in_names() {
         let member = || "pod-7f2x7".to_owned();
         let starting = Waiting::MemberStarting { member: member(), reason: "its pod does not exist yet".to_owned() };
         assert_eq!(

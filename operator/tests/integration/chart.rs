@@ -1,4 +1,4 @@
-//! The chart is in step with the code: its CRD is the generated one, and nobody is granted a wildcard.
+//! Checks that the Helm chart matches the code, contains the generated CRDs, and grants no wildcard permissions.
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +10,9 @@ fn read(file: &str) -> String {
     std::fs::read_to_string(chart(file)).unwrap_or_else(|e| panic!("{file}: {e}"))
 }
 
-/// The generated definition as a template: kept on uninstall, left out on request.
+/// Wraps a generated CRD in a template that is kept on uninstall and can be disabled with `installCRDs`.
 fn crd_template(crd: &str) -> String {
-    assert!(!crd.contains("{{"), "the definition would be taken for a template");
+    assert!(!crd.contains("{{"), "Helm would interpret the braces in the CRD");
     let (head, rest) = crd.split_once("metadata:\n").expect("a definition has metadata");
     format!(
         "{{{{- if .Values.installCRDs }}}}\n{head}metadata:\n  annotations:\n    helm.sh/resource-policy: keep\n    quorate.dev/release: {{{{ .Chart.AppVersion | quote }}}}\n{rest}{{{{- end }}}}\n"
@@ -50,34 +50,35 @@ fn no_wildcard_is_granted_and_secrets_are_never_listed() {
             ["apiGroups:", "resources:", "verbs:"].iter().any(|key| line.starts_with(key))
         };
         let lines: Vec<&str> = text.lines().filter(granted).collect();
-        assert!(!lines.is_empty(), "{file} grants nothing, so this test looks at the wrong place");
+        assert!(!lines.is_empty(), "{file} has no RBAC rules; have they moved?");
         for line in lines {
             assert!(!line.contains('*'), "{file}: {line}");
         }
     }
-    // By name only: who may list Secrets has read them all.
+    // Secrets may be read only by name, because listing them reveals all of their contents.
     let helpers = read("templates/_helpers.tpl");
     let rules: Vec<&str> = helpers.split("resources: [secrets]").skip(1).collect();
-    let [rule] = rules.as_slice() else {
-        panic!("the rights to Secrets are written in {} places, not in one", rules.len())
-    };
+    let [rule] = rules.as_slice() else { panic!("expected one RBAC rule for Secrets, found {}", rules.len()) };
     assert!(rule.starts_with("\n  verbs: [get, create, update]\n"), "{rule}");
-    assert!(!read("templates/rbac.yaml").contains("resources: [secrets]"), "they come from the helper");
+    assert!(
+        !read("templates/rbac.yaml").contains("resources: [secrets]"),
+        "the rule for Secrets must be in _helpers.tpl"
+    );
 }
 
-/// Tools put a `+` into the version of a chart, and an API server refuses it in a label.
+/// Some tools add a `+` to the chart version, which is invalid in a label value.
 #[test]
-fn versions_are_made_to_fit_labels() {
+fn versions_are_sanitized_for_labels() {
     let helpers = read("templates/_helpers.tpl");
     let labels: Vec<&str> = helpers.lines().filter(|l| l.contains("set $own") && l.contains(".Chart.")).collect();
-    assert_eq!(labels.len(), 2, "this test looks at the wrong place");
+    assert_eq!(labels.len(), 2, "expected two version labels in _helpers.tpl");
     assert!(labels.iter().all(|line| line.contains(r#"(include "quorate.labelValue" "#)), "{labels:?}");
     assert!(helpers.contains(r#"replace "+" "_" | trunc 63"#));
 }
 
-/// To YAML, a namespace called 10023 or 1e3 is a number, and no name.
+/// Unquoted, a namespace named 10023 or 1e3 is a YAML number.
 #[test]
-fn names_of_namespaces_and_releases_stay_texts() {
+fn namespace_and_release_names_are_quoted() {
     let mut count = 0;
     for entry in std::fs::read_dir(chart("templates")).unwrap() {
         let name = format!("templates/{}", entry.unwrap().file_name().to_string_lossy());
@@ -88,7 +89,7 @@ fn names_of_namespaces_and_releases_stay_texts() {
             count += 1;
         }
     }
-    assert!(count > 10, "only {count} were found, so this test looks at the wrong place");
+    assert!(count > 10, "only {count} names found; have the templates moved?");
 }
 
 #[test]
@@ -101,9 +102,10 @@ fn every_value_has_a_schema() {
     assert_eq!(schema["additionalProperties"], false);
 }
 
-/// Where its own namespace is deleted, the operator lets go of the clusters in it before it ends, or they would hold it for ever.
+/// If its own namespace is deleted, the operator must release the clusters in it before exiting, or their finalizers block the deletion
+/// forever.
 #[test]
-fn an_operator_has_the_time_that_it_takes_to_see_its_clusters_off() {
+fn termination_grace_period_allows_releasing_the_clusters() {
     let text = read("templates/deployment.yaml");
     let key = "terminationGracePeriodSeconds: ";
     let seconds = text.lines().find_map(|line| line.trim().strip_prefix(key)).expect("it is set");

@@ -1,5 +1,5 @@
-//! The rendered NetworkPolicy against a table of connections, judged as Kubernetes defines it: what selects a pod denies whatever
-//! none of its rules lets through.
+//! Evaluates the rendered NetworkPolicy against a table of connections, with Kubernetes semantics: a policy denies all traffic to the
+//! selected pods unless a rule allows it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ fn cluster(change: impl FnOnce(&mut ConsistentClusterSpec)) -> ValidatedCluster 
     }
 }
 
-/// Who asks.
+/// The source of a connection.
 struct From {
     namespace: &'static str,
     labels: &'static [(&'static str, &'static str)],
@@ -51,7 +51,7 @@ fn pairs(labels: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 fn selects(selector: &LabelSelector, labels: &BTreeMap<String, String>) -> bool {
-    assert!(selector.match_expressions.is_none(), "this judge knows labels only");
+    assert!(selector.match_expressions.is_none(), "this evaluator supports only matchLabels");
     selector.match_labels.iter().flatten().all(|(key, value)| labels.get(key) == Some(value))
 }
 
@@ -90,24 +90,24 @@ fn may(policy: &NetworkPolicy, from: &From, port: i32) -> bool {
     let spec = policy.spec.as_ref().expect("a policy has a spec");
     let own = policy.metadata.namespace.as_deref().expect("it has a namespace");
     let member = spec.pod_selector.as_ref().expect("it selects pods");
-    assert!(selects(member, &pairs(MEMBER)), "it is about the members");
-    assert!(!selects(member, &pairs(NAMESAKE)), "and not about those of another cluster");
+    assert!(selects(member, &pairs(MEMBER)), "the policy selects the members");
+    assert!(!selects(member, &pairs(NAMESAKE)), "the policy does not select another cluster's members");
     assert_eq!(spec.policy_types.as_deref(), Some(&["Ingress".to_owned()][..]));
     spec.ingress.iter().flatten().any(|rule| lets_through(rule, own, from, port))
 }
 
-/// Each row says for the ports of clients, peers, the operator, and metrics, whether they may be reached.
+/// Each row lists whether the source may reach the client, peer, admin and metrics ports.
 fn check(cluster: &ValidatedCluster, rows: &[(&str, From, [bool; 4])]) {
     let policy = network::policy(cluster, HOME, "h");
     for (who, from, wanted) in rows {
         let found = [2379, 2380, 2381, 2382].map(|port| may(&policy, from, port));
         assert_eq!(&found, wanted, "{who}: client, peer, admin, metrics");
-        assert!(!may(&policy, from, 8080), "{who}: a port that nobody has");
+        assert!(!may(&policy, from, 8080), "{who}: an unused port");
     }
 }
 
 #[test]
-fn by_default_the_namespace_may_write_members_may_talk_and_the_operator_may_ask() {
+fn default_policy_admits_the_namespace_peers_and_operator() {
     let rows = [
         ("a pod of the namespace", pod("shop", SHOP), [true, false, false, false]),
         ("a member of the cluster", pod("shop", MEMBER), [true, true, false, false]),
@@ -124,7 +124,7 @@ fn by_default_the_namespace_may_write_members_may_talk_and_the_operator_may_ask(
 }
 
 #[test]
-fn metrics_are_read_where_they_are_served() {
+fn policy_admits_monitoring_to_the_port_that_serves_metrics() {
     let plain = cluster(|spec| {
         (spec.tls.client.mode, spec.tls.peer.mode) = (Some(TlsMode::Disabled), Some(TlsMode::Disabled));
     });
@@ -134,7 +134,7 @@ fn metrics_are_read_where_they_are_served() {
 }
 
 #[test]
-fn a_list_takes_the_place_of_the_namespace() {
+fn allow_from_replaces_the_default_namespace_rule() {
     let labels = |labels: &[(&str, &str)]| Some(Labels { match_labels: pairs(labels), ..Labels::default() });
     let listed = cluster(|spec| {
         spec.network.allow_from = vec![
@@ -163,7 +163,7 @@ fn a_list_takes_the_place_of_the_namespace() {
 }
 
 #[test]
-fn who_is_let_in_from_outside_reaches_the_client_port_alone() {
+fn external_clients_reach_only_the_client_port() {
     let outside = || From { namespace: "", labels: &[], ip: "192.0.2.9" };
     let exposed = |allow_from: Vec<NetworkPeer>| {
         cluster(move |spec| {
@@ -174,20 +174,24 @@ fn who_is_let_in_from_outside_reaches_the_client_port_alone() {
     check(&exposed(Vec::new()), &[("somebody outside", outside(), [true, false, false, false])]);
     let listed = exposed(vec![NetworkPeer { cidr: Some("10.0.0.0/8".to_owned()), ..NetworkPeer::default() }]);
     check(&listed, &[("somebody who is not listed", outside(), [false, false, false, false])]);
-    assert_ne!(exposed(Vec::new()).policy_hash(HOME), cluster(|_| {}).policy_hash(HOME), "the policy is written anew");
+    assert_ne!(
+        exposed(Vec::new()).policy_hash(HOME),
+        cluster(|_| {}).policy_hash(HOME),
+        "the hash changes, so the policy is rewritten"
+    );
 }
 
 #[test]
-fn the_policy_tells_where_the_operator_is_and_is_made_when_it_is_wanted() {
+fn policy_records_the_operator_namespace_and_exists_only_if_enabled() {
     assert_eq!(network::home(&network::policy(&cluster(|_| {}), HOME, "h")).as_deref(), Some(HOME));
     assert!(cluster(|_| {}).policy_hash(HOME).is_some());
     let off = cluster(|spec| spec.network.policy = Some(NetworkPolicyMode::Disabled));
     assert_eq!(off.policy_hash(HOME), None);
 }
 
-/// Where a namespace denies egress, this is what people paste.
+/// Users copy this policy into namespaces that deny egress by default.
 #[test]
-fn the_policy_for_egress_that_is_documented_lets_members_meet() {
+fn documented_egress_policy_allows_peer_traffic() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/network.md");
     let page = std::fs::read_to_string(page).expect("the page exists");
     let text = page.split("```yaml\n").find(|block| block.contains("[Egress]")).expect("it has the policy");
@@ -206,7 +210,7 @@ fn the_policy_for_egress_that_is_documented_lets_members_meet() {
     let is_for =
         |port: i32| move |ports: &[NetworkPolicyPort]| ports.iter().any(|p| p.port == Some(IntOrString::Int(port)));
     let find = |port: i32| rules.iter().find(|rule| rule.ports.as_deref().is_some_and(is_for(port)));
-    assert!(find(53).is_some_and(|rule| rule.to.is_none()), "names are asked for wherever they are answered");
+    assert!(find(53).is_some_and(|rule| rule.to.is_none()), "DNS is allowed to any destination");
     let peers = find(objects::PEER_PORT).and_then(|rule| rule.to.as_ref()).expect("members are named");
     assert!(peers.iter().all(|peer| selects(peer.pod_selector.as_ref())));
 }

@@ -1,4 +1,4 @@
-//! Rendered objects, against texts that are looked at when they change. `UPDATE=1` writes them anew.
+//! Compares rendered objects with golden files. `UPDATE=1` regenerates them.
 
 use std::path::Path;
 
@@ -41,11 +41,15 @@ fn golden(name: &str, object: &impl Serialize) {
         std::fs::write(&path, &text).expect("the checkout can be written");
     }
     let known = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(known == text, "{} is old; look at the new text, then UPDATE=1:\n{text}", path.display());
+    assert!(
+        known == text,
+        "{} is out of date; review the new output, then rerun with UPDATE=1:\n{text}",
+        path.display()
+    );
 }
 
 #[test]
-fn a_record() {
+fn statefulset_matches_the_golden_file() {
     golden("stateful_set", &objects::stateful_set(&cluster(), facts(None, &[])));
 }
 
@@ -100,7 +104,7 @@ fn wanted(spec: &Value) -> ValidatedCluster {
     }
 }
 
-/// What was grown by hand holds more than the spec has room for.
+/// A manually expanded volume may hold more data than fits in the size from the spec.
 #[test]
 fn a_new_claim_is_as_large_as_the_largest() {
     let of = |policy: &str| {
@@ -123,19 +127,19 @@ fn a_new_claim_is_as_large_as_the_largest() {
         let observed = Observation { volumes: vec![grown], ..Observation::default() };
         let claim = objects::claim(&before.with_defaults(&observed), "orders-new", "uid-1");
         let claim = serde_json::to_value(claim).unwrap();
-        // Policies may ask for them.
+        // Admission policies may require these labels and annotations.
         assert_eq!(claim["metadata"]["labels"]["cost-center"], "42");
         assert_eq!(claim["metadata"]["annotations"]["example.com/team"], "shop");
         assert_eq!(claim["metadata"]["annotations"]["quorate.dev/size"], "1Gi");
         claim["spec"]["resources"]["requests"]["storage"].clone()
     };
     assert_eq!(of("Expand"), (5u64 << 30).to_string());
-    assert_eq!(of("Replace"), "1Gi", "a smaller one is what it is for");
+    assert_eq!(of("Replace"), "1Gi", "the Replace policy allows shrinking");
 }
 
-/// Whatever a spec says in a pod's own words stands in the pod, word by word: what is lost on the way is missing here.
+/// Every field of `spec.podTemplate` must reach the pod unchanged.
 #[test]
-fn what_the_pod_template_says_is_in_the_pod() {
+fn pod_template_fields_reach_the_pod() {
     let selector = json!({"matchLabels": {"app": "shop"}, "matchExpressions": [{"key": "tier", "operator": "In", "values": ["web"]}]});
     let term =
         json!({"topologyKey": "rack", "labelSelector": selector, "namespaces": ["a"], "namespaceSelector": selector});
@@ -175,11 +179,11 @@ fn what_the_pod_template_says_is_in_the_pod() {
     }
     assert!(missing.is_empty(), "{missing:#?}");
     let constraints = made["spec"]["topologySpreadConstraints"].as_array().unwrap();
-    assert_eq!(constraints.len(), 1, "a label is spread over in one way");
+    assert_eq!(constraints.len(), 1, "each topology key has one constraint");
     assert_eq!(made["metadata"]["labels"]["app.kubernetes.io/managed-by"], "quorate", "ours stay");
 }
 
-/// Lists may have more entries than were asked for, and maps more fields.
+/// Collects the paths in `wanted` that `there` lacks. Extra list entries and map fields are allowed.
 fn missing_in(there: &Value, wanted: &Value, path: &str, missing: &mut Vec<String>) {
     match wanted {
         Value::Object(fields) => {
@@ -201,7 +205,7 @@ fn missing_in(there: &Value, wanted: &Value, path: &str, missing: &mut Vec<Strin
 }
 
 #[test]
-fn a_selector_that_is_left_out_is_the_members() {
+fn omitted_selector_defaults_to_the_members() {
     let made = pod::template(
         &wanted(&json!({"podTemplate": {
             "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "rack"}]}},
@@ -214,14 +218,14 @@ fn a_selector_that_is_left_out_is_the_members() {
     let rules = &spec["affinity"]["podAntiAffinity"];
     assert_eq!(rules["requiredDuringSchedulingIgnoredDuringExecution"][0]["labelSelector"]["matchLabels"], members);
     let apart = &rules["preferredDuringSchedulingIgnoredDuringExecution"][0]["podAffinityTerm"]["topologyKey"];
-    assert_eq!(apart, "kubernetes.io/hostname", "what topology says holds besides");
+    assert_eq!(apart, "kubernetes.io/hostname", "spec.topology still applies");
     let spread = spec["topologySpreadConstraints"].as_array().unwrap();
     assert_eq!(spread.len(), 2, "zones are spread over as before");
     assert!(spread.iter().all(|one| one["labelSelector"]["matchLabels"] == members), "{spread:?}");
 }
 
 #[test]
-fn the_platform_chooses_users_where_the_spec_leaves_them_to_it() {
+fn empty_security_context_lets_the_platform_choose_the_user() {
     let context = |spec: Value| {
         let made = pod::template(&wanted(&spec), facts(None, &[]));
         serde_json::to_value(made.spec.unwrap().security_context).unwrap()
@@ -262,10 +266,10 @@ fn options_and_images_reach_the_member() {
 }
 
 #[test]
-fn the_client_service_is_as_the_spec_wants_it_and_its_type_is_a_persons_otherwise() {
+fn client_service_follows_the_spec_and_omits_an_unset_type() {
     let service = |spec: Value| objects::services(&wanted(&spec), "h")[1].clone();
     let plain = service(json!({}));
-    assert_eq!(plain.spec.unwrap().type_, None, "what was set by hand stays");
+    assert_eq!(plain.spec.unwrap().type_, None, "a manually set type is preserved");
     let asked = service(json!({"network": {"clientService": {
         "type": "LoadBalancer", "labels": {"tier": "data"}, "annotations": {"example.com/dns": "db"},
         "loadBalancerClass": "example.com/internal", "loadBalancerSourceRanges": ["192.0.2.0/24"], "nodePort": 30079,
@@ -275,7 +279,7 @@ fn the_client_service_is_as_the_spec_wants_it_and_its_type_is_a_persons_otherwis
 }
 
 #[test]
-fn a_seed_may_found_and_a_member_may_not() {
+fn only_the_seed_member_may_bootstrap() {
     let args = |start, others: &[String]| {
         let template = pod::template(&cluster(), facts(start, others));
         template.spec.unwrap().containers[0].args.clone().unwrap()
@@ -295,9 +299,9 @@ fn a_seed_may_found_and_a_member_may_not() {
 }
 
 #[test]
-fn a_volume_bears_its_records_uid_and_has_no_owner() {
+fn volume_has_its_statefulsets_uid_and_no_owner() {
     let claim = objects::claim(&cluster(), RECORD, "uid-1");
-    assert_eq!(claim.metadata.owner_references, None, "garbage collection must not take data");
+    assert_eq!(claim.metadata.owner_references, None, "garbage collection must not delete data");
     golden("claim", &claim);
 }
 
@@ -306,7 +310,7 @@ fn services() {
     let mut cluster = cluster();
     cluster.defaults = Defaults::V2;
     let [peer, client, leader] = objects::services(&cluster, "h");
-    assert_eq!(leader.spec.as_ref().unwrap().selector, None, "the leader's address is ours to give");
+    assert_eq!(leader.spec.as_ref().unwrap().selector, None, "the operator manages the leader's endpoints");
     golden("service_member", &objects::member_service(&cluster.identity, RECORD, "uid-1"));
     golden("service_peer", &peer);
     golden("service_client", &client);
@@ -314,13 +318,13 @@ fn services() {
 }
 
 #[test]
-fn who_may_reach_members() {
+fn network_policy_matches_the_golden_file() {
     let cluster = cluster().with_defaults(&Observation::default());
     golden("network_policy", &network::policy(&cluster, "quorate-system", "h"));
 }
 
 #[test]
-fn a_member_by_tls_and_what_cert_manager_is_asked_for() {
+fn tls_member_and_certificates_match_the_golden_files() {
     let mut wanted = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
     wanted.metadata.namespace = Some("shop".into());
     wanted.metadata.uid = Some("2f1c".into());
@@ -364,12 +368,12 @@ fn the_leader_service_has_an_address_of_each_family_that_the_leader_has() {
 }
 
 #[test]
-fn the_budget_is_an_integer_of_voters() {
+fn budget_requires_an_absolute_number_of_voters() {
     golden("budget", &objects::budget(&cluster().identity, 2));
 }
 
 #[test]
-fn a_record_is_read_back_as_it_was_written() {
+fn statefulset_round_trips_through_observe() {
     let mut set = objects::stateful_set(&cluster(), facts(None, &[]));
     let fresh = observe::member_record(&set, None);
     assert_eq!((fresh.running, fresh.start, fresh.member_id), (Running::Stopped, None, None));
@@ -387,7 +391,7 @@ fn a_record_is_read_back_as_it_was_written() {
 }
 
 #[test]
-fn a_slice_is_written_anew_only_when_it_leads_elsewhere() {
+fn endpoint_slice_is_rewritten_only_when_its_target_changes() {
     let identity = cluster().identity;
     let to = |ip: &str, pod: &str| objects::leader_slices(&identity, Some(&leader_at(pod, &[ip])));
     let nobody = objects::leader_slices(&identity, None);
@@ -399,7 +403,7 @@ fn a_slice_is_written_anew_only_when_it_leads_elsewhere() {
     assert!(!all_there(&known, &to("10.0.0.1", "orders-k4m2p-0")));
     assert!(!all_there(&known, &to("fd00::1", "orders-b7xk2-0")));
     assert!(!all_there(&known, &nobody));
-    assert!(!all_there(&[], &known) && all_there(&[], &nobody), "one that leads nowhere may be missing");
+    assert!(!all_there(&[], &known) && all_there(&[], &nobody), "a slice without endpoints may be absent");
     let mut elsewhere = known.clone();
     elsewhere[0].metadata.labels.get_or_insert_default().clear();
     assert!(!all_there(&known, &elsewhere), "it belongs to no Service");

@@ -1,7 +1,7 @@
-//! Records without a cluster. Somebody took the finalizer off the ConsistentCluster, or deleted it while there was no operator: its
-//! records are to go with it, our finalizer holds them, and their pods would run on for ever.
+//! Releases member StatefulSets whose cluster no longer exists. This happens if the ConsistentCluster's finalizer was removed manually, or
+//! if it was deleted while no operator was running. The StatefulSets' own finalizer would then keep their pods running indefinitely.
 //!
-//! They are let go, and Kubernetes ends their pods. Volumes stay: what was to become of them stood in the cluster that is gone.
+//! Removing that finalizer lets Kubernetes delete the pods. Volumes are kept, because their retention policy was lost with the cluster.
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -12,9 +12,9 @@ use quorate_api::{ConsistentCluster, names};
 use crate::kubernetes::client::request::{MANAGER, timed};
 use crate::kubernetes::observe::cache::Cache;
 
-/// Name and UID of the cluster that a record was of, if it is going and held by our finalizer.
+/// Returns the name and UID of a StatefulSet's cluster, if the StatefulSet is being deleted and still has the operator's finalizer.
 ///
-/// Tools that restore a backup take owners away, and keep labels and finalizers.
+/// Falls back to labels, because backup tools strip owner references on restore but keep labels and finalizers.
 pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
     let is_held =
         set.metadata.deletion_timestamp.is_some() && set.finalizers().iter().any(|f| f == names::FINALIZER_LEAVE);
@@ -27,7 +27,7 @@ pub(crate) fn owner(set: &StatefulSet) -> Option<(&str, &str)> {
     owner.map(|owner| (owner.name.as_str(), owner.uid.as_str())).or_else(by_label).filter(|_| is_held)
 }
 
-/// What to do about an object that bears a name of ours and belongs to another cluster, or to nobody.
+/// Returns the remedy for a name conflict with an object that this cluster does not own.
 pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str {
     let was_ours = foreign.labels.iter().flatten().any(|(key, _)| key == names::LABEL_CLUSTER_UID);
     if was_ours && foreign.owner_references.iter().flatten().next().is_none() {
@@ -37,14 +37,17 @@ pub(crate) fn remedy(foreign: &ObjectMeta, usual: &'static str) -> &'static str 
     }
 }
 
-/// Lets go of every record whose cluster is gone. Watches may lag: both are read live.
+/// Releases every StatefulSet whose cluster is gone. Both objects are reread from the API server, because the cache may be stale.
 pub(crate) async fn sweep(client: &Client, cache: &Cache) {
     for set in cache.orphans() {
         let of = format!("{}/{}", set.namespace().unwrap_or_default(), set.name_any());
         match let_go(client, &set).await {
-            Ok(true) => tracing::warn!(record = of, "its cluster is gone: its pod ends now, its volume is kept"),
+            Ok(true) => tracing::warn!(
+                record = of,
+                "released an orphaned StatefulSet; its pod will be deleted and its volume kept"
+            ),
             Ok(false) => {}
-            Err(error) => tracing::warn!(record = of, "its cluster is gone, and it cannot be let go: {error}"),
+            Err(error) => tracing::warn!(record = of, "cannot release an orphaned StatefulSet: {error}"),
         }
     }
 }
@@ -63,7 +66,7 @@ async fn let_go(client: &Client, set: &StatefulSet) -> Result<bool, kube::Error>
     }
     live.finalizers_mut().retain(|f| f != names::FINALIZER_LEAVE);
     let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-    // Under the version that was read: whoever changed it since is looked at next time.
+    // The update is conditional on the resource version. After a conflict, the next sweep retries.
     match timed(sets.replace(&name, &params, &live)).await {
         Ok(_) => Ok(true),
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
@@ -93,27 +96,27 @@ mod tests {
     const LABELS: [(&str, &str); 2] = [(names::LABEL_CLUSTER, "orders"), (names::LABEL_CLUSTER_UID, "c0")];
 
     #[test]
-    fn a_record_that_stays_or_was_left_on_purpose_is_nobodys_orphan() {
+    fn live_or_deliberately_detached_statefulsets_are_not_orphans() {
         let owner = |deleted, finalizers: &[&str], owner: Option<&str>, labels: &[(&str, &str)]| {
             let set = set(deleted, finalizers, owner, labels);
             super::owner(&set).map(|(name, uid)| format!("{name} {uid}"))
         };
         let (ours, cluster) = ([names::FINALIZER_LEAVE], Some("ConsistentCluster"));
         assert_eq!(owner(true, &ours, cluster, &LABELS).as_deref(), Some("orders c1"));
-        assert_eq!(owner(false, &ours, cluster, &[]), None, "the garbage collector has not come yet");
+        assert_eq!(owner(false, &ours, cluster, &[]), None, "it is not being deleted yet");
         assert_eq!(owner(true, &["foregroundDeletion"], cluster, &[]), None, "others hold it");
-        assert_eq!(owner(true, &ours, None, &[]), None, "nobody knows whose it was");
-        assert_eq!(owner(true, &ours, Some("Fleet"), &LABELS), None, "somebody else keeps it now");
+        assert_eq!(owner(true, &ours, None, &[]), None, "its cluster is unknown");
+        assert_eq!(owner(true, &ours, Some("Fleet"), &LABELS), None, "it has another owner");
     }
 
     #[test]
-    fn what_a_backup_brought_back_can_be_deleted_and_is_told_from_what_others_made() {
+    fn restored_statefulsets_can_be_deleted_and_differ_from_foreign_ones() {
         let restored = set(true, &[names::FINALIZER_LEAVE], None, &LABELS);
         assert_eq!(owner(&restored), Some(("orders", "c0")));
         assert_eq!(owner(&set(false, &[names::FINALIZER_LEAVE], None, &LABELS)), None, "nobody deleted it");
         assert!(remedy(&restored.metadata, "rename it").contains("#adoption"));
         assert_eq!(remedy(&ObjectMeta::default(), "rename it"), "rename it");
         let going = set(false, &[], Some("ConsistentCluster"), &LABELS);
-        assert_eq!(remedy(&going.metadata, "rename it"), "rename it", "it goes with the cluster before this one");
+        assert_eq!(remedy(&going.metadata, "rename it"), "rename it", "it is being deleted with the previous cluster");
     }
 }

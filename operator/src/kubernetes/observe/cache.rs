@@ -1,7 +1,7 @@
-//! What watches tell of the objects of all clusters: enough to say how a cluster is, never enough to change it.
+//! A watch-based cache of the objects of all clusters. It is used to report status, never to decide on a change.
 //!
-//! A watch may lag. What it told can confirm what is known of a cluster; a step or a word that follows from it is decided anew on a
-//! live reading, and every cluster is read live now and then in any case.
+//! The cache may be stale, so it can only confirm a cluster's known state. Any step or status change that it suggests is recomputed from a
+//! live read, and every cluster is also read live periodically.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -29,15 +29,15 @@ use crate::args::RunArgs;
 use crate::kubernetes::act::orphans;
 use crate::kubernetes::render::objects::{LABEL_SLICE_MANAGED_BY, LeaderEndpoint, SLICE_MANAGED_BY};
 
-/// A watch is begun anew this often, so that a connection that died without a word is noticed not much later.
+/// Watches restart at this interval, so that a silently broken connection is detected promptly.
 const WATCH_SECONDS: u32 = 25;
 /// Limits the warnings about a watch that keeps failing, for example because its CRD is not installed.
 const WARN_EVERY: Duration = Duration::from_secs(300);
 
-/// Objects that were touched. Errors are told and left out: one kind that may not be watched does not end the other watches.
+/// A stream of changed objects. Errors are logged and dropped, so that one forbidden kind does not stop the other watches.
 pub(crate) type Touched<K> = BoxStream<'static, Result<K, watcher::Error>>;
 
-/// What watches have told so far.
+/// The objects received from the watches so far.
 pub(crate) struct Cache {
     clusters: Store<ConsistentCluster>,
     sets: Store<StatefulSet>,
@@ -50,7 +50,7 @@ pub(crate) struct Cache {
     recoveries: Store<ConsistentRecovery>,
 }
 
-/// The watches behind a cache; it is as new as these are polled.
+/// The watch streams that feed a `Cache`. They must be polled to keep it current.
 pub(crate) struct Watches {
     pub clusters: (Store<ConsistentCluster>, Touched<ConsistentCluster>),
     pub sets: Touched<StatefulSet>,
@@ -63,7 +63,7 @@ pub(crate) struct Watches {
     pub recoveries: Touched<ConsistentRecovery>,
 }
 
-/// A watch that failed is tried again this often.
+/// Retries a failed watch at a fixed interval.
 struct FixedBackoff;
 
 impl Iterator for FixedBackoff {
@@ -88,7 +88,7 @@ pub(crate) fn watch(client: &Client, args: &RunArgs) -> (Cache, Watches) {
     let (budgets, of_budgets) =
         reflected(scoped(client, args), ours.clone(), |budget: &mut PodDisruptionBudget| budget.status = None);
     let (policies, of_policies) = reflected(scoped(client, args), ours, |_| ());
-    // Kubernetes' own bear the labels of our Services.
+    // Select by manager, because the EndpointSlices that Kubernetes creates inherit the labels of our Services.
     let of_leaders = format!("{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}");
     let (slices, of_slices) = reflected(scoped(client, args), watcher::Config::default().labels(&of_leaders), |_| ());
     let (recoveries, of_recoveries) = custom(client, args);
@@ -127,7 +127,7 @@ where
     }
 }
 
-/// `slim` takes away what no reading asks for: a hundred clusters are a thousand objects.
+/// Watches a kind into a store. `slim` drops unused fields to save memory, since each cluster has about ten objects.
 pub(crate) fn reflected<K>(api: Api<K>, config: watcher::Config, slim: fn(&mut K)) -> (Store<K>, Touched<K>)
 where
     K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + Sync + 'static,
@@ -142,7 +142,7 @@ where
     watcher(api, config.timeout(WATCH_SECONDS)).backoff(FixedBackoff)
 }
 
-/// One that this program cannot read, such as one of a newer definition, is left alone and keeps nobody from the others.
+/// Skips objects that cannot be deserialized, such as those of a newer CRD, so that they do not block the others.
 async fn readable<K: Resource<DynamicType = ()>>(
     event: watcher::Result<watcher::Event<DeserializeGuard<K>>>,
 ) -> Option<watcher::Result<watcher::Event<K>>> {
@@ -170,7 +170,7 @@ where
 {
     let (reader, writer) = reflector::store();
     let events = events.modify(move |object: &mut K| {
-        // Who wrote which field is half of many an object.
+        // `managedFields` is often half of an object's size.
         object.meta_mut().managed_fields = None;
         slim(object);
     });
@@ -216,7 +216,7 @@ fn slim_service(service: &mut Service) {
 }
 
 impl Cache {
-    /// The objects of a cluster; nothing until every watch has told all there is.
+    /// Returns the objects of a cluster, or `None` until every watch has completed its initial list.
     pub fn objects(&self, identity: &ClusterIdentity) -> Option<Objects> {
         let Cache { clusters, sets, pods, services, claims, budgets, policies, slices, recoveries } = self;
         let is_known = is_ready(sets) && is_ready(pods) && is_ready(services) && is_ready(claims);
@@ -231,7 +231,7 @@ impl Cache {
             sets: all(sets, identity),
             pods: all(pods, identity),
             claims: all(claims, identity),
-            // Nobody watches Events: where a pod is missing, all is read live.
+            // Events are not watched. A missing pod triggers a live read, which includes them.
             refusals: HashMap::new(),
             namespace_ends: false,
             recoveries: recoveries.state_filter(|request| request.namespace().as_ref() == Some(&identity.namespace)),
@@ -244,12 +244,12 @@ impl Cache {
         all(&self.slices, identity)
     }
 
-    /// Where the pod of this record is reached.
+    /// The endpoint of this member's pod.
     pub fn endpoint(&self, identity: &ClusterIdentity, record: &str) -> Option<LeaderEndpoint> {
         leader_endpoint(&*named(&self.pods, identity, &names::pod(record))?)
     }
 
-    /// Records that were to go with a cluster nobody sees any more, and that our finalizer holds.
+    /// StatefulSets of deleted clusters that are still blocked by the operator's finalizer.
     pub fn orphans(&self) -> Vec<Arc<StatefulSet>> {
         if !(is_ready(&self.clusters) && is_ready(&self.sets)) {
             return Vec::new();
@@ -258,7 +258,7 @@ impl Cache {
         self.sets.state_filter(|set| orphans::owner(set).is_some_and(|(_, uid)| !there.contains(uid)))
     }
 
-    /// All clusters; nothing until the watch has told of each.
+    /// Returns all clusters, or `None` until the watch has completed its initial list.
     pub fn clusters(&self) -> Option<Vec<Arc<ConsistentCluster>>> {
         is_ready(&self.clusters).then(|| self.clusters.state())
     }
@@ -273,7 +273,7 @@ fn is_ready<K: Resource<DynamicType = ()> + Clone + 'static>(store: &Store<K>) -
     store.wait_until_ready().now_or_never().is_some_and(|ready| ready.is_ok())
 }
 
-/// The objects that carry the cluster's name.
+/// The objects that are labeled with the cluster's name.
 fn all<K: Resource<DynamicType = ()> + Clone + 'static>(store: &Store<K>, identity: &ClusterIdentity) -> Vec<Arc<K>> {
     store.state_filter(|object| {
         object.namespace().as_ref() == Some(&identity.namespace)
@@ -298,9 +298,8 @@ mod tests {
     use super::*;
     use crate::kubernetes::render::objects;
 
-    /// Whatever a reading asks for is still there afterwards.
     #[tokio::test]
-    async fn one_that_cannot_be_read_keeps_nobody_from_the_others() {
+    async fn an_unreadable_object_does_not_block_the_others() {
         let object = |name: &str, mode: &str| {
             let object = serde_json::json!({
                 "apiVersion": "quorate.dev/v1alpha1", "kind": "ConsistentCluster", "metadata": {"name": name, "namespace": "shop"},
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slim_object_says_what_the_whole_one_says() {
+    fn slimmed_objects_yield_the_same_observation() {
         let pod: Pod = serde_json::from_value(serde_json::json!({
             "metadata": {
                 "name": "orders-x-0", "uid": "p1", "ownerReferences": [

@@ -1,6 +1,6 @@
-//! What somebody else changed of an object that we keep. The API server notes who set which field last: a field that is ours no more was
-//! taken by an edit, and one of a record that is somebody else's was put there. Objects in watches have no such notes; they are read
-//! live now and then. Pure.
+//! Detects external edits to managed objects from their `managedFields`. A field that the operator no longer owns was overwritten, and a
+//! StatefulSet field that another manager owns was added externally. Cached objects lack `managedFields`, so drift is detected by the
+//! periodic live reads. No I/O.
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ManagedFieldsEntry, ObjectMeta};
@@ -11,18 +11,18 @@ use serde_json::{Value, json};
 use crate::kubernetes::client::request::MANAGER;
 use crate::kubernetes::render::objects::service_ports;
 
-/// Fields that must stay as we applied them, by the way to each. What else is set on a Service by hand, such as its type, may be meant.
+/// Paths of the Service fields that the operator enforces. Other manual edits, such as to the type, may be intentional.
 pub(crate) const SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"], &["f:spec", "f:selector"]];
-/// That of the leader selects nobody.
+/// The leader Service has no selector.
 pub(crate) const LEADER_SERVICE: &[&[&str]] = &[&["f:spec", "f:ports"]];
 pub(crate) const POLICY: &[&[&str]] =
     &[&["f:spec", "f:ingress"], &["f:spec", "f:podSelector"], &["f:spec", "f:policyTypes"]];
 pub(crate) const BUDGET: &[&[&str]] =
     &[&["f:spec", "f:selector"], &["f:spec", "f:minAvailable"], &["f:spec", "f:unhealthyPodEvictionPolicy"]];
-/// What a record's pods are made from. Labels and annotations that others add there do no harm.
+/// Path of a StatefulSet's pod spec. Labels and annotations that others add to the template are harmless.
 pub(crate) const TEMPLATE: &[&str] = &["f:spec", "f:template", "f:spec"];
 
-/// Whether all of these fields are as we applied them last. Where nobody noted anything, they are taken to be.
+/// Whether the operator still owns all of these fields. True if the object has no entry for an apply by the operator.
 pub(crate) fn is_ours(meta: &ObjectMeta, fields: &[&[&str]]) -> bool {
     let applied = entries(meta).find(|entry| entry.operation.as_deref() == Some("Apply") && is_by_us(entry));
     applied.is_none_or(|entry| fields.iter().all(|way| has(entry, way)))
@@ -47,13 +47,13 @@ pub(crate) fn service_repair(live: &Service, identity: &ClusterIdentity) -> Opti
     differs.then(|| json!({"metadata": {"resourceVersion": live.metadata.resource_version}, "spec": {"ports": ports, "selector": selector}}))
 }
 
-/// Whether somebody else set anything below this field.
+/// Whether another manager owns anything under this path.
 pub(crate) fn is_touched(meta: &ObjectMeta, way: &[&str]) -> bool {
     entries(meta).any(|entry| !is_by_us(entry) && has(entry, way))
 }
 
-/// Of an object that is about to be written whole: what others set of it is theirs no more. The list must not become empty, for then
-/// the API server stops to keep it.
+/// Removes other managers' ownership before the object is replaced. The list must not become empty, or the API server stops tracking
+/// managed fields.
 pub(crate) fn take_back(meta: &mut ObjectMeta) {
     if let Some(entries) = &mut meta.managed_fields {
         entries.retain(|entry| is_by_us(entry) || is_of_subresource(entry));
@@ -64,7 +64,7 @@ fn is_of_subresource(entry: &ManagedFieldsEntry) -> bool {
     !entry.subresource.as_deref().unwrap_or_default().is_empty()
 }
 
-/// Of the object itself; what controllers say of it stands in its status.
+/// The managed-field entries of the object itself, excluding subresources such as status.
 fn entries(meta: &ObjectMeta) -> impl Iterator<Item = &ManagedFieldsEntry> {
     meta.managed_fields.iter().flatten().filter(|entry| !is_of_subresource(entry))
 }
@@ -91,18 +91,18 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_was_opened_by_hand_is_ours_no_more() {
+    fn a_manually_edited_rule_is_detected() {
         let whole = json!({"f:metadata": {}, "f:spec": {"f:ingress": {}, "f:podSelector": {}, "f:policyTypes": {}}});
         let left = json!({"f:metadata": {}, "f:spec": {"f:podSelector": {}, "f:policyTypes": {}}});
         let taken = json!({"f:spec": {"f:ingress": {}}});
         assert!(is_ours(&meta(&json!([entry(MANAGER, "Apply", whole)])), POLICY));
         let edited = json!([entry(MANAGER, "Apply", left), entry("kubectl-edit", "Update", taken)]);
         assert!(!is_ours(&meta(&edited), POLICY));
-        assert!(is_ours(&ObjectMeta::default(), POLICY), "a watch does not tell");
+        assert!(is_ours(&ObjectMeta::default(), POLICY), "cached objects have no managedFields");
     }
 
     #[test]
-    fn an_image_set_by_hand_is_seen_and_a_status_or_a_label_is_not() {
+    fn an_edited_image_is_drift_but_status_and_labels_are_not() {
         let ours = entry(
             MANAGER,
             "Update",

@@ -1,5 +1,5 @@
-//! What the operator knows of the clusters that it looks after, so that they can have transactions with each other. Must not decide who
-//! takes part: `quorate_plan::participants` does.
+//! A directory of the managed clusters, used to connect them for cross-cluster transactions. `quorate_plan::participants` decides which
+//! clusters participate.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -16,23 +16,23 @@ pub(crate) struct NeighbourDirectory {
 }
 
 impl NeighbourDirectory {
-    /// Remembers how members of a cluster are reached now. `authorities` are those that sign for them.
+    /// Records how to reach a cluster's members. `authorities` holds the CAs that sign their certificates.
     pub fn note(&self, cluster: &ValidatedCluster, authorities: Option<String>) {
         if let Some(access) = ClusterAccess::of(cluster, authorities) {
-            let mut accesses = self.accesses.lock().expect("no panic happens while this is noted");
+            let mut accesses = self.accesses.lock().expect("the lock is not poisoned");
             accesses.insert(cluster.identity.uid.clone(), access);
         }
     }
 
-    /// The cluster is gone.
+    /// Removes a deleted cluster.
     pub fn forget(&self, uid: &str) {
-        self.accesses.lock().expect("no panic happens while this is noted").remove(uid);
+        self.accesses.lock().expect("the lock is not poisoned").remove(uid);
     }
 
-    /// Everybody who has anything to do with transactions, as a cluster sees them; nothing until the watch has told all there is.
+    /// Returns the potential transaction partners of a cluster, or `None` until the watch has completed its initial list.
     pub fn neighbours(&self, cache: &Cache, identity: &ClusterIdentity) -> Option<Neighbours> {
         let clusters = cache.clusters()?;
-        let accesses = self.accesses.lock().expect("no panic happens while this is read");
+        let accesses = self.accesses.lock().expect("the lock is not poisoned");
         let own = clusters.iter().find(|cluster| cluster.uid().as_deref() == Some(&identity.uid));
         let has_transactions = own.is_some_and(|own| !own.spec.transactions.is_default());
         let others = clusters.iter().filter(|other| has_transactions && other.uid().as_deref() != Some(&identity.uid));

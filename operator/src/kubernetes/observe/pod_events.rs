@@ -1,5 +1,4 @@
-//! Why a pod is not made, or does not start on its node: the API server tells the one to the StatefulSet's controller, the kubelet knows
-//! the other, and both tell it in Events.
+//! Finds out why a pod was not created or does not start. The StatefulSet controller and the kubelet report these reasons only in Events.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,14 +14,13 @@ use quorate_plan::ClusterIdentity;
 use super::is_controlled_by;
 use crate::kubernetes::client::request::{MANAGER, timed};
 
-/// More of one StatefulSet make no sense: repeated ones are folded.
+/// Maximum number of Events read per object. Kubernetes aggregates repeated Events, so more are not needed.
 const EVENTS_MAX: u32 = 50;
 
-/// What holds up a pod that has a node: a volume or a Secret that is not there, or no network.
+/// Event reasons that block a scheduled pod: a missing volume or Secret, or a network failure.
 const OBSTACLES: [&str; 3] = ["FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox"];
 
-/// Of each record that is to have a pod and has none, or whose pod has not started on its node: why, by its UID. Who may not read
-/// Events does not know.
+/// Returns the reason for each missing or blocked pod, by StatefulSet UID. The result is empty without permission to read Events.
 pub(crate) async fn read(
     client: &Client,
     identity: &ClusterIdentity,
@@ -49,27 +47,27 @@ fn wants_pod(set: &StatefulSet) -> bool {
     set.metadata.deletion_timestamp.is_none() && set.spec.as_ref().is_some_and(|spec| spec.replicas != Some(0))
 }
 
-/// It has a node, and nothing of it runs there yet.
+/// Whether the pod is scheduled but has not started.
 fn is_held_up(pod: &Pod) -> bool {
     let is_pending = pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"));
     is_pending && pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some())
 }
 
-/// The newest obstacle, in the kubelet's words.
+/// The kubelet's message for the newest blocking Event.
 fn obstacle(events: &[Event]) -> Option<String> {
     let is_one = |event: &&Event| event.reason.as_deref().is_some_and(|reason| OBSTACLES.contains(&reason));
     let dated = events.iter().filter(is_one).filter_map(|event| Some((told_at(event)?, event.message.as_deref()?)));
     dated.max().map(|(_, message)| message.to_owned())
 }
 
-/// The newest refusal, in the API server's words. One from before the record was last written may be over.
+/// The API server's newest reason for rejecting the pod. Events from before the StatefulSet's last update are ignored as possibly obsolete.
 fn refusal(set: &StatefulSet, events: &[Event]) -> Option<String> {
     let ours = set.metadata.managed_fields.iter().flatten().filter(|f| f.manager.as_deref() == Some(MANAGER));
     let written = ours.filter_map(|field| Some(field.time.as_ref()?.0)).max();
     let refused = events.iter().filter(|event| event.reason.as_deref() == Some("FailedCreate"));
     let dated = refused.filter_map(|event| Some((told_at(event)?, event.message.as_deref()?)));
     let (_, message) = dated.filter(|(at, _)| written.is_none_or(|written| *at >= written)).max()?;
-    // What comes before it names the pod and the StatefulSet, which everybody knows.
+    // Strip the prefix, which only names the pod and the StatefulSet.
     Some(message.split_once("failed error: ").map_or(message, |(_, words)| words).to_owned())
 }
 
@@ -91,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_refusal_since_the_record_was_written_is_told_in_the_words_of_the_api_server() {
+    fn newest_rejection_since_the_last_update_is_reported() {
         let set: StatefulSet = serde_json::from_value(serde_json::json!({
             "metadata": {"uid": "s1", "managedFields": [
                 {"manager": "quorate-operator", "time": "2026-01-01T10:00:00Z"},
@@ -107,12 +105,12 @@ mod tests {
         let newest = told("2026-01-01T10:05:00Z", words);
         let between = told("2026-01-01T10:01:00Z", "exceeded quota");
         let other = event("2026-01-01T10:06:00Z", "RecreatingFailedPod", "a failed pod is made anew");
-        assert_eq!(refusal(&set, std::slice::from_ref(&old)), None, "the record was written since");
+        assert_eq!(refusal(&set, std::slice::from_ref(&old)), None, "the StatefulSet was updated after the Event");
         assert_eq!(refusal(&set, &[old, newest, between, other]).as_deref(), Some(words));
     }
 
     #[test]
-    fn a_secret_that_is_not_there_is_told_in_the_words_of_the_kubelet() {
+    fn missing_secret_is_reported_with_the_kubelets_message() {
         let missing = "MountVolume.SetUp failed for volume \"tls-client\" : secret \"certs\" not found";
         let events = [
             event("2026-01-01T10:00:00Z", "FailedAttachVolume", "Multi-Attach error for volume \"pvc-1\""),

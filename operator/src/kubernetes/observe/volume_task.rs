@@ -24,7 +24,7 @@ pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
     })
 }
 
-/// None if the pod fetches nothing, or if the rest of the pod decides.
+/// Returns `None` if the pod has no fetch container, or if the fetch succeeded and the restore determines the state.
 fn fetch_state(pod: &Pod, is_restore: bool) -> Option<VolumeTaskState> {
     let spec = pod.spec.as_ref()?;
     spec.init_containers.iter().flatten().chain(&spec.containers).find(|found| found.name == workload::CONTAINER)?;

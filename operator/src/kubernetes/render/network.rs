@@ -1,5 +1,4 @@
-//! Who may reach the members of a cluster, as a NetworkPolicy. Pure. Whatever is not named is denied; what members ask of others
-//! (peers, names) is not restricted.
+//! Renders the NetworkPolicy for a cluster's members. Ingress is denied unless listed, and egress is unrestricted. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +16,12 @@ use super::objects::{ADMIN_PORT, CLIENT_PORT, METRICS_PORT, PEER_PORT};
 /// Label that the API server puts on every namespace.
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 const APP_NAME: &str = "app.kubernetes.io/name";
-/// As the chart labels its pods.
+/// The name label of the operator's pods, as the chart sets it.
 const OPERATOR: &str = "quorate-operator";
-/// As the Prometheus operator and the charts of Prometheus label theirs.
+/// The name label that the Prometheus operator and Helm charts set on their pods.
 const PROMETHEUS: &str = "prometheus";
 
-/// The policy of a cluster. `home` is the namespace of the operator, `hash` what the policy is rendered from.
+/// Renders a cluster's policy. `home` is the operator's namespace, and `hash` identifies the inputs.
 pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPolicy {
     let identity = &cluster.identity;
     let network = &cluster.network;
@@ -31,7 +30,7 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     let stamps = [(names::ANNOTATION_OBJECTS_HASH, hash)].into_iter().chain(founded);
     metadata.annotations = Some(stamps.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
     let members = pods(None, Some(objects::pod_selector(identity)));
-    // To a NetworkPolicy, nobody named is everybody.
+    // In a NetworkPolicy, an empty peer list allows all sources.
     let unnamed = || if network.is_open() { Vec::new() } else { vec![pods(None, Some(BTreeMap::new()))] };
     let mut clients = given(&network.allow_from).unwrap_or_else(unnamed);
     if !clients.is_empty() {
@@ -39,7 +38,7 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     }
     let monitoring = given(&network.monitoring_from)
         .unwrap_or_else(|| vec![pods(Some(BTreeMap::new()), Some(labels([(APP_NAME, PROMETHEUS)])))]);
-    // Metrics have a port of their own where clients speak TLS; on the way there, some members have it and some have not.
+    // With client TLS, metrics use a separate port. During a migration, members may serve them on either port.
     let metrics: &[i32] = match cluster.tls.client.mode {
         TlsMode::Disabled if cluster.tls.admin() == TlsMode::Disabled => &[CLIENT_PORT],
         TlsMode::Disabled | TlsMode::Preferred => &[METRICS_PORT, CLIENT_PORT],
@@ -61,7 +60,7 @@ pub fn policy(cluster: &ValidatedCluster, home: &str, hash: &str) -> NetworkPoli
     }
 }
 
-/// Members of other clusters that this one has transactions with, wherever clients may come from.
+/// The members of transaction partner clusters, which are admitted regardless of `allowFrom`.
 fn participants(cluster: &ValidatedCluster) -> Vec<NetworkPolicyPeer> {
     let ours = (names::LABEL_MANAGED_BY, names::MANAGED_BY);
     let (clusters, namespaces) = cluster.transactions.callers();
@@ -96,7 +95,7 @@ pub(crate) fn rule(ports: &[i32], from: Vec<NetworkPolicyPeer>) -> NetworkPolicy
     NetworkPolicyIngressRule { from: Some(from), ports: Some(ports.iter().map(port).collect()) }
 }
 
-/// The peers of a spec; nothing when it names none: to a NetworkPolicy an empty list is everybody.
+/// Converts the spec's peers. Returns `None` for an empty list, which a NetworkPolicy would treat as allowing all sources.
 fn given(peers: &[NetworkPeer]) -> Option<Vec<NetworkPolicyPeer>> {
     let peer = |peer: &NetworkPeer| {
         let NetworkPeer { namespace_selector, pod_selector, cidr } = peer;

@@ -1,6 +1,6 @@
-//! The objects of a cluster, rendered. Pure: equal arguments give equal objects.
+//! Renders a cluster's Kubernetes objects as pure functions of their arguments.
 //!
-//! A record is a StatefulSet of at most one pod; see `observe` for the way back.
+//! A member record is a StatefulSet with at most one pod. `observe` parses these objects back.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use crate::platform::MemberUrls;
 pub const CLIENT_PORT: i32 = 2379;
 pub const PEER_PORT: i32 = 2380;
 pub const ADMIN_PORT: i32 = 2381;
-/// Plain text, for probes and for what reads metrics, where clients speak TLS.
+/// Plaintext port for probes and metrics when the client port uses TLS.
 pub const METRICS_PORT: i32 = 2382;
 const VOTER: &str = "true";
 
@@ -54,7 +54,7 @@ pub(crate) fn member_labels(identity: &ClusterIdentity, record: &str, is_voter: 
     labels
 }
 
-/// What selects the members' pods, and nothing else of this cluster.
+/// Selects the member pods and no other pods of this cluster.
 pub(crate) fn pod_selector(identity: &ClusterIdentity) -> BTreeMap<String, String> {
     [(names::LABEL_CLUSTER_UID, identity.lineage.as_str()), (names::LABEL_MANAGED_BY, names::MANAGED_BY)]
         .into_iter()
@@ -62,7 +62,7 @@ pub(crate) fn pod_selector(identity: &ClusterIdentity) -> BTreeMap<String, Strin
         .collect()
 }
 
-/// Members that are to stay. One that is being replaced does not count any more.
+/// Selects the voters, excluding a member that is being replaced.
 pub(crate) fn voter_selector(identity: &ClusterIdentity) -> LabelSelector {
     let mut labels = pod_selector(identity);
     labels.insert(names::LABEL_VOTER.to_owned(), VOTER.to_owned());
@@ -80,7 +80,7 @@ pub fn owner(identity: &ClusterIdentity) -> OwnerReference {
     }
 }
 
-/// What goes with a member's record.
+/// An owner reference to a member's StatefulSet, for objects that are deleted with it.
 pub fn record_owner(record: &str, record_uid: &str) -> OwnerReference {
     OwnerReference {
         api_version: "apps/v1".to_owned(),
@@ -92,7 +92,7 @@ pub fn record_owner(record: &str, record_uid: &str) -> OwnerReference {
     }
 }
 
-/// What a certificate is good for, as members read it.
+/// The URI by which a certificate identifies its cluster and role to the members.
 pub fn role_uri(identity: &ClusterIdentity, role: &str) -> String {
     format!("quorate://{}/{role}", identity.lineage)
 }
@@ -111,9 +111,9 @@ fn meta(identity: &ClusterIdentity, name: String) -> ObjectMeta {
     }
 }
 
-/// A member's name in the cluster's DNS: its own Service, whose address is there before the pod is and does not change with it.
+/// A member's DNS name. It refers to the member's own Service, whose address exists before the pod and outlives it.
 ///
-/// A pod's own name would not do: DNS servers remember for half a minute that it was not there, or where it was last.
+/// The pod's DNS name is unsuitable, because DNS servers cache missing and outdated records for 30 seconds.
 pub fn host(identity: &ClusterIdentity, record: &str) -> String {
     format!("{record}.{}.svc", identity.namespace)
 }
@@ -129,7 +129,7 @@ pub fn certificate_names(identity: &ClusterIdentity, record: &str) -> Vec<String
     all.chain(["localhost".to_owned(), "127.0.0.1".to_owned()]).collect()
 }
 
-/// The name that leads to every member there is, ready or not.
+/// The DNS name that resolves to all members, including unready ones.
 pub(crate) fn peers_host(identity: &ClusterIdentity) -> String {
     format!("{}.{}.svc", names::peer_service(&identity.name), identity.namespace)
 }
@@ -142,7 +142,7 @@ pub fn urls(cluster: &ValidatedCluster, record: &str) -> MemberUrls {
     }
 }
 
-/// As long as both are spoken, everybody is told of the one that everybody understands.
+/// The URL scheme to advertise. While both schemes are accepted, `http` is advertised because every caller supports it.
 pub(crate) fn scheme(mode: TlsMode) -> &'static str {
     match mode {
         TlsMode::Disabled | TlsMode::Preferred => "http",
@@ -150,12 +150,12 @@ pub(crate) fn scheme(mode: TlsMode) -> &'static str {
     }
 }
 
-/// What a pod tls_modes, as its annotation says it.
+/// The client and peer TLS modes, formatted for the pod annotation.
 pub fn tls_modes(cluster: &ValidatedCluster) -> String {
     format!("{}/{}", cluster.tls.client.mode.as_str(), cluster.tls.peer.mode.as_str())
 }
 
-/// What a pod's annotation says it speaks; plain text where it has none.
+/// Parses the TLS modes from a pod annotation. A missing annotation means plaintext.
 pub fn read_spoken(text: Option<&str>) -> TlsModes {
     let mode = |word: Option<&str>| match word {
         Some("Required") => TlsMode::Required,
@@ -166,20 +166,20 @@ pub fn read_spoken(text: Option<&str>) -> TlsModes {
     TlsModes { client: mode(words.next()), peer: mode(words.next()) }
 }
 
-/// What a record is rendered from besides the spec.
+/// The inputs to a member's StatefulSet that do not come from the spec.
 #[derive(Debug, Clone, Copy)]
 pub struct RecordFacts<'a> {
     pub name: &'a str,
     pub start: Option<StartAs>,
     pub template_hash: &'a str,
     pub is_voter: bool,
-    /// Other members that may be asked for the configuration.
+    /// Other members from which a joining member can fetch the configuration.
     pub others: &'a [String],
-    /// Where the member runs whose place this one is to take.
+    /// The location of the member that this one replaces.
     pub succeeds: Option<&'a Predecessor>,
 }
 
-/// A member record as it is created: stopped.
+/// Renders a new member's StatefulSet, with zero replicas.
 pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> StatefulSet {
     let identity = &cluster.identity;
     let mut metadata = meta(identity, facts.name.to_owned());
@@ -193,7 +193,7 @@ pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> State
         metadata,
         spec: Some(StatefulSetSpec {
             replicas: Some(0),
-            // OrderedReady cannot take a bad template back.
+            // OrderedReady cannot roll back a broken template.
             pod_management_policy: Some("Parallel".to_owned()),
             update_strategy: Some(StatefulSetUpdateStrategy {
                 type_: Some("OnDelete".to_owned()),
@@ -209,7 +209,7 @@ pub fn stateful_set(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> State
     }
 }
 
-/// A record's volume, stamped with the record's UID. No owner: what happens to it is policy, not garbage collection.
+/// Renders a member's PVC, annotated with its StatefulSet's UID. It has no owner, because the retention policy decides when it is deleted.
 pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> PersistentVolumeClaim {
     let identity = &cluster.identity;
     let storage = &cluster.storage;
@@ -239,8 +239,8 @@ pub fn claim(cluster: &ValidatedCluster, record: &str, record_uid: &str) -> Pers
     }
 }
 
-/// The shared objects, stamped with what they were rendered from. Their types are left out unless the spec has one: Kubernetes fills in
-/// ClusterIP, and what a person set by hand stays.
+/// Renders the shared Services, annotated with the hash of their inputs. The type is omitted unless the spec sets it, so that Kubernetes
+/// defaults to ClusterIP and a manual change is preserved.
 pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
     let identity = &cluster.identity;
     let stamped = |name: String| {
@@ -258,7 +258,7 @@ pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
             peer,
             ServiceSpec {
                 cluster_ip: Some("None".to_owned()),
-                // Members find each other before they are ready, or they would never be.
+                // Members must reach each other in order to become ready.
                 publish_not_ready_addresses: Some(true),
                 selector: Some(pod_selector(identity)),
                 ports: Some(service_ports(identity, &names::peer_service(&identity.name))),
@@ -276,7 +276,7 @@ pub fn services(cluster: &ValidatedCluster, hash: &str) -> [Service; 3] {
     ]
 }
 
-/// The Service of all members, as `spec.network.clientService` wants it.
+/// Renders the client Service from `spec.network.clientService`.
 fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Service {
     let ClientService {
         kind,
@@ -308,30 +308,30 @@ fn client_service(cluster: &ValidatedCluster, mut metadata: ObjectMeta) -> Servi
     Service { metadata, spec: Some(spec), ..Service::default() }
 }
 
-/// A part of the spec that has Kubernetes' own words, as Kubernetes' own type.
+/// Converts a part of the spec into the Kubernetes type that has the same JSON form.
 pub(crate) fn as_written<T: DeserializeOwned>(wanted: &impl Serialize) -> T {
     let value = serde_json::to_value(wanted).expect("the spec is plain data");
     serde_json::from_value(value).expect("the spec has only fields that Kubernetes has, which a test compares")
 }
 
-/// What a person wants on an object beside ours, which goes before.
+/// Merges user-supplied labels or annotations with the operator's, which take precedence.
 pub(crate) fn beside(wanted: &BTreeMap<String, String>, own: BTreeMap<String, String>) -> BTreeMap<String, String> {
     wanted.clone().into_iter().chain(own).collect()
 }
 
-/// A member's own address; goes with its record.
+/// Renders a member's own Service, which is deleted with its StatefulSet.
 pub fn member_service(identity: &ClusterIdentity, record: &str, record_uid: &str) -> Service {
     let mut metadata = meta(identity, record.to_owned());
     metadata.labels = Some(member_labels(identity, record, false));
     metadata.owner_references = Some(vec![record_owner(record, record_uid)]);
     let mut selector = pod_selector(identity);
     selector.insert(names::LABEL_MEMBER.to_owned(), record.to_owned());
-    // Not one of the StatefulSet's selector: taking it away does not take the pod from its record.
+    // This label is not in the StatefulSet's selector, so removing it from a pod does not orphan the pod.
     selector.insert(names::LABEL_INCARNATION.to_owned(), identity.incarnation.to_string());
     Service {
         metadata,
         spec: Some(ServiceSpec {
-            // Members find each other before they are ready, or they would never be.
+            // Members must reach each other in order to become ready.
             publish_not_ready_addresses: Some(true),
             selector: Some(selector),
             ports: Some(service_ports(identity, record)),
@@ -360,21 +360,21 @@ fn service_port(name: &str, port: i32) -> ServicePort {
     }
 }
 
-/// The leader that serves.
+/// The endpoint of the serving leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderEndpoint {
-    /// One of each family that the pod has.
+    /// The pod's addresses, one per IP family.
     pub ips: Vec<String>,
     pub pod: String,
     pub node: Option<String>,
 }
 
-/// Who keeps an EndpointSlice: not Kubernetes' own controller.
+/// Marks an EndpointSlice as managed by the operator instead of the Kubernetes controller.
 pub const LABEL_SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub const SLICE_MANAGED_BY: &str = "quorate.dev";
 
-/// The addresses behind the leader Service: the leader that serves, or nothing. A slice holds one family and can never hold
-/// another, so each family has its own.
+/// Renders the leader Service's EndpointSlices, which are empty if no leader is serving. A slice's IP family is immutable, so each family
+/// has its own slice.
 pub fn leader_slices(identity: &ClusterIdentity, leader: Option<&LeaderEndpoint>) -> [EndpointSlice; 2] {
     let of = |is_v6: bool| leader.into_iter().flat_map(|l| &l.ips).find(move |ip| ip.contains(':') == is_v6);
     let name = names::leader_service(&identity.name);
@@ -417,7 +417,7 @@ fn leader_slice(identity: &ClusterIdentity, name: String, family: &str, endpoint
     }
 }
 
-/// Says whether what is to be there is there. A slice that leads nowhere may be missing.
+/// Whether the existing slices include the wanted one. A slice without endpoints may be absent.
 pub fn is_there(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> bool {
     match now.iter().map(Borrow::borrow).find(|slice| slice.metadata.name == wanted.metadata.name) {
         Some(there) => same_endpoints(there, wanted),
@@ -425,7 +425,7 @@ pub fn is_there(now: &[impl Borrow<EndpointSlice>], wanted: &EndpointSlice) -> b
     }
 }
 
-/// Says whether two slices lead to the same address, by the same port, under the same Service and owner.
+/// Whether two slices have the same addresses, ports, Service and owner.
 fn same_endpoints(a: &EndpointSlice, b: &EndpointSlice) -> bool {
     let target = |slice: &EndpointSlice| {
         let ends = slice.endpoints.iter();
@@ -437,14 +437,14 @@ fn same_endpoints(a: &EndpointSlice, b: &EndpointSlice) -> bool {
     target(a) == target(b) && ports(a) == ports(b) && service(a) == service(b) && owner(a) == owner(b)
 }
 
-/// The floor that evictions by others leave: an integer, of voters only.
+/// Renders the PodDisruptionBudget, which requires an absolute number of available voters.
 pub fn budget(identity: &ClusterIdentity, min_available: u32) -> PodDisruptionBudget {
     PodDisruptionBudget {
         metadata: meta(identity, names::budget(&identity.name)),
         spec: Some(PodDisruptionBudgetSpec {
             min_available: Some(IntOrString::Int(i32::try_from(min_available).unwrap_or(i32::MAX))),
             selector: Some(voter_selector(identity)),
-            // PodReadiness depends on the quorum: AlwaysAllow would let a drain take everybody while it is lost.
+            // Readiness depends on the quorum, so AlwaysAllow would let a drain evict every member while the quorum is lost.
             unhealthy_pod_eviction_policy: Some("IfHealthyBudget".to_owned()),
             ..PodDisruptionBudgetSpec::default()
         }),

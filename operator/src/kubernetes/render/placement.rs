@@ -1,4 +1,4 @@
-//! Where pods of members may run: what `spec.topology` says, and beside it what a person adds in `spec.podTemplate`. Pure.
+//! Renders the scheduling rules of member pods from `spec.topology` and `spec.podTemplate`. No I/O.
 
 use k8s_openapi::api::core::v1::{
     Affinity, NodeSelectorRequirement, NodeSelectorTerm, PodAffinityTerm, PreferredSchedulingTerm,
@@ -9,7 +9,7 @@ use quorate_plan::{Pod, ValidatedCluster};
 
 use super::objects::{as_written, voter_selector};
 
-/// The zone, or else the node, of a member whose place a new one is to take.
+/// The zone of the member being replaced, or its node if the zone is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Predecessor {
     pub key: FailureDomainKey,
@@ -27,7 +27,7 @@ impl Predecessor {
         })
     }
 
-    /// Only a wish: its node may be why the member is replaced.
+    /// This is only a preference, because the old node may be the reason for the replacement.
     fn term(&self) -> PreferredSchedulingTerm {
         let among = |key: &str| NodeSelectorRequirement {
             key: key.to_owned(),
@@ -47,7 +47,7 @@ impl Predecessor {
     }
 }
 
-/// Members keep apart where there is room by default, since a small cluster of machines is no reason not to run.
+/// Anti-affinity is only preferred by default, so that a cluster can also run on fewer nodes than it has members.
 pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor>) -> Option<Affinity> {
     let mut affinity: Affinity = cluster.pods.affinity.as_ref().map(as_written).unwrap_or_default();
     let near = affinity.pod_affinity.iter_mut().flat_map(|rules| {
@@ -68,7 +68,7 @@ pub(crate) fn affinity(cluster: &ValidatedCluster, succeeds: Option<&Predecessor
     if cluster.domains.contains(&FailureDomainKey::Hostname) {
         let term = PodAffinityTerm {
             topology_key: FailureDomainKey::Hostname.as_str().to_owned(),
-            // With as many nodes as members, the node of the member that leaves is the only one for who replaces it.
+            // Count only voters: with one node per member, a replacement can run only on the node of the member it replaces.
             label_selector: Some(voter_selector(&cluster.identity)),
             ..PodAffinityTerm::default()
         };
@@ -98,7 +98,7 @@ fn terms<'a>(
     required.iter_mut().flatten().chain(preferred)
 }
 
-/// A label that a person has a constraint for is spread over as that one says, and not as `topology` would.
+/// A user's constraint on a label replaces the one that `spec.topology` would generate for it.
 pub(crate) fn spread(cluster: &ValidatedCluster) -> Option<Vec<TopologySpreadConstraint>> {
     let mut constraints: Vec<TopologySpreadConstraint> = as_written(&cluster.pods.topology_spread_constraints);
     let zone = FailureDomainKey::Zone;
@@ -111,7 +111,7 @@ pub(crate) fn spread(cluster: &ValidatedCluster) -> Option<Vec<TopologySpreadCon
         });
     }
     for constraint in &mut constraints {
-        // Whoever is to take the place of a member that still runs is drawn to the zone which that one leaves.
+        // Count only voters, so that a replacement is drawn to the zone of the member it replaces.
         constraint.label_selector.get_or_insert_with(|| voter_selector(&cluster.identity));
     }
     (!constraints.is_empty()).then_some(constraints)

@@ -1,4 +1,4 @@
-//! The pods of members, rendered: flags, mounts, probes, and where they may run. Pure: equal arguments give equal pods.
+//! Renders member pods: flags, mounts, probes and placement. Equal arguments give equal pods.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +20,21 @@ use super::objects::{
 use super::placement;
 use crate::flags;
 
-/// The user of the image; not root.
+/// The image's non-root user.
 const USER: i64 = 65532;
-/// A member hands leadership over, flushes and ends well within this.
+/// Ample time for a member to transfer leadership, flush and exit.
 const GRACE_SECONDS: i64 = 30;
-/// A member that is to go serves on for this long, and only then sends its clients away: by then no node sends new connections
-/// to it, so whoever comes back by the Service finds another member at once.
+/// A terminating member keeps serving for this long before it disconnects clients. By then no node routes new connections to it, so clients
+/// that reconnect through the Service reach another member.
 const LAME_DUCK_SECONDS: i64 = 3;
-/// A day. Reading much from a slow disk is no failure, and whoever is killed meanwhile begins anew.
+/// Allows a day for startup. Loading a large store from a slow disk is not a failure, and a restart would begin it again.
 const STARTUP_TRIES: i32 = 28_800;
 const PROBE_SECONDS: i32 = 3;
 
 pub(crate) const CONTAINER: &str = "member";
 
 pub(crate) const DATA: &str = "data";
-/// Where certificates are mounted: those the operator issues, and those of a Secret that somebody else keeps.
+/// Volume names for the operator-issued certificates and for externally managed Secrets.
 const TLS: &str = "tls";
 const TLS_CLIENT: &str = "tls-client";
 const TLS_PEER: &str = "tls-peer";
@@ -80,7 +80,7 @@ pub(crate) fn pod_spec(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Po
     }
 }
 
-/// Unless the spec has one, the user of the image. Members never run as root.
+/// Defaults to the image's user. Members never run as root.
 fn security_context(cluster: &ValidatedCluster) -> PodSecurityContext {
     let own = || PodSecurityContext {
         run_as_user: Some(USER),
@@ -112,7 +112,7 @@ pub(crate) fn speaks_tls(cluster: &ValidatedCluster) -> bool {
     cluster.tls.admin() != TlsMode::Disabled
 }
 
-/// The Secrets that hold certificates, by the name of their volume. The operator's own serve its port in any case.
+/// The certificate Secrets to mount, by volume name. The operator-issued Secret is always included, for the admin port.
 fn secrets(cluster: &ValidatedCluster, record: &str) -> Vec<(&'static str, String)> {
     if !speaks_tls(cluster) {
         return Vec::new();
@@ -126,7 +126,7 @@ fn secrets(cluster: &ValidatedCluster, record: &str) -> Vec<(&'static str, Strin
     std::iter::once((TLS, names::member_secret(record))).chain(given).collect()
 }
 
-/// The Secret that others fill; nothing when the operator issues.
+/// The name of the externally managed Secret, or `None` if the operator issues the certificate.
 fn given(source: &CertificateSource, certificate: impl FnOnce() -> String) -> Option<String> {
     match source {
         CertificateSource::Operator => None,
@@ -148,7 +148,7 @@ fn volumes(cluster: &ValidatedCluster, record: &str) -> Vec<Volume> {
         name: name.to_owned(),
         secret: Some(SecretVolumeSource {
             secret_name: Some(secret),
-            // The group of the pod reads them, and nobody else.
+            // Readable only by the owner and the pod's group.
             default_mode: Some(0o440),
             ..SecretVolumeSource::default()
         }),
@@ -168,7 +168,7 @@ fn mounts(cluster: &ValidatedCluster, record: &str) -> Vec<VolumeMount> {
     std::iter::once(data).chain(secrets(cluster, record).into_iter().map(secret)).collect()
 }
 
-/// The flags of TLS. A Secret that others fill has the names of kubernetes.io/tls.
+/// The TLS flags. Externally managed Secrets use the key names of `kubernetes.io/tls`.
 fn tls_arguments(cluster: &ValidatedCluster) -> Vec<String> {
     if !speaks_tls(cluster) {
         return Vec::new();
@@ -209,7 +209,7 @@ fn container(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Container {
         protocol: Some("TCP".to_owned()),
         ..ContainerPort::default()
     };
-    // The kubelet has no certificate to show.
+    // The kubelet has no client certificate, so probes use the plaintext port.
     let probed = if speaks_tls(cluster) { METRICS_PORT } else { CLIENT_PORT };
     let metrics = speaks_tls(cluster).then(|| port("metrics", METRICS_PORT));
     let ports = [port("client", CLIENT_PORT), port("peer", PEER_PORT), port("admin", ADMIN_PORT)];
@@ -274,7 +274,7 @@ fn resources(cluster: &ValidatedCluster) -> Option<ResourceRequirements> {
     })
 }
 
-/// The member program's flags. A seed founds a cluster of itself; everybody else asks the others for the configuration.
+/// The member's flags. A seed member bootstraps a single-member cluster, and all others fetch the configuration from their peers.
 fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> {
     let identity = &cluster.identity;
     let (spoken, speak) = (scheme(cluster.tls.peer.mode), scheme(cluster.tls.client.mode));
@@ -289,10 +289,10 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
             ("existing", std::iter::once(own).chain(others).collect::<Vec<_>>().join(","))
         }
     };
-    // 0.0.0.0 is every address there is, those of IPv6 too: members take it as etcd does.
+    // As in etcd, 0.0.0.0 listens on all addresses, including IPv6.
     let mut arguments = vec![
         format!("--name={}", facts.name),
-        // Below the mount: the root of a file system may hold things of its own.
+        // Use a subdirectory, because the root of a file system may contain entries such as lost+found.
         format!("--data-dir=/data/{}", names::DATA_DIRECTORY),
         format!("--listen-client-urls={speak}://0.0.0.0:{CLIENT_PORT}"),
         format!("--listen-peer-urls={spoken}://0.0.0.0:{PEER_PORT}"),
@@ -309,7 +309,7 @@ fn arguments(cluster: &ValidatedCluster, facts: RecordFacts<'_>) -> Vec<String> 
     if facts.start == Some(StartAs::Seed) {
         arguments.push("--await-activation".to_owned());
     } else {
-        // Those named above may all be replaced by the time this pod starts once more; this name leads to whoever is there.
+        // The members listed above may all have been replaced when this pod restarts. This name resolves to the current members.
         arguments.push(format!("--join-urls={spoken}://{}:{PEER_PORT}", peers_host(identity)));
     }
     arguments.extend(tls_arguments(cluster));

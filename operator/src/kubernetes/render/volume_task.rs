@@ -66,7 +66,7 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     Pod { metadata, spec: Some(spec), status: None }
 }
 
-/// Fetching is the whole of an inspection, and the init container of a restore.
+/// Adds the fetch container: as the only container of an inspection, or as the init container of a restore.
 fn with_fetch(mut fetch: PodSpec, restore: Option<PodSpec>) -> PodSpec {
     // The command then fails and names the missing file. A failed mount would appear only in Events.
     for secret in fetch.volumes.iter_mut().flatten().filter_map(|volume| volume.secret.as_mut()) {
