@@ -1,7 +1,7 @@
 //! End-to-end suites: real processes, real clients, a real Kubernetes.
 //!
-//! Nothing here knows how a cluster came to be: the local suite gets paths of programs, the Kubernetes suite a
-//! KUBECONFIG. A linearizable writer runs under every scenario and accounts for each acknowledged write.
+//! The suites do not build or provision anything: the local suite takes program paths, and the Kubernetes suite a KUBECONFIG. A
+//! writer runs during every scenario and verifies each acknowledged write.
 
 mod acks;
 mod application;

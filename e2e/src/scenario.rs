@@ -1,4 +1,4 @@
-//! Prints one line a scenario and keeps count.
+//! Runs scenarios and records one result row for each.
 
 use std::fmt::Write as _;
 use std::time::Instant;
@@ -17,7 +17,7 @@ struct ScenarioResult {
     seconds: f64,
     /// The longest time without an acknowledged write, where a writer ran.
     gap_ms: Option<u64>,
-    /// The longest time until the status told what had happened.
+    /// The longest delay before the status reflected a change.
     told_ms: Option<u64>,
     remark: String,
 }
@@ -40,8 +40,8 @@ impl ScenarioOutcome {
 }
 
 impl ScenarioReport {
-    /// Runs one scenario; its Ok text is a remark for the table. Later scenarios need the state earlier ones leave, so
-    /// a failure is the caller's to heal or to end with.
+    /// Runs one scenario, whose `Ok` text becomes the remark in the table. Scenarios depend on the state that earlier ones leave, so after
+    /// a failure the caller must recover or stop.
     pub async fn scenario(&mut self, name: &str, body: impl Future<Output = Result<String>>) -> Result<()> {
         let started = Instant::now();
         eprintln!("--- {name}");
@@ -59,7 +59,7 @@ impl ScenarioReport {
         result.map(drop)
     }
 
-    /// Says that a scenario was not run, and why.
+    /// Records that a scenario was skipped, and why.
     pub fn left_out(&mut self, name: &str, why: &str) {
         eprintln!("--- {name}: left out, {why}");
         let (name, remark) = (name.to_owned(), why.to_owned());
@@ -73,8 +73,7 @@ impl ScenarioReport {
         });
     }
 
-    /// What was measured during the last scenario: the longest time without an acknowledged write, and until the status
-    /// told what had happened.
+    /// Records the longest write gap and the longest status delay of the last scenario.
     pub fn measured(&mut self, gap_ms: u64, told_ms: u64) {
         if let Some(row) = self.rows.last_mut() {
             (row.gap_ms, row.told_ms) = (Some(gap_ms), Some(told_ms));
@@ -107,7 +106,7 @@ impl ScenarioReport {
             "| Scenario | Result | Time | Worst write gap | Status late by | Remark |\n|---|---|---|---|---|---|\n"
                 .to_owned();
         for row in &self.rows {
-            writeln!(text, "{}", row.markdown()).expect("a String takes every text");
+            writeln!(text, "{}", row.markdown()).expect("writing to a String cannot fail");
         }
         text
     }

@@ -1,8 +1,8 @@
-//! A writer that can prove what it was promised.
+//! A writer that verifies that no acknowledged write is lost.
 //!
-//! Each worker puts fresh keys one after the other, moving to the next endpoint when one does not answer. An
-//! acknowledged put is fsynced into the worker's own record before the next begins; anything else is an unknown outcome
-//! and the key is never used again. At the end a linearizable range must show every acknowledged write unchanged.
+//! Each worker puts new keys sequentially, and moves to the next endpoint if one does not respond. It records and fsyncs each acknowledged
+//! put before starting the next. Any other result is an unknown outcome, and that key is not reused. At the end, a linearizable range must
+//! return every acknowledged write unchanged.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -56,12 +56,12 @@ pub struct WriterArgs {
     pub tls: ClientTlsArgs,
 }
 
-/// What a finished writer found.
+/// The results of a finished writer.
 #[derive(Debug, Clone)]
 pub struct Summary {
     pub acknowledged: u64,
     pub unknown: u64,
-    /// Connections that could not be made.
+    /// Number of failed connection attempts.
     pub unconnected: u64,
     /// The longest time between two acknowledgements of any worker.
     pub gap_ms: u64,
@@ -92,7 +92,7 @@ impl Summary {
             bail!("{} acknowledged write(s) lost, first: {}", self.lost.len(), self.lost[0]);
         }
         if self.acknowledged == 0 {
-            bail!("the writer was never acknowledged anything");
+            bail!("no write was acknowledged");
         }
         Ok(format!(
             "{} writes acknowledged, 0 lost, {} unknown, worst gap {} ms",
@@ -101,7 +101,7 @@ impl Summary {
     }
 }
 
-/// Prints a line of progress this often, then the summary.
+/// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn run(args: WriterArgs) -> Result<()> {
@@ -178,7 +178,7 @@ impl Writer {
     /// Waits until `count` further writes were acknowledged.
     pub async fn progress(&self, count: u64, limit: Duration) -> Result<()> {
         let goal = self.acknowledged() + count;
-        crate::poll::until("the writer to be acknowledged", limit, Duration::from_millis(20), async || {
+        crate::poll::until("writes to be acknowledged", limit, Duration::from_millis(20), async || {
             let now = self.acknowledged();
             if now >= goal { Ok(()) } else { bail!("{now} of {goal} writes acknowledged") }
         })
@@ -258,7 +258,7 @@ pub async fn connect(endpoint: &str) -> Result<KvClient<Channel>> {
     ClientTlsArgs::default().connect(endpoint).await
 }
 
-/// What to show at https endpoints, and whom to trust there; flags and variables as etcdctl has them.
+/// The client certificate and CA for HTTPS endpoints, with the same flags and variables as etcdctl.
 #[derive(Args, Debug, Clone, Default)]
 pub struct ClientTlsArgs {
     #[arg(long, env = "ETCDCTL_CACERT")]
@@ -270,12 +270,12 @@ pub struct ClientTlsArgs {
 }
 
 impl ClientTlsArgs {
-    /// Connects with what the files hold now.
+    /// Connects using the current contents of the certificate files.
     pub async fn connect(&self, endpoint: &str) -> Result<KvClient<Channel>> {
         Ok(KvClient::new(self.channel(endpoint, PUT_TIMEOUT).await?))
     }
 
-    /// The same for any service, whose calls may take this long.
+    /// Opens a channel for any service, with the given call timeout.
     pub async fn channel(&self, endpoint: &str, timeout: Duration) -> Result<Channel> {
         let to = Endpoint::from_shared(endpoint.to_owned())?;
         let mut to = to.connect_timeout(CONNECT_TIMEOUT).timeout(timeout).tcp_nodelay(true);
@@ -301,7 +301,7 @@ async fn put(kv: &mut KvClient<Channel>, key: &str, value: &str) -> Result<i64> 
     Ok(answer.header.context("a put was answered without a header")?.revision)
 }
 
-/// Where the records of a writer are, and whom to ask what became of the writes.
+/// The writer's record directory, and the endpoints to verify it against.
 #[derive(Args, Debug, Clone)]
 pub struct CheckArgs {
     /// Client URLs, comma separated
@@ -355,14 +355,14 @@ pub async fn check(endpoints: &[String], dir: &Path, prefix: &str, tls: &ClientT
     Ok(problems.map(|problem| problem.to_string()).collect())
 }
 
-/// A listing in pages, all at one revision, which comes with it. Linearizable; or with `own_word` what this one member
-/// holds at that revision (0: at its newest).
+/// Reads a prefix in pages at a single revision, and returns that revision too. The read is linearizable, unless `own_word` requests this
+/// member's local state at a revision (0 for its latest).
 pub async fn read_all(endpoint: &str, prefix: &str, own_word: Option<i64>) -> Result<(i64, Vec<Kv>)> {
     pages(connect(endpoint).await?, prefix, own_word).await
 }
 
 async fn pages(kv: KvClient<Channel>, prefix: &str, own_word: Option<i64>) -> Result<(i64, Vec<Kv>)> {
-    // Values of a quarter of a MiB are written where disks are filled.
+    // The disk-full tests write values of 256 KiB.
     let mut kv = kv.max_decoding_message_size(1 << 30);
     let mut end = prefix.as_bytes().to_vec();
     *end.last_mut().context("the prefix is empty")? += 1;
@@ -391,7 +391,7 @@ async fn pages(kv: KvClient<Channel>, prefix: &str, own_word: Option<i64>) -> Re
     }
 }
 
-/// A pair in the auditor's form.
+/// Converts a key-value pair to the history checker's type.
 pub fn plain(pair: &quorate_proto::mvccpb::KeyValue) -> Kv {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Kv {

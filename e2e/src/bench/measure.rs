@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use super::cluster::BenchCluster;
 use super::programs::output;
 
-/// What one round measured.
+/// The results of one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Measurement {
     pub rate: f64,
@@ -19,7 +19,7 @@ pub struct Measurement {
     pub rss: f64,
 }
 
-/// `call` are flags of `quorate-e2e load`: which members are asked for what.
+/// Runs one round. `call` holds the flags of `quorate-e2e load` that select the endpoints and the operation.
 pub fn measure(
     load: &Path,
     cluster: &BenchCluster,
@@ -46,7 +46,7 @@ pub fn measure(
     })
 }
 
-/// Waits until the cluster does what `call` asks for.
+/// Waits until the cluster serves the requests that `call` describes.
 pub fn wait_for(load: &Path, cluster: &BenchCluster, call: &[String], name: &str) -> Result<()> {
     let mut last = None;
     for _ in 0..60 {

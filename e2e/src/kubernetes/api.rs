@@ -1,4 +1,4 @@
-//! Plain requests to the API server for what is asked often: starting kubectl costs more than the answer.
+//! Direct API server requests for frequent operations, since starting kubectl costs more than the request itself.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use serde_json::Value;
 
 /// A healthy API server answers well within this.
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
-/// A busy API server may answer nothing for a moment. One that is away for this long is away.
+/// How long reads are retried, because a busy API server can be briefly unresponsive.
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
-/// An eviction is tried again by the API server itself while its budget changes.
+/// Writes get longer, because the API server retries an eviction internally while its disruption budget changes.
 const WRITE_LIMIT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
@@ -21,16 +21,16 @@ pub struct KubeApi {
 }
 
 impl KubeApi {
-    /// To the cluster that KUBECONFIG names.
+    /// Connects to the cluster that KUBECONFIG names.
     pub async fn connect() -> Result<KubeApi> {
-        let mut config = Config::infer().await.context("there is no KUBECONFIG to take a cluster from")?;
-        // A refusal is an answer here.
+        let mut config = Config::infer().await.context("cannot load a kubeconfig")?;
+        // Tests assert on rejections, so the client must not retry them.
         config.default_retry = false;
         let client = Client::try_from(config).context("cannot make a client from KUBECONFIG")?;
         Ok(KubeApi { client })
     }
 
-    /// Asks again while there is no answer, or none that says anything about the object.
+    /// Sends a GET request, retrying after timeouts, throttling and server errors.
     pub async fn get(&self, path: &str) -> Result<Value> {
         let started = Instant::now();
         loop {
@@ -47,7 +47,7 @@ impl KubeApi {
         answer.with_context(|| format!("no answer to GET {path}"))?.with_context(|| format!("GET {path}"))
     }
 
-    /// Nothing when there is no such object.
+    /// Like `get`, but returns `None` if the object does not exist.
     pub async fn get_opt(&self, path: &str) -> Result<Option<Value>> {
         match self.get(path).await {
             Ok(value) => Ok(Some(value)),
@@ -64,10 +64,10 @@ impl KubeApi {
         }
     }
 
-    /// Creates what `body` describes; the error's code is the API server's.
+    /// Creates the object in `body`. An error carries the API server's status code.
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value> {
         let request = http::Request::post(path).header("content-type", "application/json");
-        let request = request.body(serde_json::to_vec(body)?).with_context(|| format!("no path: {path:?}"))?;
+        let request = request.body(serde_json::to_vec(body)?).with_context(|| format!("invalid path: {path:?}"))?;
         let answer = tokio::time::timeout(WRITE_LIMIT, self.client.request::<Value>(request)).await;
         answer.with_context(|| format!("no answer to POST {path}"))?.with_context(|| format!("POST {path}"))
     }
@@ -75,20 +75,20 @@ impl KubeApi {
     /// Merges `body` into an object.
     pub async fn merge(&self, path: &str, body: &Value) -> Result<Value> {
         let request = http::Request::patch(path).header("content-type", "application/merge-patch+json");
-        let request = request.body(serde_json::to_vec(body)?).with_context(|| format!("no path: {path:?}"))?;
+        let request = request.body(serde_json::to_vec(body)?).with_context(|| format!("invalid path: {path:?}"))?;
         let answer = tokio::time::timeout(WRITE_LIMIT, self.client.request::<Value>(request)).await;
         answer.with_context(|| format!("no answer to PATCH {path}"))?.with_context(|| format!("PATCH {path}"))
     }
 
-    /// Deletes under the options of `body`.
+    /// Deletes an object, with `body` as the DeleteOptions.
     pub async fn delete(&self, path: &str, body: &Value) -> Result<Value> {
         let request = http::Request::delete(path).header("content-type", "application/json");
-        let request = request.body(serde_json::to_vec(body)?).with_context(|| format!("no path: {path:?}"))?;
+        let request = request.body(serde_json::to_vec(body)?).with_context(|| format!("invalid path: {path:?}"))?;
         let answer = tokio::time::timeout(WRITE_LIMIT, self.client.request::<Value>(request)).await;
         answer.with_context(|| format!("no answer to DELETE {path}"))?.with_context(|| format!("DELETE {path}"))
     }
 
-    /// For what the library does with a kind of objects.
+    /// Returns a typed client for one kind of object.
     pub fn namespaced<K>(&self, namespace: &str) -> kube::Api<K>
     where
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
@@ -105,12 +105,12 @@ fn request(path: &str) -> Result<http::Request<Vec<u8>>> {
     http::Request::get(path).body(Vec::new()).with_context(|| format!("no path: {path:?}"))
 }
 
-/// No answer came, or one that the server is busy or broken.
+/// Whether the request got no response, or a 429 or 5xx status.
 fn is_unanswered(error: &anyhow::Error) -> bool {
     code(error).is_none_or(|code| code == 429 || code >= 500)
 }
 
-/// Says whether the API server answered with this code.
+/// Whether the API server responded with this status code.
 pub fn is_code(error: &anyhow::Error, wanted: u16) -> bool {
     code(error) == Some(wanted)
 }

@@ -1,6 +1,6 @@
-//! The API server's audit log, one JSON object a line, read back.
+//! Parses the API server's audit log, which has one JSON object per line.
 //!
-//! Only reads. What the requests mean is judged elsewhere.
+//! Other modules check the requests.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
@@ -13,20 +13,20 @@ use serde_json::Value;
 /// One request about a resource.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AuditedRequest {
-    /// When the API server received it: nothing it set in motion can be earlier.
+    /// When the API server received the request, which precedes all of its effects.
     pub at: Timestamp,
     pub user: String,
     pub verb: String,
     pub group: String,
     pub resource: String,
-    /// Empty when the resource itself was meant.
+    /// Empty if the request targets the resource itself.
     pub subresource: String,
     pub namespace: String,
     pub name: String,
-    /// Answered to the end; a watch is shown a first time when it starts.
+    /// Whether the response is complete. A watch is also logged when it starts.
     pub is_complete: bool,
     pub code: u64,
-    /// What was sent, where the audit policy keeps it.
+    /// The request body, if the audit policy records it.
     pub body: Value,
 }
 
@@ -36,9 +36,9 @@ impl AuditedRequest {
     }
 }
 
-/// Reads a line; nothing for requests that are not about a resource.
+/// Parses a line. Returns `None` for non-resource requests.
 pub fn parse(line: &str) -> Result<Option<AuditedRequest>> {
-    let entry: Value = serde_json::from_str(line).with_context(|| format!("no audit entry: {line}"))?;
+    let entry: Value = serde_json::from_str(line).with_context(|| format!("invalid audit entry: {line}"))?;
     let target = &entry["objectRef"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let Some(resource) = target["resource"].as_str() else { return Ok(None) };
@@ -58,14 +58,14 @@ pub fn parse(line: &str) -> Result<Option<AuditedRequest>> {
     }))
 }
 
-/// Every entry from byte `offset` on whose line holds one of `words`, in the log's order.
+/// Returns the entries from byte `offset` onward whose lines contain one of `words`, in log order.
 pub fn read(path: &Path, offset: u64, words: &[&str]) -> Result<Vec<AuditedRequest>> {
     let mut file = File::open(path).with_context(|| format!("cannot open the audit log {}", path.display()))?;
     file.seek(SeekFrom::Start(offset))?;
     let mut found = Vec::new();
     for line in BufReader::new(file).lines() {
         let line = line?;
-        // The log holds everybody's requests; parsing them all would take longer than the suite.
+        // Filter before parsing: parsing every request in the log would take longer than the suite.
         if !words.iter().any(|word| line.contains(word)) {
             continue;
         }
@@ -90,7 +90,7 @@ mod tests {
         "stageTimestamp":"2026-11-25T07:00:00.125000Z"}"#;
 
     #[test]
-    fn an_entry_is_read() {
+    fn audit_entry_is_parsed() {
         let request = parse(EVICTION).unwrap().unwrap();
         assert_eq!((request.verb.as_str(), request.subresource.as_str()), ("create", "eviction"));
         assert_eq!(request.at.as_microsecond() % 1_000_000, 123_456);

@@ -1,4 +1,4 @@
-//! DisruptionKind is proven at the end of a run from the audit log and the members' logs.
+//! Invariants that are checked at the end of a run, from the audit log and the members' logs.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -31,7 +31,7 @@ pub async fn prove(cluster: &Cluster, evidence: &Evidence, report: &mut Scenario
     handed_over.and(one_by_one).and(used)
 }
 
-/// The operator's requests, what everybody asked of clusters, and what was told of members' pods.
+/// The operator's requests, all edits of clusters, and the readiness reports of member pods.
 struct AuditedRequests {
     operators: Vec<audit::AuditedRequest>,
     asked: Vec<timeline::SpecEdit>,
@@ -49,7 +49,7 @@ fn log(cluster: &Cluster, from: u64) -> Result<AuditedRequests> {
 fn hand_overs(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     let AuditedRequests { operators: requests, asked, .. } = log(cluster, evidence.audit_start)?;
     let bare = requests.iter().find(|r| r.resource == "statefulsets" && r.verb == "update" && r.body.is_null());
-    ensure!(bare.is_none(), "the audit policy hides what StatefulSets are changed to: {bare:?}");
+    ensure!(bare.is_none(), "the audit policy omits the bodies of StatefulSet updates: {bare:?}");
     let verdict = handover::check(&lines(evidence)?, &timeline::disruptions(&requests), &asked);
     if !verdict.violations.is_empty() {
         bail!("{} of {} disruptions: {}", verdict.violations.len(), verdict.checked, verdict.violations.join("; "));
@@ -65,13 +65,13 @@ fn hand_overs(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     if asked == 0 && !cluster.args.only.is_empty() {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
-    ensure!(asked > 0, "{} disruptions, but none of a member that led: nothing is proven", verdict.checked);
+    ensure!(asked > 0, "{} disruptions, but none of a former leader, so the check is vacuous", verdict.checked);
     Ok(format!("{} disruptions, {asked} of a former leader, each after another one served", verdict.checked))
 }
 
 fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     let AuditedRequests { operators, asked, heard } = log(cluster, evidence.audit_start)?;
-    ensure!(heard.iter().any(|heard| heard.is_ready), "the audit policy hides what kubelets tell of pods");
+    ensure!(heard.iter().any(|heard| heard.is_ready), "the audit policy omits the bodies of pod status updates");
     let verdict = double_outage::check(&heard, &lines(evidence)?, &timeline::disruptions(&operators), &asked);
     if !verdict.violations.is_empty() {
         bail!("{} of {}: {}", verdict.violations.len(), verdict.taken_down, verdict.violations.join("; "));
@@ -79,7 +79,7 @@ fn one_by_one(cluster: &Cluster, evidence: &Evidence) -> Result<String> {
     if verdict.taken_down == 0 && !cluster.args.only.is_empty() {
         return Ok(NOTHING_TO_PROVE.to_owned());
     }
-    ensure!(verdict.taken_down > 0, "no voter that was up was taken down: nothing is proven");
+    ensure!(verdict.taken_down > 0, "no running voter was disrupted, so the check is vacuous");
     Ok(format!(
         "{} voters taken down one by one, the longest for {} ms; {} disruptions of others",
         verdict.taken_down, verdict.longest_ms, verdict.others
@@ -103,7 +103,7 @@ async fn rights(cluster: &Cluster) -> Result<String> {
         bail!("{}", faults.join("; "));
     }
     if let Some(right) = refused.iter().find(|right| !granted.contains(*right)) {
-        bail!("asked for without a right to it: {right:?}");
+        bail!("the operator was denied a permission: {right:?}");
     }
     Ok(format!("{} rights granted, all used in {} requests, no wildcard", granted.len(), requests.len()))
 }

@@ -1,4 +1,4 @@
-//! The Kubernetes cluster a suite runs on: kubectl for what a person would do, plain requests for what is asked often.
+//! The Kubernetes cluster under test. User actions go through kubectl, and frequent reads go directly to the API server.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -18,8 +18,8 @@ pub const POLL: Duration = Duration::from_millis(500);
 pub const WRITER: &str = "quorate-writer";
 /// The cluster under test.
 pub const NAME: &str = "orders";
-/// Each of the writer's four workers rests this long after an acknowledged write: a hundred writes a second show every gap,
-/// and can be read back after each scenario.
+/// Pause of each of the four writer workers after a write. About 100 writes per second reveal any outage, and are few enough to verify
+/// after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
 
 pub struct Cluster {
@@ -32,9 +32,9 @@ impl Cluster {
         self.run(&self.args.kubectl, args, stdin).await
     }
 
-    /// A command on the machine that is a node: how it is made to fail.
+    /// Runs a docker command, which is how scenarios inject node failures.
     pub async fn node(&self, args: &[&str]) -> Result<String> {
-        ensure!(self.args.docker, "nodes can only be touched with --docker");
+        ensure!(self.args.docker, "node faults require --docker");
         self.run(&PathBuf::from("docker"), args, None).await
     }
 
@@ -113,7 +113,7 @@ impl Cluster {
         self.api.get(&self.path("/apis/quorate.dev/v1alpha1", &format!("consistentclusters/{NAME}"))).await
     }
 
-    /// Voters the spec asks for.
+    /// The desired number of voters, from `spec.replicas`.
     pub async fn wanted(&self) -> Result<u64> {
         self.custom_resource().await?["spec"]["replicas"].as_u64().context("the spec names no replicas")
     }
@@ -128,7 +128,7 @@ impl Cluster {
         self.api.get_opt(&self.path("/api/v1", &format!("pods/{name}"))).await
     }
 
-    /// The status if it is about the newest spec.
+    /// Returns the status, or an error if it does not reflect the latest generation.
     pub async fn status(&self) -> Result<Value> {
         let object = self.custom_resource().await?;
         let (generation, observed) = (&object["metadata"]["generation"], &object["status"]["observedGeneration"]);
@@ -136,7 +136,7 @@ impl Cluster {
         Ok(object["status"].clone())
     }
 
-    /// The leader's record and term, as the status tells.
+    /// The leader's name and term according to the status.
     pub async fn leader(&self) -> Result<(String, u64)> {
         poll::until("a leader", LIMIT, POLL, async || {
             let status = self.status().await?;
@@ -187,7 +187,7 @@ impl Cluster {
         self.writer_pod(WRITER, "https://orders:2379", Some(&secret), &[&pause, "--seconds-max=14400"]).await
     }
 
-    /// A pod that writes, with etcdctl beside it. Both show the certificate of `secret`, as the environment tells them.
+    /// Starts a writer pod that also contains etcdctl. Environment variables point both at the client certificate in `secret`.
     pub async fn writer_pod(&self, name: &str, endpoint: &str, secret: Option<&str>, more: &[&str]) -> Result<()> {
         let mut command = vec!["/quorate-e2e", "writer", "--dir=/data/acks", "--stop-file=/data/stop"];
         let endpoints = format!("--endpoints={endpoint}");
@@ -196,7 +196,7 @@ impl Cluster {
         self.client_pod(name, &command, secret).await
     }
 
-    /// A pod that runs this suite's program as a client, and prints lines with its `progress`.
+    /// Starts a pod that runs this program as a client, and waits until it reports progress.
     pub async fn client_pod(&self, name: &str, command: &[&str], secret: Option<&str>) -> Result<()> {
         let mut pod = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
@@ -226,7 +226,7 @@ impl Cluster {
         }
         self.apply(&pod).await?;
         self.mine(&["wait", "--for=condition=Ready", &format!("pod/{name}"), "--timeout=120s"]).await?;
-        // A Service leads to a member that became ready just now a moment later.
+        // A Service routes to a newly ready member only after a short delay.
         poll::until("the first acknowledged write", LIMIT, POLL, async || {
             let logs = self.mine(&["logs", name, "--tail=5"]).await?;
             let newest = logs.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -236,15 +236,15 @@ impl Cluster {
         .await
     }
 
-    /// Tells a writer to stop and returns what it says it found.
+    /// Stops a writer and returns its summary.
     pub async fn stop_writer(&self, name: &str) -> Result<Summary> {
         Summary::from_json(&self.stop_client(name, "\"acknowledged\"").await?)
     }
 
-    /// Tells a client to stop and returns its last word, which is the line that has `part`.
+    /// Stops a client and returns its final output line, which is recognized by containing `part`.
     pub async fn stop_client(&self, name: &str, part: &str) -> Result<Value> {
         self.mine(&["exec", name, "--", "/quorate-e2e", "stop-writer", "/data/stop"]).await?;
-        let line = poll::until(&format!("{name} to sum up"), LIMIT, POLL, async || {
+        let line = poll::until(&format!("{name} to print its summary"), LIMIT, POLL, async || {
             let logs = self.mine(&["logs", name, "--tail=5"]).await?;
             logs.lines()
                 .rev()
@@ -256,12 +256,12 @@ impl Cluster {
         Ok(serde_json::from_str(&line)?)
     }
 
-    /// Fails when anything the writer was promised is not there.
+    /// Fails if any acknowledged write is missing.
     pub async fn nothing_lost(&self) -> Result<()> {
         self.exec(&["/quorate-e2e", "check", "--endpoints=https://orders:2379", "--dir=/data/acks"]).await.map(drop)
     }
 
-    /// Names of the nodes, the one no scenario touches last: the control plane's, or else the last by name.
+    /// The node names. The last is the node that no scenario disrupts: the control plane node, or else the last by name.
     pub async fn nodes(&self) -> Result<Vec<String>> {
         let mut nodes = self.api.items("/api/v1/nodes").await?;
         let name = |node: &Value| node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
@@ -274,7 +274,7 @@ impl Cluster {
         self.nodes().await?.pop().context("the cluster has no nodes")
     }
 
-    /// What a person would look at first when something went wrong.
+    /// Prints diagnostics after a failure.
     pub async fn print_evidence(&self) {
         let operator = self.args.operator_namespace.as_str();
         let looks: [&[&str]; 5] = [
@@ -300,7 +300,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until the API server refuses or misses an object.
+    /// Waits until an object no longer exists.
     pub async fn gone(&self, what: &str) -> Result<()> {
         poll::until(&format!("{what} to be gone"), LIMIT, POLL, async || {
             let found = self.mine(&["get", what, "--ignore-not-found", "-o", "name"]).await?;
@@ -310,7 +310,7 @@ impl Cluster {
     }
 }
 
-/// `True`, `False`, `Unknown`, or nothing.
+/// A condition's status: `True`, `False`, `Unknown`, or empty if it is absent.
 pub fn condition<'a>(status: &'a Value, kind: &str) -> &'a str {
     let found = status["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == kind);
     found.and_then(|c| c["status"].as_str()).unwrap_or_default()
@@ -325,7 +325,7 @@ pub fn conditions(status: &Value) -> String {
     all.map(shown).collect::<Vec<_>>().join(", ")
 }
 
-/// A field at the end of a path of keys, as text.
+/// The string at a JSON pointer, or an empty string.
 pub fn text(value: &Value, pointer: &str) -> String {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
 }

@@ -1,5 +1,5 @@
-//! Were two voters of a cluster ever down at once by the operator's hand? Joined from the operator's requests and what kubelets
-//! told of pods (both from the audit log), and what members' logs tell of their lives and of the configurations they committed. Pure.
+//! Checks that the operator never takes down two voters of a cluster at once. It joins the operator's requests and the pods' readiness
+//! (from the audit log) with the restarts and committed configurations in the members' logs. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,18 +11,18 @@ use super::timeline::{
     DisruptionKind, MemberDisruption, MemberEvent, MemberLogLine, Names, SpecEdit, SpecHistory, cluster_of, voters_at,
 };
 
-/// Whether a pod is ready, as a kubelet, or for a lost node the controller of nodes, told.
+/// A pod readiness report from the kubelet, or from the node controller if the node is lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
     pub at: Timestamp,
     /// `namespace/record`.
     pub member: String,
-    /// Of the pod: the next one of the same name has another.
+    /// The pod's UID, which distinguishes it from its successor of the same name.
     pub uid: String,
     pub is_ready: bool,
 }
 
-/// DisruptionKind was told about pods of members, the earliest first.
+/// Extracts the readiness reports of member pods, oldest first.
 pub fn heard(requests: &[AuditedRequest]) -> Vec<Heard> {
     let of_pods = requests.iter().filter(|r| r.resource == "pods" && r.subresource == "status" && r.succeeded());
     let heard = |r: &AuditedRequest| {
@@ -42,39 +42,39 @@ pub fn heard(requests: &[AuditedRequest]) -> Vec<Heard> {
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct OutageReport {
-    /// Times that a voter that was up was taken down.
+    /// Number of disruptions of running voters.
     pub taken_down: usize,
-    /// Disruptions that were no such thing: of members without a vote or that were down already, or as a person wanted.
+    /// Number of exempt disruptions: of non-voters, of members that were already down, or requested by a user.
     pub others: usize,
-    /// How long the longest of those that were taken down was down, where it came up again.
+    /// The longest downtime of a disrupted voter that came back.
     pub longest_ms: i64,
     pub violations: Vec<String>,
 }
 
-/// Voters up to which nobody can go down without a pause in service: the edit itself asks for that pause.
+/// Clusters up to this size tolerate no failure, so an edit that restarts a member implies downtime.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
-/// A kubelet tells that a pod is not ready for as long as it has not asked again; so long a member's own word counts for more.
+/// The kubelet reports a pod as unready until its next probe. For this long, the member's own log takes precedence.
 const PROBED_WITHIN_MS: i128 = 5_000;
 
-/// DisruptionKind is known of a member's pod.
+/// The known state of a member's pod.
 #[derive(Debug, Default)]
 struct PodHistory<'a> {
     ready: Option<&'a str>,
     newest: Option<&'a str>,
-    /// Its process began, by its own log.
+    /// Whether the member's log shows that its process has started.
     has_started: bool,
-    /// That process hears a leader, or leads. A kubelet notices seconds later.
+    /// Since when the process has been following or leading. The kubelet notices this seconds later.
     serves: Option<Timestamp>,
     down: Option<Down<'a>>,
 }
 
-/// The operator disrupted it, and it is not up again.
+/// A disruption by the operator from which the member has not recovered yet.
 #[derive(Debug, Clone, Copy)]
 struct Down<'a> {
     since: Timestamp,
     what: DisruptionKind,
-    /// The pod that was there: not the one that is waited for.
+    /// The UID of the disrupted pod, as opposed to its replacement.
     uid: Option<&'a str>,
     was_up: bool,
 }
@@ -90,23 +90,23 @@ impl<'a> PodHistory<'a> {
         (self.has_started, self.serves) = (false, None);
     }
 
-    /// Gives since when it had been taken down, if it is up again by this.
+    /// Applies a readiness report. If it ends an outage, returns the time at which the outage began.
     fn hear(&mut self, heard: &'a Heard) -> Option<Timestamp> {
         self.newest = Some(&heard.uid);
         if !heard.is_ready {
             let was_ready = self.ready == Some(&heard.uid);
             self.ready = self.ready.filter(|uid| *uid != heard.uid);
-            // Nor is it news that a pod is not ready yet, which kubelets tell as often as they like.
+            // Ignore reports about a pod that has never been ready, which the kubelet can repeat at any time.
             let is_recent = |since: Timestamp| heard.at.duration_since(since).as_millis() < PROBED_WITHIN_MS;
             self.serves = self.serves.filter(|since| !was_ready || is_recent(*since));
             return None;
         }
         self.ready = Some(&heard.uid);
-        // A pod that ends may be told ready once more.
+        // A terminating pod may be reported as ready once more.
         self.down.take_if(|down| down.uid != Some(&heard.uid)).filter(|down| down.was_up).map(|down| down.since)
     }
 
-    /// The same, by its own log.
+    /// Like `hear`, for a line of the member's log.
     fn read(&mut self, line: &MemberLogLine) -> Option<Timestamp> {
         match line.event {
             MemberEvent::Started { .. } => (self.has_started, self.serves) = (true, None),
@@ -162,9 +162,8 @@ impl<'a> Pods<'a> {
     }
 }
 
-/// Checks every disruption of a voter that was up: no other voter may be down by the operator's hand, whatever it obeyed with
-/// that, and of all others a quorum must be ready, whoever took the rest down. DisruptionKind a person wants (a fence, a cluster that
-/// stops as a whole) may take a member down at any time.
+/// Checks every disruption of a running voter. No other voter may be down because of the operator, for whatever reason, and the remaining
+/// voters must have a ready quorum. Disruptions that a user requested (fencing, or stopping the whole cluster) are exempt.
 pub fn check(
     heard: &[Heard],
     lines: &[MemberLogLine],
@@ -192,7 +191,7 @@ pub fn check(
             continue;
         }
         let was_up = pod.is_up();
-        // DisruptionKind is asked for twice ends once.
+        // Repeated requests to disrupt the same pod count as one outage.
         pod.take_down(disruption);
         if !was_up || wishes.fences(member) {
             verdict.others += 1;
@@ -255,18 +254,18 @@ mod tests {
         judge_by(&logs(&[(A, START), (B, SECOND), (C, THIRD)]), later, disruptions, edits)
     }
 
-    /// That somebody is down by the operator's hand, and that no quorum is left.
+    /// Counts the violations of each kind: overlapping disruptions, and loss of quorum.
     fn faults(verdict: &OutageReport) -> (usize, usize) {
         let count = |words: &str| verdict.violations.iter().filter(|v| v.contains(words)).count();
         (count("while down by"), count("voters ready"))
     }
 
     #[test]
-    fn the_next_may_go_when_the_last_is_ready_again() {
+    fn next_disruption_is_allowed_once_the_previous_member_is_ready() {
         let two = [at("10", A, DisruptionKind::Evict), at("20", B, DisruptionKind::Evict)];
         let early = judge(&[], &two, &[]);
         assert_eq!((early.taken_down, faults(&early)), (2, (1, 1)), "{early:?}");
-        // One that ends serves on for a while, and may be told ready while it does.
+        // A terminating pod keeps serving for a while and may still be reported as ready.
         let ending = [told("11", A, "a1", true), told("13", A, "a1", false)];
         assert_eq!(faults(&judge(&ending, &two, &[])), (1, 1));
         let back = [told("13", A, "a1", false), told("17", A, "a2", true), told("29", B, "b2", true)];
@@ -274,7 +273,7 @@ mod tests {
         assert_eq!((faults(&verdict), verdict.longest_ms), ((0, 0), 9_000), "{verdict:?}");
         let late = [told("21", A, "a2", true)];
         assert_eq!(faults(&judge(&late, &two, &[])), (1, 1));
-        // A kubelet asks every few seconds; the member's own log knows before.
+        // The kubelet probes every few seconds, so the member's log shows recovery earlier.
         let began = START.lines().next().expect("it starts").replace("07:00:00.000001", "07:00:12");
         let by_log = |second: &str| {
             let heard = format!(
@@ -285,28 +284,28 @@ mod tests {
             faults(&judge_by(&lines, &told, &two, &[]))
         };
         assert_eq!(by_log("15"), (0, 0));
-        // It was never told ready, so that it is not ready yet is no news, however late.
+        // The new pod has never been ready, so even a late unready report is ignored.
         let heard = "2026-11-25T07:00:13Z  INFO quorate_node::driver: became follower term=2 leader=Some(2b)";
         let lines = logs(&[(A, START), (B, SECOND), (C, THIRD), (A, &began), (A, heard)]);
         let slow = [told("12", A, "a2", false), told("19.5", A, "a2", false), told("21", A, "a2", true)];
         assert_eq!(faults(&judge_by(&lines, &slow, &two, &[])), (0, 0));
-        assert_eq!(by_log("11.5"), (1, 1), "that was the process that ended");
+        assert_eq!(by_log("11.5"), (1, 1), "that line came from the old process");
         assert_eq!(by_log("21"), (1, 1));
     }
 
     #[test]
-    fn whoever_took_the_others_down_a_quorum_stays() {
+    fn quorum_must_remain_regardless_of_why_other_voters_are_down() {
         let gone = [told("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", A, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, faults(&verdict)), (1, (0, 1)), "{verdict:?}");
-        // Back for a moment only.
+        // The member recovers only briefly.
         let crashing = [told("13", A, "a1", false), told("17", A, "a2", true), told("19", A, "a2", false)];
         let verdict = judge(&crashing, &[at("10", A, DisruptionKind::Evict), at("20", B, DisruptionKind::Evict)], &[]);
         assert_eq!(faults(&verdict), (0, 1), "{verdict:?}");
     }
 
     #[test]
-    fn what_is_down_already_is_not_taken_down_but_is_not_up_either() {
+    fn disrupting_a_down_member_is_exempt_but_it_still_counts_as_down() {
         let gone = [told("05", B, "b1", false)];
         let verdict = judge(&gone, &[at("10", B, DisruptionKind::DeletePod), at("20", C, DisruptionKind::Evict)], &[]);
         assert_eq!((verdict.taken_down, verdict.others, faults(&verdict)), (1, 1, (1, 1)), "{verdict:?}");
@@ -315,32 +314,32 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_vote_is_not_missed() {
+    fn non_voters_do_not_count_toward_the_quorum() {
         let out = "2026-11-25T07:00:15Z  INFO quorate_node::driver: configuration committed \
                    at=ConfigId { incarnation: 1, term: 2, index: 12 } voters={2b, 3c} joint=false";
         let logs_with = |last: &str| logs(&[(A, START), (B, SECOND), (C, THIRD), (A, last)]);
         let two = |first: &str| [at(first, A, DisruptionKind::DeleteRecord), at("20", B, DisruptionKind::Evict)];
-        // Two voters have no margin; what is asked of them asks for a pause.
+        // Two voters tolerate no failure, so downtime is expected.
         assert_eq!(faults(&judge_by(&logs_with(out), &[], &two("16"), &[])), (0, 0));
         let four = out.replace("{2b, 3c}", "{2b, 3c, 4d}");
-        // Taken down while it voted, and out since: the fourth is not heard of.
+        // The first member was disrupted as a voter and removed afterward, and the fourth never reports ready.
         assert_eq!(faults(&judge_by(&logs_with(&four), &[], &two("10"), &[])), (0, 1));
         assert_eq!(faults(&judge(&[], &two("10"), &[])), (1, 1));
     }
 
     #[test]
-    fn what_people_wanted_is_not_the_operators_doing_but_counts() {
+    fn requested_disruptions_are_exempt_but_count_as_outages() {
         let fence = |names: &str| edit("05", json!({"metadata": {"annotations": {ANNOTATION_FENCE: names}}}));
         let sleep = edit("15", json!({"spec": {"replicas": 0}}));
         let two = [at("10", A, DisruptionKind::Stop), at("20", B, DisruptionKind::Stop)];
         assert_eq!(faults(&judge(&[], &two, &[])), (1, 1));
         assert_eq!(faults(&judge(&[], &two, &[fence("orders-aaaaa,orders-bbbbb")])), (0, 0));
         assert_eq!(faults(&judge(&[], &two, &[sleep])), (0, 0));
-        assert_eq!(faults(&judge(&[], &two, &[fence("orders-aaaaa")])), (1, 1), "it is down whoever wanted that");
+        assert_eq!(faults(&judge(&[], &two, &[fence("orders-aaaaa")])), (1, 1), "a fenced member still counts as down");
     }
 
     #[test]
-    fn kubelets_are_heard() {
+    fn readiness_is_extracted_from_pod_status_patches() {
         let patch = |name: &str, body: Value, code| AuditedRequest {
             resource: "pods".to_owned(),
             subresource: "status".to_owned(),

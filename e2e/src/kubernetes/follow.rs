@@ -1,4 +1,4 @@
-//! Keeps the logs of every pod of a label from its first line on: pods vanish, and their logs with them.
+//! Saves the complete logs of all pods that match a label, because a pod's log is deleted with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,25 +15,25 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::api::{KubeApi, is_code};
 use super::timeline::{self, LOG_ENDED, MemberEvent};
 
-/// New pods are looked for this often; a member needs longer to become a leader.
+/// Interval for discovering new pods. It is shorter than the time that a member needs to become leader.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 
 /// The newest leader, by `namespace/cluster`.
 pub type Leaders = Arc<Mutex<BTreeMap<String, Leading>>>;
 
-/// A leader that was ready to serve at some time, by its own log.
+/// A leader that became ready to serve, according to its own log.
 #[derive(Debug, Clone)]
 pub struct Leading {
     pub term: u64,
     pub since: Timestamp,
     member: String,
-    /// It may have been one for a moment only, of which nobody needs to tell afterwards.
+    /// False once it has stepped down. The status need not report a leadership that has already ended.
     pub still_leads: bool,
 }
 
 fn take_note(leaders: &Leaders, cluster: String, member: &str, event: &MemberEvent, at: Timestamp) {
-    let mut leaders = leaders.lock().expect("nobody panics with this lock held");
+    let mut leaders = leaders.lock().expect("the lock is not poisoned");
     let newest = leaders.get_mut(&cluster);
     match event {
         MemberEvent::LeaderReady { term } if newest.as_ref().is_none_or(|newest| newest.term < *term) => {
@@ -58,13 +58,13 @@ fn cluster_of(pod: &FollowedPod) -> (String, &str) {
 pub struct Follower {
     dir: PathBuf,
     pub leaders: Leaders,
-    /// Ends with this.
+    /// Aborts the background task when dropped.
     _look: JoinSet<()>,
 }
 
 impl Follower {
     pub fn start(api: KubeApi, selector: &str, dir: &Path) -> Result<Follower> {
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let path = format!("/api/v1/pods?labelSelector={selector}");
         let leaders = Leaders::default();
         let _look = JoinSet::from_iter([look(api, path, dir.to_path_buf(), leaders.clone())]);
@@ -97,11 +97,11 @@ async fn look(api: KubeApi, path: String, dir: PathBuf, leaders: Leaders) {
     let known = Arc::new(Mutex::new(BTreeSet::new()));
     let mut tasks = JoinSet::new();
     loop {
-        // While the API server is away there is nothing to find.
+        // Ignore errors while the API server is unavailable.
         for item in api.items(&path).await.unwrap_or_default() {
             let text = |key: &str| item["metadata"][key].as_str().unwrap_or_default().to_owned();
             let pod = FollowedPod { namespace: text("namespace"), name: text("name"), uid: text("uid") };
-            if known.lock().expect("nobody panics with this lock held").insert(pod.clone()) {
+            if known.lock().expect("the lock is not poisoned").insert(pod.clone()) {
                 tasks.spawn(follow(api.clone(), pod, dir.clone(), leaders.clone()));
             }
         }
@@ -141,7 +141,7 @@ async fn append(file: &Path, text: &str) -> Result<()> {
     Ok(file.flush().await?)
 }
 
-/// Reads from after `last` to the end of the stream. The server's own times tell which lines are known already.
+/// Reads a log stream to its end, using the server's timestamps to skip lines up to `last`.
 async fn read_on(
     api: &KubeApi,
     pod: &FollowedPod,
@@ -168,7 +168,7 @@ async fn read_on(
     Ok(())
 }
 
-/// Follows one pod's log into a callback; for logs that are looked at while they grow.
+/// Passes each line of a pod's log to a callback as it is written.
 pub fn each_line(
     api: KubeApi,
     namespace: String,
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_leads_no_more_need_not_be_told() {
+    fn a_leader_that_stepped_down_is_no_longer_expected_in_the_status() {
         let leaders = Leaders::default();
         let at: Timestamp = "2026-11-25T07:00:00Z".parse().unwrap();
         let note = |member: &str, event: &MemberEvent| take_note(&leaders, "n/orders".to_owned(), member, event, at);

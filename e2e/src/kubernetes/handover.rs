@@ -1,4 +1,4 @@
-//! Was a leader ever disrupted without handing over first? Pure.
+//! Checks that a leader is never disrupted before it has transferred leadership. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::timeline::{
     voters_at,
 };
 
-/// A member that led within this many seconds before it was disrupted counts as one that handed over.
+/// A disruption counts as following a handover if the member was leader within this many seconds before it.
 const RECENTLY_SECONDS: i64 = 120;
 
 /// A member that led shortly before it was disrupted, and how it handed over.
@@ -18,7 +18,7 @@ pub struct HandOver {
     pub member: String,
     pub what: DisruptionKind,
     pub successor: String,
-    /// From "handing leadership over" to the successor's readiness; absent when leadership went without being asked to.
+    /// Time from the start of the transfer until the successor was ready, or `None` if leadership moved without a transfer.
     pub took_ms: Option<i64>,
     /// From the successor's readiness to the disruption.
     pub before_ms: i64,
@@ -59,13 +59,13 @@ pub fn check(lines: &[MemberLogLine], disruptions: &[MemberDisruption], asked: &
     verdict
 }
 
-/// DisruptionKind the logs of one cluster told up to a disruption.
+/// The leadership history of one cluster up to a disruption.
 struct Leaderships<'a> {
-    /// Every leadership in order: who, term, since when.
+    /// The member, term and start time of each leadership, in order.
     leaderships: Vec<(&'a str, u64, Timestamp)>,
     /// When each member's newest leadership ended by its own log.
     ended: BTreeMap<&'a str, Timestamp>,
-    /// Members whose process is no more.
+    /// Members whose process has exited.
     gone: BTreeSet<&'a str>,
     ready: BTreeMap<u64, (&'a str, Timestamp)>,
     handing_over: BTreeMap<&'a str, Timestamp>,
@@ -116,7 +116,7 @@ impl<'a> Leaderships<'a> {
         }
     }
 
-    /// The last leadership of this member: its term, and when it ended (by its own word or by another's higher term).
+    /// The term of this member's last leadership, and when it ended, by stepping down or by another member's higher term.
     fn last_leadership(&self, member: &str) -> Option<(u64, Option<Timestamp>)> {
         let (_, term, _) = self.leaderships.iter().rev().find(|(who, ..)| *who == member)?;
         let outvoted = self.leaderships.iter().find(|(who, t, _)| *who != member && t > term).map(|(.., at)| *at);
@@ -134,7 +134,7 @@ impl<'a> Leaderships<'a> {
         {
             return Some(format!("{at}: {what:?} of {member} while it is a voter of the committed configuration"));
         }
-        // The only voter has nobody to hand over to; its downtime is the edit's.
+        // A sole voter cannot transfer leadership, so the edit implies downtime.
         if self.voters.is_some_and(|(_, voters)| voters.len() == 1 && votes(voters)) {
             return None;
         }
@@ -142,7 +142,7 @@ impl<'a> Leaderships<'a> {
         if ended.is_none() {
             return Some(format!("{at}: {what:?} of {member}, which leads term {term} and did not hand over"));
         }
-        // A process that is gone cannot be disrupted; who lives must have seen another leader serve.
+        // A former leader that is still running may be disrupted only after another leader has served.
         let served = self.ready.range(term + 1..).any(|(_, (who, _))| who != member);
         (!served && !self.gone.contains(member.as_str()))
             .then(|| format!("{at}: {what:?} of {member}, which led term {term}, before another leader served"))
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_handed_over_first_is_none_and_is_counted() {
+    fn eviction_after_a_handover_is_valid_and_counted() {
         let lines = logs(&[(A, START), (B, SECOND), (A, GIVEN), (B, TAKEN)]);
         let verdict = judge(&lines, at("10.0", A, DisruptionKind::Evict));
         assert!(verdict.violations.is_empty(), "{verdict:?}");
@@ -200,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn the_order_counts_to_the_millisecond() {
+    fn events_are_ordered_to_the_millisecond() {
         let lines = logs(&[(A, START), (B, SECOND), (A, GIVEN), (B, TAKEN)]);
-        // Between the old leader's word and the new one's readiness nobody served.
+        // No leader serves between the old leader stepping down and the new one becoming ready.
         assert_eq!(judge(&lines, at("09.020", A, DisruptionKind::DeletePod)).violations.len(), 1);
         assert_eq!(judge(&lines, at("09.005", A, DisruptionKind::DeletePod)).violations.len(), 1);
         assert_eq!(judge(&lines, at("09.031", A, DisruptionKind::DeletePod)).violations.len(), 0);
-        // Leadership that came after does not excuse the new leader.
+        // The new leader needs its own handover before it is disrupted.
         assert_eq!(judge(&lines, at("10.0", B, DisruptionKind::DeletePod)).violations.len(), 1);
     }
 
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn stopping_a_voter_is_a_violation_until_it_is_committed_to_be_out() {
+    fn stopping_a_voter_is_a_violation_until_its_removal_commits() {
         let lines = logs(&[(A, START), (B, SECOND)]);
         let verdict = judge(&lines, at("10.0", B, DisruptionKind::Stop));
         assert!(verdict.violations[0].contains("voter"), "{verdict:?}");
@@ -229,15 +229,15 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_a_person_fenced_may_be_stopped_but_not_while_it_leads() {
+    fn a_fenced_voter_may_be_stopped_unless_it_leads() {
         let fence = |names: Value| json!({"metadata": {"annotations": {ANNOTATION_FENCE: names}}});
         let edits = [edit("09.5", fence(json!("orders-bbbbb , orders-aaaaa"))), edit("11", fence(Value::Null))];
         let lines = logs(&[(A, START), (B, SECOND)]);
         let verdict = |disruption| check(&lines, &[disruption], &asked(&edits)).violations;
         assert_eq!(verdict(at("10.0", B, DisruptionKind::Stop)), Vec::<String>::new());
         assert!(verdict(at("10.0", A, DisruptionKind::Stop))[0].contains("leads term 2"));
-        assert_eq!(verdict(at("09.0", B, DisruptionKind::Stop)).len(), 1, "nobody had asked yet");
-        assert_eq!(verdict(at("12.0", B, DisruptionKind::Stop)).len(), 1, "nobody asks any more");
+        assert_eq!(verdict(at("09.0", B, DisruptionKind::Stop)).len(), 1, "the fence was not set yet");
+        assert_eq!(verdict(at("12.0", B, DisruptionKind::Stop)).len(), 1, "the fence was removed");
         assert_eq!(verdict(at("10.0", B, DisruptionKind::DeleteRecord)).len(), 1, "a fence deletes nothing");
     }
 
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_voter_and_a_deleted_cluster_have_nobody_to_hand_over_to() {
+    fn sole_voter_and_deleted_cluster_need_no_handover() {
         let alone = START.replace("{1a, 2b, 3c}", "{1a}");
         assert!(judge(&logs(&[(A, &alone)]), at("10.0", A, DisruptionKind::Evict)).violations.is_empty());
         let verdict = |edits: &[AuditedRequest], second: &str| {
@@ -281,10 +281,14 @@ mod tests {
         assert_eq!(verdict(std::slice::from_ref(&gone), "08.0"), 1, "not yet");
         assert_eq!(verdict(&[], "10.0"), 1);
         assert_eq!(verdict(&[told("09.0", "delete", 404)], "10.0"), 1, "it was refused");
-        // One of the same name is no part of that, before or after.
+        // The deletion does not affect an earlier or later cluster of the same name.
         let again = [told("00.0", "create", 201), told("20.0", "delete", 200)];
         assert_eq!(verdict(&again, "10.0"), 1);
         assert_eq!(verdict(&again, "21.0"), 0);
-        assert_eq!(verdict(&[gone, told("11.0", "patch", 201)], "12.0"), 0, "what led before it was made led another");
+        assert_eq!(
+            verdict(&[gone, told("11.0", "patch", 201)], "12.0"),
+            0,
+            "earlier leaderships belong to the previous cluster"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! What the operator may do, beside what it was seen to do. Pure.
+//! Compares the operator's RBAC permissions with those that it actually used. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use super::audit::AuditedRequest;
 /// (API group, resource or resource/subresource, verb).
 pub type Right = (String, String, String);
 
-/// Rights that a suite cannot make the operator use, each with the reason.
+/// Permissions that the suite cannot exercise, each with the reason.
 pub const EXCUSED: [((&str, &str, &str), &str); 1] = [(
     ("discovery.k8s.io", "endpointslices/restricted", "create"),
     "only OpenShift asks for it, for a slice that has the address of a pod",
 )];
 
-/// The rights in the rules of a Role or ClusterRole.
+/// The permissions that the given Roles and ClusterRoles grant.
 pub fn granted(roles: &[Value]) -> BTreeSet<Right> {
     let words = |value: &Value| -> Vec<String> {
         value.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
@@ -28,7 +28,7 @@ pub fn granted(roles: &[Value]) -> BTreeSet<Right> {
                 rights.extend(verbs.iter().map(|verb| (group.clone(), resource.clone(), verb.clone())));
             }
         }
-        // Paths that are no resources, such as /metrics.
+        // Non-resource URLs, such as /metrics.
         for path in words(&rule["nonResourceURLs"]) {
             rights.extend(verbs.iter().map(|verb| (String::new(), path.clone(), verb.clone())));
         }
@@ -36,18 +36,18 @@ pub fn granted(roles: &[Value]) -> BTreeSet<Right> {
     rights
 }
 
-/// The rights that requests made use of, and how often; and those that were asked for and refused.
+/// Returns how often each permission was used, and the permissions that were denied.
 pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Right>) {
     let (mut used, mut refused) = (BTreeMap::new(), BTreeSet::new());
     for request in requests {
         let AuditedRequest { group, resource, subresource, verb, .. } = request;
         let target = if subresource.is_empty() { resource.clone() } else { format!("{resource}/{subresource}") };
         let right = (group.clone(), target, verb.clone());
-        // Admission refuses with 403 too, but only what RBAC let through.
+        // Admission control also returns 403, but only for requests that RBAC allowed.
         if request.code == 403 {
             refused.insert(right.clone());
         }
-        // An apply that makes the object is allowed by two rights, and shown under one name.
+        // A server-side apply that creates the object needs both `patch` and `create`, but is logged only as `patch`.
         if verb == "patch" && request.code == 201 {
             *used.entry((right.0.clone(), right.1.clone(), "create".to_owned())).or_default() += 1;
         }
@@ -56,7 +56,7 @@ pub fn used(requests: &[AuditedRequest]) -> (BTreeMap<Right, usize>, BTreeSet<Ri
     (used, refused)
 }
 
-/// Everything that is wrong about the rights; nothing is the goal.
+/// Lists wildcard, unused and missing permissions, and obsolete exemptions.
 pub fn faults(
     granted: &BTreeSet<Right>,
     used: &BTreeMap<Right, usize>,
@@ -92,13 +92,13 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_spread_out() {
+    fn rules_expand_to_individual_permissions() {
         let role = json!({"rules": [{"apiGroups": ["", "apps"], "resources": ["pods"], "verbs": ["get", "list"]}]});
         assert_eq!(granted(&[role]).len(), 4);
     }
 
     #[test]
-    fn idle_missing_and_wild_rights_are_named_and_excuses_count() {
+    fn unused_missing_and_wildcard_permissions_are_reported_unless_exempt() {
         let granted = [("", "pods", "get"), ("", "pods", "delete"), ("", "pods", "*"), ("", "nodes", "get")];
         let granted = granted.map(|(g, r, v)| right(g, r, v)).into_iter().collect();
         let used = BTreeMap::from([(right("", "pods", "get"), 3), (right("apps", "deployments", "get"), 1)]);

@@ -1,5 +1,4 @@
-//! How long the status takes to tell what is so. Polls the resource beside what is known better from elsewhere: the pods, the
-//! members' own logs, the spec's generation.
+//! Measures how far the status lags behind reality, by comparing it with the pods, the members' logs and the spec's generation.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -13,7 +12,7 @@ use super::cluster::{NAME, text};
 use super::follow::{Leaders, Leading};
 use super::{KubernetesArgs, api::KubeApi};
 
-/// The error of every figure.
+/// The poll interval, which limits the precision of the measurements.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// The worst delay of each kind so far, in milliseconds.
@@ -42,7 +41,7 @@ impl Delays {
 #[derive(Debug)]
 pub struct StatusLag {
     delays: Arc<Mutex<Delays>>,
-    /// Ends with this.
+    /// Aborts the background task when dropped.
     _watch: JoinSet<()>,
 }
 
@@ -53,24 +52,24 @@ impl StatusLag {
         StatusLag { delays, _watch }
     }
 
-    /// What came up since this was last asked.
+    /// Returns and resets the delays measured so far.
     pub fn take(&self) -> Delays {
-        std::mem::take(&mut *self.delays.lock().expect("nobody panics with this lock held"))
+        std::mem::take(&mut *self.delays.lock().expect("the lock is not poisoned"))
     }
 }
 
 async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mutex<Delays>>) {
     let resource = format!("/apis/quorate.dev/v1alpha1/namespaces/{namespace}/consistentclusters/{NAME}");
     let pods = format!("/api/v1/namespaces/{namespace}/pods?labelSelector=quorate.dev/cluster={NAME}");
-    // Since when the status says something else than this, by what it is about.
+    // The start time of each current discrepancy, by kind and subject.
     let mut untrue: BTreeMap<(&'static str, String), Instant> = BTreeMap::new();
     let mut seen = Instant::now();
-    // The newest term that the status told, and when it last did.
+    // The highest term that the status has shown, and when it last showed it.
     let mut shown = (0, seen);
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let (Ok(found), Ok(pods)) = tokio::join!(api.get(&resource), api.items(&pods)) else { continue };
-        // While the API server gives nobody an answer, nobody is told late.
+        // Time during which the API server is unavailable does not count as lag.
         let unanswered = seen.elapsed().saturating_sub(2 * LOOK_EVERY);
         seen = Instant::now();
         untrue.values_mut().for_each(|since| *since += unanswered);
@@ -80,7 +79,7 @@ async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mu
             shown = (term_of(&found["status"]), seen);
         }
         now.extend(leader(&found["status"], shown, &leaders, &format!("{namespace}/{NAME}")));
-        let mut told = delays.lock().expect("nobody panics with this lock held");
+        let mut told = delays.lock().expect("the lock is not poisoned");
         untrue.retain(|(kind, what), since| {
             let still = now.iter().any(|(k, w, _)| k == kind && w == what);
             if !still {
@@ -89,7 +88,7 @@ async fn watch(api: KubeApi, namespace: String, leaders: Leaders, delays: Arc<Mu
             still
         });
         for (kind, what, since) in now {
-            // The log may know of it from before.
+            // The member's log may show that the discrepancy began earlier.
             untrue.entry((kind, what)).or_insert((since + unanswered).min(seen));
         }
     }
@@ -115,10 +114,10 @@ fn term_of(status: &Value) -> u64 {
     status["leader"]["term"].as_u64().or(status["raft"]["term"].as_u64()).unwrap_or_default()
 }
 
-/// A leader that serves in a later term than the one shown now. It is told late since it serves, or since the status told it last: while
-/// leadership is handed on, there is nobody to tell of.
+/// Detects a serving leader with a later term than the status shows. The lag counts from when it began serving or, if later, from when the
+/// status last showed it, because the status has no leader during a transfer.
 fn leader(status: &Value, (newest, told): (u64, Instant), leaders: &Leaders, cluster: &str) -> Untrue {
-    let known = leaders.lock().expect("nobody panics with this lock held").get(cluster).cloned();
+    let known = leaders.lock().expect("the lock is not poisoned").get(cluster).cloned();
     let Some(Leading { term, since, .. }) = known.filter(|known| known.still_leads) else { return Vec::new() };
     if term_of(status) >= term {
         return Vec::new();

@@ -1,5 +1,4 @@
-//! DisruptionKind happened, read from two sources: what the operator and people asked of the API server (the audit log), and what the
-//! members say they did (their own logs). Pure; what it means is judged elsewhere.
+//! Builds a timeline from the API server's audit log and the members' logs. Other modules check it. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,29 +7,29 @@ use serde_json::Value;
 
 use super::audit::AuditedRequest;
 
-/// Names the members that a person wants stopped.
+/// The annotation that lists the fenced members.
 pub const ANNOTATION_FENCE: &str = "quorate.dev/fence";
 
 /// Incarnation, term and index of a configuration.
 pub type ConfigAt = (u64, u64, u64);
 
-/// DisruptionKind a member's log tells about leadership and membership.
+/// A leadership or membership event from a member's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// A process of this member id began.
+    /// A process with this member ID started.
     Started {
         id: String,
     },
     BecameLeader {
         term: u64,
     },
-    /// It serves: its own entry is committed and applied.
+    /// The leader has committed and applied an entry of its term, and can serve.
     LeaderReady {
         term: u64,
     },
-    /// It hears a leader.
+    /// The member is following a leader.
     Follows,
-    /// It stepped down, was removed, knows no leader: whatever it was, it does not lead now.
+    /// The member stepped down, was removed or lost its leader, so it is not leading.
     Retired,
     HandingOver {
         to: String,
@@ -40,7 +39,7 @@ pub enum MemberEvent {
         at: (u64, u64, u64),
         voters: BTreeSet<String>,
     },
-    /// The operator asked this member to take another out.
+    /// The operator asked this member to remove a member.
     AskedToRemove {
         id: String,
     },
@@ -56,17 +55,17 @@ pub struct MemberLogLine {
     pub event: MemberEvent,
 }
 
-/// DisruptionKind the operator did that takes a process down or a voter out.
+/// An operator action that stops a process or removes a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DisruptionKind {
     DeletePod,
     Evict,
-    /// `replicas: 0` on the record.
+    /// The member's StatefulSet is scaled to zero.
     Stop,
     /// The same for a retiring member with required anti-affinity, which may free its node while it still votes.
     Vacate,
     DeleteRecord,
-    /// SpecEdit of the leader, not of the API server.
+    /// A membership removal, which is requested from the leader instead of the API server.
     Remove,
 }
 
@@ -77,20 +76,20 @@ pub struct MemberDisruption {
     pub what: DisruptionKind,
 }
 
-/// DisruptionKind somebody asked of a cluster by an edit of its resource. DisruptionKind an edit does not name stays as it was.
+/// An edit of a ConsistentCluster. A field is `None` if the edit leaves it unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecEdit {
     pub at: Timestamp,
     /// `namespace/name`.
     pub cluster: String,
-    /// Members that are to be stopped and stay so.
+    /// The fenced members.
     pub fenced: Option<BTreeSet<String>>,
     pub replicas: Option<i64>,
-    /// That it be there, or go: a name may be used by one cluster after another.
+    /// Whether the edit creates or deletes the cluster. Successive clusters can have the same name.
     pub exists: Option<bool>,
 }
 
-/// A line that a member wrote as JSON, as it writes it otherwise, but for the order of the fields.
+/// Converts a JSON log line to the text format. The order of the fields may differ.
 fn as_text(json: &str) -> Option<String> {
     let line: Value = serde_json::from_str(json).ok()?;
     let told = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
@@ -101,7 +100,7 @@ fn as_text(json: &str) -> Option<String> {
     Some(format!("{at}  {level} {target}: {message}{fields}"))
 }
 
-/// Reads a line of a member's log: time, level, target, message, fields. Nothing when it tells nothing about this.
+/// Parses a member's log line (time, level, target, message, fields). Returns `None` if it is not a timeline event.
 pub fn line(member: &str, text: &str) -> Option<MemberLogLine> {
     let text = text.trim_start();
     if text.starts_with('{') {
@@ -136,7 +135,7 @@ pub fn line(member: &str, text: &str) -> Option<MemberLogLine> {
     Some(MemberLogLine { at, member: member.to_owned(), event })
 }
 
-/// Written after a log that came to its end.
+/// The marker appended to a saved log when its stream ends.
 pub const LOG_ENDED: &str = "the log ended here";
 
 fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
@@ -158,7 +157,7 @@ fn config_at(text: &str) -> Option<ConfigAt> {
     Some((number("incarnation: ")?, number("term: ")?, number("index: ")?))
 }
 
-/// DisruptionKind in the operator's requests disrupts a member. DisruptionKind was refused disrupted nobody.
+/// Extracts the member disruptions from the operator's successful requests.
 pub fn disruptions(requests: &[AuditedRequest]) -> Vec<MemberDisruption> {
     let disrupts = |r: &AuditedRequest| {
         let on = (r.verb.as_str(), r.resource.as_str(), r.subresource.as_str());
@@ -189,7 +188,7 @@ pub fn disruptions(requests: &[AuditedRequest]) -> Vec<MemberDisruption> {
         .collect()
 }
 
-/// DisruptionKind edits of clusters asked for, the earliest first.
+/// Extracts the edits of clusters, oldest first.
 pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
     let edits = requests.iter().filter(|r| {
         let changes = matches!(r.verb.as_str(), "create" | "update" | "patch" | "delete");
@@ -197,7 +196,7 @@ pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
     });
     let asked = |r: &AuditedRequest| {
         let fence = r.body.pointer("/metadata/annotations").and_then(|all| all.get(ANNOTATION_FENCE));
-        // Null takes the annotation away.
+        // Null removes the annotation.
         let names =
             |value: &Value| value.as_str().unwrap_or_default().split(',').map(|n| n.trim().to_owned()).collect();
         SpecEdit {
@@ -207,7 +206,7 @@ pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
             replicas: r.body["spec"]["replicas"].as_i64(),
             exists: match r.verb.as_str() {
                 "delete" => Some(false),
-                // Also by a patch, where an object is described rather than changed.
+                // A server-side apply can also create the object.
                 _ if r.code == 201 => Some(true),
                 _ => None,
             },
@@ -225,12 +224,12 @@ pub fn asked(requests: &[AuditedRequest]) -> Vec<SpecEdit> {
     all
 }
 
-/// DisruptionKind people wanted of a cluster at some time.
+/// The requested state of a cluster at one time.
 #[derive(Debug, Default)]
 pub struct SpecHistory<'a> {
-    /// It sleeps or goes: all of it is to stop.
+    /// Whether all members should stop, because the cluster is scaled to zero or deleted.
     pub all_stop: bool,
-    /// Since when there is a cluster of this name; what a namesake did, and was asked for, before is another story.
+    /// When this cluster was created. Earlier events belong to a previous cluster of the same name.
     pub since: Option<Timestamp>,
     fenced: Option<&'a BTreeSet<String>>,
 }
@@ -252,7 +251,7 @@ impl<'a> SpecHistory<'a> {
         wishes
     }
 
-    /// Whether a person wants this member stopped.
+    /// Whether this member is fenced.
     pub fn fences(&self, member: &str) -> bool {
         let record = member.rsplit('/').next().unwrap_or_default();
         self.fenced.is_some_and(|names| names.contains(record))
@@ -266,7 +265,7 @@ fn vacates(set: &Value) -> bool {
         && rules["requiredDuringSchedulingIgnoredDuringExecution"].is_array()
 }
 
-/// Members of one cluster share all of their name but the suffix.
+/// A member's name is the cluster's name plus a suffix.
 pub fn cluster_of(member: &str) -> &str {
     member.rsplit_once('-').map_or(member, |(cluster, _)| cluster)
 }
@@ -286,7 +285,7 @@ pub fn voters_at<'a>(
     committed.max_by_key(|(at, _)| *at)
 }
 
-/// Which member ids belong to which name.
+/// Maps member IDs to member names.
 pub struct Names<'a>(BTreeMap<(&'a str, &'a str), &'a str>);
 
 impl<'a> Names<'a> {
@@ -361,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_that_matters_is_read() {
+    fn all_relevant_log_lines_are_parsed() {
         assert_eq!(log(A, START).len(), 4);
         assert_eq!(log(A, GIVEN).len(), 2);
         let asked = "2026-11-25T07:00:10.0Z  INFO quorate_node::api::admin: the operator asks for a change of the configuration \
@@ -379,16 +378,16 @@ mod tests {
         assert_eq!(line(A, &ended).unwrap().event, MemberEvent::Ended);
     }
 
-    /// As `kubectl scale` asks.
+    /// `kubectl scale` uses the scale subresource.
     #[test]
-    fn a_cluster_is_put_to_sleep_by_its_scale_as_well() {
+    fn scaling_to_zero_through_the_subresource_stops_all_members() {
         let scaled = AuditedRequest { subresource: "scale".to_owned(), ..edit("05", json!({"spec": {"replicas": 0}})) };
         let asked = asked(&[scaled]);
         assert!(SpecHistory::at(&asked, "n/orders", "2026-11-25T07:00:06Z".parse().unwrap()).all_stop);
     }
 
     #[test]
-    fn what_was_asked_of_a_namesake_is_asked_no_more() {
+    fn edits_of_a_previous_cluster_with_the_same_name_are_ignored() {
         let told =
             |second: &str, verb: &str, code, body| AuditedRequest { verb: verb.to_owned(), code, ..edit(second, body) };
         let fenced = json!({"metadata": {"annotations": {ANNOTATION_FENCE: "orders-aaaaa"}}, "spec": {"replicas": 0}});
@@ -405,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_requests_and_other_resources_disrupt_nobody() {
+    fn rejected_requests_and_other_resources_are_not_disruptions() {
         let request = |verb: &str, resource: &str, subresource: &str, code, body| AuditedRequest {
             at: "2026-11-25T07:00:00Z".parse().unwrap(),
             user: "operator".to_owned(),

@@ -1,4 +1,4 @@
-//! One client of a load: the same call again and again.
+//! A load client that repeats one kind of request.
 
 use std::time::{Duration, Instant};
 
@@ -35,7 +35,7 @@ enum BenchOperation {
     KeepAlive,
 }
 
-/// What is called, and what is said along with it.
+/// The operation to repeat and its request metadata.
 #[derive(Args, Clone, Debug)]
 pub struct CallArgs {
     #[arg(long, value_enum, default_value = "put")]
@@ -55,13 +55,14 @@ pub struct CallArgs {
 }
 
 fn header(text: &str) -> Result<(MetadataKey<Ascii>, MetadataValue<Ascii>), String> {
-    let (name, value) = text.split_once('=').ok_or_else(|| format!("{text:?} is no header; write NAME=VALUE"))?;
+    let (name, value) =
+        text.split_once('=').ok_or_else(|| format!("{text:?} is not a valid header; write NAME=VALUE"))?;
     let wrong = |error: &dyn std::fmt::Display| format!("{text:?}: {error}");
     Ok((name.parse().map_err(|error| wrong(&error))?, value.parse().map_err(|error| wrong(&error))?))
 }
 
 impl CallArgs {
-    /// Makes what the calls need, where an earlier load has not.
+    /// Grants the leases that keep-alive calls need, unless an earlier run already did.
     pub async fn prepare(&self, to: &Channel) -> Result<(), Status> {
         if self.operation != BenchOperation::KeepAlive {
             return Ok(());
@@ -111,7 +112,7 @@ impl LoadClient {
         }
     }
 
-    /// How long the answer took.
+    /// Makes one call and returns its latency.
     pub async fn call(&mut self, number: u64) -> Result<Duration, Status> {
         let key = Bytes::from(format!("k{number:07}"));
         if let Some(writes) = &mut self.writes {
@@ -146,7 +147,7 @@ impl LoadClient {
         Ok(took)
     }
 
-    /// Over one stream for all leases of this client, as etcd's client library does it.
+    /// Renews a lease over this client's single keep-alive stream, as etcd's client library does.
     async fn renew(&mut self, id: i64) -> Result<(), Status> {
         let ended = || Status::unavailable("the stream of renewals has ended");
         let ask = LeaseKeepAliveRequest { id };
@@ -156,7 +157,7 @@ impl LoadClient {
                 answers
             }
             none => {
-                // The stream opens with the first answer, so the question goes ahead of it.
+                // The call returns only with the first response, so queue the request before opening the stream.
                 let (asks, asked) = mpsc::channel(1);
                 asks.send(ask).await.map_err(|_| ended())?;
                 let answers = self.leases.lease_keep_alive(ReceiverStream::new(asked)).await?.into_inner();

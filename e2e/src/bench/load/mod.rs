@@ -39,12 +39,12 @@ pub struct LoadArgs {
     until_eof: bool,
 }
 
-/// What one client did.
+/// The results of one client.
 #[derive(Debug, Default)]
 struct Worked {
     latencies_us: Vec<u32>,
     failed: u64,
-    /// The first one.
+    /// The first error.
     error: Option<String>,
 }
 
@@ -101,7 +101,8 @@ pub async fn run(mut args: LoadArgs) -> Result<()> {
     Ok(())
 }
 
-/// A follower has to ask the leader. Without this order, a lone client would measure which member an election happened to choose.
+/// Moves the leader to the front. Followers forward requests, so a single client's results would otherwise depend on which member won the
+/// election.
 async fn leader_first(mut endpoints: Vec<String>) -> Vec<String> {
     for at in 0..endpoints.len() {
         let leads = status(&endpoints[at]).await.is_ok_and(|s| s.header.is_some_and(|h| h.member_id == s.leader));

@@ -1,4 +1,4 @@
-//! Backups as the examples make them.
+//! Backup and restore with the example manifests.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
@@ -8,11 +8,11 @@ use crate::kubernetes::cluster::Cluster;
 
 /// The cluster that examples/restore.yaml names.
 const COPY: &str = "orders-2";
-/// Stands in the examples for the operator's image.
+/// The placeholder for the operator's image in the examples.
 const IMAGE: &str = "registry.example.com/quorate:1.0";
 const CRON_JOB: &str = "name: orders-backup}";
 
-/// An example, with the image that is there.
+/// Reads an example and substitutes the installed image.
 pub(super) async fn example(cluster: &Cluster, name: &str) -> Result<String> {
     let path = cluster.args.manifest.with_file_name(name);
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -27,7 +27,7 @@ pub(super) async fn apply(cluster: &Cluster, text: &str) -> Result<()> {
     cluster.kubectl(&["-n", &cluster.args.namespace, "apply", "-f", "-"], Some(text)).await.map(drop)
 }
 
-/// What a job printed once it is done.
+/// Waits for a Job to complete and returns its output.
 async fn printed(cluster: &Cluster, job: &str) -> Result<String> {
     let name = format!("job/{job}");
     let done = cluster.mine(&["wait", "--for=condition=Complete", &name, "--timeout=120s"]).await;
@@ -36,7 +36,7 @@ async fn printed(cluster: &Cluster, job: &str) -> Result<String> {
     Ok(logs.trim().to_owned())
 }
 
-/// Has a CronJob save now, and gives the number of keys and the checksum of keys and values.
+/// Triggers a backup CronJob, and returns the backup's key count and checksum.
 pub(super) async fn saved(cluster: &Cluster, cron_job: &str) -> Result<(String, String)> {
     let job = format!("{cron_job}-now");
     cluster.mine(&["create", "job", &format!("--from=cronjob/{cron_job}"), &job]).await?;
@@ -56,7 +56,7 @@ pub async fn examples(cluster: &Cluster) -> Result<String> {
     apply(cluster, &example(cluster, "restore.yaml").await?).await?;
     let restored = printed(cluster, "orders-restore").await?;
     ensure!(restored.contains(&format!("{keys} keys are restored")), "{keys} were saved: {restored}");
-    // The copy's own backup has the same keys and values.
+    // A backup of the restored cluster must have the same keys and values.
     ensure!(backup.contains(CRON_JOB), "the CronJob has another name");
     let of_copy = backup
         .replace(CRON_JOB, "name: copy-backup}")

@@ -1,4 +1,4 @@
-//! The main job, and what begins and ends every run.
+//! The basic lifecycle scenarios, and the setup and teardown of every run.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
@@ -16,8 +16,8 @@ pub async fn apply(cluster: &Cluster) -> Result<String> {
 
 pub async fn etcdctl(cluster: &Cluster) -> Result<String> {
     cluster.start_writer().await?;
-    // A node learns of a Service a moment later, and etcdctl tries for five seconds only.
-    poll::until("both Services to lead somewhere", LIMIT, POLL, async || {
+    // Nodes learn of a Service after a delay, and etcdctl retries for only five seconds.
+    poll::until("both Services to have endpoints", LIMIT, POLL, async || {
         let put = cluster.etcdctl(&["put", "from", "a pod"]).await?;
         ensure!(put.contains("OK"), "etcdctl put through the client Service: {put:?}");
         let get = cluster.exec(&["/etcdctl", "--endpoints=https://orders-leader:2379", "get", "from"]).await?;
@@ -44,7 +44,7 @@ pub async fn bad_input(cluster: &Cluster) -> Result<String> {
     Ok(format!("{count} refused"))
 }
 
-/// Applies an object that must be refused with the name of the field that is wrong.
+/// Applies an invalid object and checks that the rejection names `field`.
 pub async fn refused(cluster: &Cluster, bad: &Value, field: &str) -> Result<()> {
     match cluster.apply(bad).await {
         Ok(text) => bail!("{} was accepted: {text}", bad["spec"]),
@@ -56,7 +56,7 @@ pub async fn refused(cluster: &Cluster, bad: &Value, field: &str) -> Result<()> 
     }
 }
 
-/// The operator's pod is killed and its Lease is taken away while it is at work.
+/// Scales out to five members, and kills the operator and removes its Lease midway.
 pub async fn scale_out(cluster: &Cluster) -> Result<String> {
     cluster.scale(5).await?;
     cluster.voters_at_least(4).await?;
@@ -100,7 +100,7 @@ pub async fn deletion(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// After a scenario that failed: everything back to where the next one starts.
+/// Restores the initial state after a failed scenario, so that the next one can run.
 pub async fn recover(cluster: &Cluster) -> Result<()> {
     for node in cluster.nodes().await? {
         cluster.kubectl(&["uncordon", &node], None).await?;

@@ -1,4 +1,4 @@
-//! Edits and requests that arrive while something else is under way, or that must wait for it.
+//! Edits and requests that overlap with another operation, or must wait for one.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use super::common::{back_to_three, beside, claims, edit, follower, names, nothin
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, text};
 use crate::poll;
 
-/// Long enough for the operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(12);
-/// Orders of two kinds of steps show only to who looks this often.
+/// A poll interval short enough to observe the order of steps.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 const HASH: &str = "/metadata/annotations/quorate.dev~1template-hash";
 
-/// Edits during the bootstrap are taken; nothing is founded twice.
+/// Edits during bootstrap are applied, and the cluster is bootstrapped only once.
 pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     let name = "hasty";
     let cpu = |cpu: &str| json!({"requests": {"cpu": cpu}});
@@ -28,7 +28,7 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     let label = format!("quorate.dev/cluster={name}");
     let cpu_path = "jsonpath={.items[*].spec.containers[0].resources.requests.cpu}";
     let told = cluster.mine(&["get", "pods", "-l", &label, "-o", cpu_path]).await?;
-    ensure!(told.trim() == "13m", "pods ask for {told:?}, one with 13m was asked for");
+    ensure!(told.trim() == "13m", "pods request {told:?} CPU, expected one pod with 13m");
     let founded = format!("involvedObject.name={name},reason=Bootstrapped");
     let founded = cluster.mine(&["get", "events", "--field-selector", &founded, "-o", "name"]).await?;
     ensure!(founded.lines().count() == 1, "founded {} times", founded.lines().count());
@@ -36,7 +36,7 @@ pub async fn bootstrap_edited(cluster: &Cluster) -> Result<String> {
     Ok("two edits within a second".to_owned())
 }
 
-/// A cluster whose first member cannot start says so after its deadline, and can be deleted.
+/// A cluster whose first member cannot start reports this after its progress deadline, and can be deleted.
 pub async fn bootstrap_failed(cluster: &Cluster) -> Result<String> {
     let name = "stillborn";
     let mut made = beside(name, 3, json!({"size": "64Mi"}));
@@ -51,7 +51,7 @@ pub async fn bootstrap_failed(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// The member that is to go without a replacement leads: it hands over first.
+/// If a scale-in removes the leader, it transfers leadership first.
 pub async fn leader_scaled_in(cluster: &Cluster) -> Result<String> {
     cluster.scale(5).await?;
     cluster.ready(5).await?;
@@ -65,15 +65,15 @@ pub async fn leader_scaled_in(cluster: &Cluster) -> Result<String> {
     Ok(format!("{leader} left, {after} leads"))
 }
 
-/// Of three voters one cannot run and one is deleted by hand, while two are asked for: the one that is down leaves, and the deleted one
-/// stays until another votes in its place.
+/// Scales from three voters to two while one is down and another's StatefulSet is deleted. The member that is down must leave first, and
+/// the deleted one must stay until its replacement is a voter.
 pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     let others: Vec<String> = names(cluster).await?.into_iter().filter(|n| *n != leader).collect();
     let [down, wanted_gone] = others.as_slice() else { anyhow::bail!("followers: {others:?}") };
     let pod = cluster.pod(&format!("{down}-0")).await?.context("the follower has no pod")?;
     let node = text(&pod, "/spec/nodeName");
-    // All at once, so that nothing is decided on a part of it.
+    // Pause, so that the operator sees all of these changes together.
     cluster.edit(json!({"paused": true})).await?;
     cluster.kubectl(&["cordon", &node], None).await?;
     cluster.mine(&["delete", "pod", &format!("{down}-0")]).await?;
@@ -86,12 +86,12 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
         cluster.etcdctl(&["member", "list"]).await
     })
     .await?;
-    // Not within the wait: what was wrong at this moment may be right a moment later.
+    // Check outside the polling loop, which would hide a transient violation.
     ensure!(!list.contains(down.as_str()), "{down} is down and still a member when {wanted_gone} is stopped:\n{list}");
     let is_another = |line: &&str| !line.contains(&leader) && !line.contains(wanted_gone) && line.ends_with("false");
     ensure!(
         list.lines().any(|line| is_another(&line)),
-        "nobody votes beside {leader} when {wanted_gone} is stopped:\n{list}"
+        "{leader} is the only other voter when {wanted_gone} is stopped:\n{list}"
     );
     cluster.gone(&format!("statefulset/{down}")).await?;
     cluster.ready(2).await?;
@@ -101,7 +101,7 @@ pub async fn down_member_leaves_first(cluster: &Cluster) -> Result<String> {
     Ok(format!("{down} was down and left first, {wanted_gone} when another voted"))
 }
 
-/// Two wishes in one edit have an order: first more members, then the new template, then fewer members.
+/// A combined edit is applied in order: scale-out before the rolling update, and scale-in after it.
 pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     let grown = json!({"replicas": 5, "resources": {"requests": {"cpu": "22m"}}});
     let old = pods(cluster).await?;
@@ -128,7 +128,7 @@ pub async fn roll_and_scale(cluster: &Cluster) -> Result<String> {
     Ok("5 voters, then the roll; the roll, then 3 voters".to_owned())
 }
 
-/// The member that is down gets the new template first, and nobody else before it is back.
+/// A rolling update starts with the member that is down, and updates no other until that member is back.
 pub async fn unhealthy_first(cluster: &Cluster) -> Result<String> {
     let (leader, _) = cluster.leader().await?;
     let down = text(&follower(cluster).await?, "/metadata/name");
@@ -160,7 +160,7 @@ async fn with_other_hash(cluster: &Cluster, old: &str) -> Result<Vec<String>> {
     Ok(sets.iter().filter(|s| text(s, HASH) != old).map(|s| text(s, "/metadata/name")).collect())
 }
 
-/// Volumes that are kept when their members leave are nobody's afterwards: who comes later starts on one of its own.
+/// Retained volumes of removed members are never reused: each new member gets a new volume.
 pub async fn kept_volumes(cluster: &Cluster) -> Result<String> {
     let name = "thrifty";
     cluster.apply(&beside(name, 3, json!({"size": "64Mi", "removedMember": "Retain"}))).await?;
@@ -177,7 +177,10 @@ pub async fn kept_volumes(cluster: &Cluster) -> Result<String> {
     let again = used.split_whitespace().filter(|claim| first.iter().any(|f| f == claim)).count();
     ensure!(again == 1, "{again} members run on volumes of the first three: {first:?}, now {used}");
     for claim in &first {
-        cluster.mine(&["get", "pvc", claim, "-o", "name"]).await.with_context(|| format!("{claim} was to be kept"))?;
+        cluster
+            .mine(&["get", "pvc", claim, "-o", "name"])
+            .await
+            .with_context(|| format!("{claim} should have been retained"))?;
     }
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
     let mut kept = vec!["delete", "pvc", "--ignore-not-found", "--timeout=60s"];

@@ -1,4 +1,4 @@
-//! Disks that are wiped, damaged, full, or come back when nobody wants them any more: directories of a node, changed there.
+//! Disks that are wiped, corrupted, full or reattached after a replacement. The faults are injected into the volumes' host directories.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditio
 use crate::kubernetes::timeline::ANNOTATION_FENCE;
 use crate::poll;
 
-/// Long enough for whoever should not to do something.
+/// How long to wait when checking that nothing happens.
 const TEMPTATION: Duration = Duration::from_secs(12);
 
-/// A member whose disk is wiped under it is replaced, not bootstrapped; even when all whom it knew at its start were replaced.
+/// A member whose disk is wiped is replaced instead of bootstrapping, even if all of its initial peers have since been replaced.
 pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     let victim = text(&follower(cluster).await?, "/metadata/name");
     let pod = cluster.pod(&format!("{victim}-0")).await?.context("the follower has no pod")?;
@@ -40,7 +40,7 @@ pub async fn data_dir_lost(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} replaced in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
-/// Where a member's volume is: a node, and a directory there.
+/// Returns the node and host directory of a member's volume.
 async fn directory(cluster: &Cluster, record: &str) -> Result<(String, String)> {
     let pod = cluster.pod(&format!("{record}-0")).await?.with_context(|| format!("{record} has no pod"))?;
     let claims = cluster.owned("persistentvolumeclaims").await?;
@@ -48,7 +48,7 @@ async fn directory(cluster: &Cluster, record: &str) -> Result<(String, String)> 
     let name = text(claim.with_context(|| format!("{record} has no claim"))?, "/spec/volumeName");
     let volume = cluster.api.get(&format!("/api/v1/persistentvolumes/{name}")).await?;
     let path = ["/spec/hostPath/path", "/spec/local/path"].map(|at| text(&volume, at)).concat();
-    ensure!(!path.is_empty(), "volume {name} is no directory of its node");
+    ensure!(!path.is_empty(), "volume {name} is not a host directory");
     Ok((text(&pod, "/spec/nodeName"), path))
 }
 
@@ -63,13 +63,13 @@ async fn unfence(cluster: &Cluster) -> Result<()> {
     cluster.mine(&["annotate", &format!("qcc/{NAME}"), &format!("{ANNOTATION_FENCE}-")]).await.map(drop)
 }
 
-/// Bytes of a log are not what was written: the member mends it with the others' help, and stays who it is.
+/// A member with a corrupt log repairs it from its peers and keeps its identity.
 pub async fn damaged(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
     let (node, path) = directory(cluster, &name).await?;
     fence(cluster, &name).await?;
-    // The header of a batch well inside what was written, so that what follows proves that it was there.
+    // Corrupt a batch header in the middle of the log, so that the damage cannot be mistaken for a torn write.
     let harm = format!(
         "set -e; cd {path}/member/log; \
          for file in $(ls -r wal-*.seg); do \
@@ -91,7 +91,7 @@ pub async fn damaged(cluster: &Cluster) -> Result<String> {
     Ok(format!("{name} was replaced"))
 }
 
-/// Nobody can tell what a member voted for: it says so instead of starting again and again, and is replaced at once.
+/// A member whose vote is unrecoverable reports this instead of crash-looping, and is replaced immediately.
 pub async fn beyond_repair(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
@@ -109,14 +109,14 @@ pub async fn beyond_repair(cluster: &Cluster) -> Result<String> {
     Ok(format!("{name} replaced in {:.1} s", since.elapsed().as_secs_f64()))
 }
 
-/// The disk of a member that was replaced comes back with a process on it, under the old name and address: it gets nowhere.
+/// A replaced member restarts from its old disk, with its old name and address. It must not be able to serve.
 pub async fn returned(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
     let pod = cluster.pod(&format!("{name}-0")).await?.context("the follower has no pod")?;
     let (node, path) = directory(cluster, &name).await?;
     let copy = format!("{path}.returned");
-    // Its keys go with its record; who brings a disk back may well have kept them, too.
+    // Save the member's private keys before they are deleted with its StatefulSet, since they could be restored with the disk.
     let secret = format!("/api/v1/namespaces/{}/secrets/{name}-tls", cluster.args.namespace);
     let keys = cluster.api.get(&secret).await?["data"].clone();
     fence(cluster, &name).await?;
@@ -126,7 +126,7 @@ pub async fn returned(cluster: &Cluster) -> Result<String> {
     unfence(cluster).await?;
     copied?;
     cluster.ready(3).await?;
-    // It is to be stopped by the members, not by who may reach them.
+    // Disable the NetworkPolicy, so that the test exercises the members' own rejection.
     cluster.edit(json!({"network": {"policy": "Disabled"}})).await?;
     cluster.gone(&format!("networkpolicy/{NAME}")).await?;
     let outcome = haunted(cluster, &name, &id, &ghost(&pod, &name, &node, &copy, &keys)).await;
@@ -136,7 +136,7 @@ pub async fn returned(cluster: &Cluster) -> Result<String> {
     outcome
 }
 
-/// The pod of a former member, as somebody would start it by hand, with its keys, and the Service that has its address.
+/// Builds the pod, Secret and Service with which a user could restart a former member manually.
 fn ghost(pod: &Value, name: &str, node: &str, directory: &str, keys: &Value) -> [Value; 3] {
     let labels = json!({"app": "ghost"});
     let mut spec = pod["spec"].clone();
@@ -174,18 +174,18 @@ async fn haunted(cluster: &Cluster, name: &str, id: &str, ghost: &[Value]) -> Re
     tokio::time::sleep(TEMPTATION).await;
     let own = format!("--endpoints=https://{name}:2379");
     let put = cluster.exec(&["/etcdctl", &own, "--command-timeout=3s", "put", "from", "the dead"]).await;
-    ensure!(put.is_err(), "a member that was replaced took a write: {put:?}");
+    ensure!(put.is_err(), "a replaced member accepted a write: {put:?}");
     ensure!(cluster.leader().await? == (leader.clone(), term), "it disturbed {leader}, which led term {term}");
     ensure!(!cluster.etcdctl(&["member", "list"]).await?.contains(id), "member {id} is back");
     let pod = cluster.pod("ghost").await?.context("the pod is gone")?;
     ensure!(!is_ready(&pod), "a member that was replaced is ready");
     let log = cluster.mine(&["logs", "ghost", "--tail=3"]).await?;
     let told = log.lines().last().unwrap_or_default();
-    Ok(format!("{name} came back in vain: {}", told.split_once("  ").map_or(told, |(_, rest)| rest)))
+    Ok(format!("{name} returned and was rejected: {}", told.split_once("  ").map_or(told, |(_, rest)| rest)))
 }
 
-/// A volume runs full, which is told and refuses growth; a larger size in the spec heals it without a restart. The volume is a file
-/// system in memory on a node, and this function is its expander.
+/// A full volume is reported and rejects writes, and a larger size in the spec fixes it without a restart. The volume is a tmpfs on a node,
+/// and this function acts as its resizer.
 pub async fn full(cluster: &Cluster) -> Result<String> {
     const CLASS: &str = "quorate-e2e-memory";
     let (name, node) = ("full", cluster.quiet_node().await?);
@@ -228,7 +228,7 @@ async fn filled(cluster: &Cluster, name: &str, class: &str, node: &str, path: &s
         cluster.mine(&["get", "pods", "-l", &label, "-o", "jsonpath={.items[*].metadata.uid}"]).await
     };
     let before = pod().await?;
-    // All but a few MiB, whatever the member has taken so far.
+    // Fill all but 4 MiB of the remaining space.
     let fill =
         format!("free=$(df -B1 --output=avail {path} | tail -n 1); fallocate -l $((free - 4194304)) {path}/ballast");
     cluster.node(&["exec", node, "sh", "-c", &fill]).await?;
@@ -241,7 +241,7 @@ async fn filled(cluster: &Cluster, name: &str, class: &str, node: &str, path: &s
         .await
     };
     storage("False").await?;
-    let refused = put().await.err().map(|error| format!("{error:#}")).context("a put was taken by a full volume")?;
+    let refused = put().await.err().map(|error| format!("{error:#}")).context("a put succeeded on a full volume")?;
     ensure!(refused.contains("space"), "refused for another reason: {refused}");
     edit(cluster, name, json!({"storage": {"size": "1Gi"}})).await?;
     all_claims(cluster, name, 1, SIZE, "1Gi").await?;
@@ -251,5 +251,5 @@ async fn filled(cluster: &Cluster, name: &str, class: &str, node: &str, path: &s
     up(cluster, name).await?;
     put().await?;
     ensure!(pod().await? == before, "the member was restarted");
-    Ok("480Mi were full, 1Gi took writes again".to_owned())
+    Ok("writes failed at 480Mi and resumed at 1Gi".to_owned())
 }

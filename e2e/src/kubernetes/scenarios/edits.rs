@@ -1,4 +1,4 @@
-//! Edits of the spec, good and bad.
+//! Valid and invalid edits of the spec.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use crate::kubernetes::audit;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
-/// Long enough for the operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(12);
 
-/// Restarts every member by a change of its template, and switches budget and NetworkPolicy off and on again beside it.
+/// Restarts every member by changing the template, while also toggling the disruption budget and the NetworkPolicy.
 pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
     let before = pods(cluster).await?;
@@ -29,7 +29,7 @@ pub async fn config_roll(cluster: &Cluster) -> Result<String> {
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     let (_, now) = cluster.leader().await?;
     let is_last = last.as_deref() == Some(&format!("{leader}-0"));
-    // One hand-over is one term. More, and it was somebody else who led in the end.
+    // A handover advances the term by one. A larger increase means that another election changed the leader.
     ensure!(is_last || now > term + 1, "{leader} led but {last:?} was rolled last");
     cluster.gone(&policy).await?;
     cluster.edit(json!({"disruption": {"podDisruptionBudget": "Enabled"}, "network": {"policy": null}})).await?;
@@ -46,7 +46,7 @@ pub async fn scale_flip(cluster: &Cluster) -> Result<String> {
     back_to_three(cluster).await
 }
 
-/// An edit taken back before anything came of it leaves no learner behind.
+/// A scale-out that is reverted immediately leaves no learner behind.
 pub async fn scale_flip_at_once(cluster: &Cluster) -> Result<String> {
     for _ in 0..3 {
         cluster.scale(5).await?;
@@ -70,26 +70,26 @@ pub async fn pause(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"paused": true, "replicas": 5})).await?;
     let before = records(cluster).await?;
     tokio::time::sleep(TEMPTATION).await;
-    ensure!(records(cluster).await? == before, "records were changed while paused");
+    ensure!(records(cluster).await? == before, "StatefulSets were changed while paused");
     let told = cluster.status().await?;
     ensure!(
         condition(&told, "Ready") != "True",
         "five are wanted, three are there, and Ready is True: {}",
         conditions(&told)
     );
-    // Without the operator a pod comes back too.
+    // Kubernetes recreates a deleted pod without the operator.
     cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
     cluster.edit(json!({"paused": false})).await?;
     cluster.ready(5).await?;
     back_to_three(cluster).await
 }
 
-/// Everybody stops, and the same members come back with everything they had.
+/// Scales to zero and back. The same members must return with all of their data.
 pub async fn sleep_and_wake(cluster: &Cluster) -> Result<String> {
     let before = cluster.status().await?;
     let ids = member_ids(cluster).await?;
     cluster.scale(0).await?;
-    poll::until("everybody to be stopped", LIMIT, POLL, async || {
+    poll::until("all members to stop", LIMIT, POLL, async || {
         let (status, left) = (cluster.status().await?, pods(cluster).await?.len());
         let told = [condition(&status, "Ready"), condition(&status, "Available")];
         ensure!(
@@ -102,7 +102,7 @@ pub async fn sleep_and_wake(cluster: &Cluster) -> Result<String> {
     .await?;
     tokio::time::sleep(TEMPTATION).await;
     volumes(cluster, 3).await?;
-    ensure!(pods(cluster).await?.is_empty(), "somebody was started while all are to be stopped");
+    ensure!(pods(cluster).await?.is_empty(), "a member started while the cluster is scaled to zero");
     let since = std::time::Instant::now();
     cluster.scale(3).await?;
     cluster.ready(3).await?;
@@ -125,17 +125,17 @@ async fn records(cluster: &Cluster) -> Result<Vec<(String, Value)>> {
     Ok(sets.iter().map(|s| (text(s, "/metadata/name"), s["spec"].clone())).collect())
 }
 
-/// One member tries the image that is not there, the others stay; taking it back needs no hands.
+/// A nonexistent image affects only one member, and reverting the spec recovers it automatically.
 pub async fn bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
     bad_template(cluster, &before, json!({"image": "quorate:none-such"}), json!({"image": image})).await
 }
 
-/// The same with a pod that fits on no node.
+/// Like `bad_image`, with a pod that cannot be scheduled.
 pub async fn unschedulable(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
-    // Null takes a field away; a merge would leave it otherwise.
+    // If the field was unset, this is null, which removes it in a merge patch.
     let good = cluster.custom_resource().await?["spec"]["resources"]["requests"]["cpu"].clone();
     let cpu = |cpu: Value| json!({"resources": {"requests": {"cpu": cpu}}});
     bad_template(cluster, &before, cpu(json!("500")), cpu(good)).await
@@ -169,7 +169,7 @@ async fn untouched(cluster: &Cluster, before: &[MemberPod]) -> Result<usize> {
     Ok(before.iter().filter(|b| now.iter().any(|n| n.uid == b.uid)).count())
 }
 
-/// A learner whose pod cannot start hurts nobody, and goes on once the spec is corrected.
+/// A learner whose pod cannot start does not affect the voters, and joins once the spec is corrected.
 pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     let image = cluster.custom_resource().await?["spec"]["image"].clone();
     let before = pods(cluster).await?;
@@ -182,7 +182,7 @@ pub async fn learner_bad_image(cluster: &Cluster) -> Result<String> {
     back_to_three(cluster).await
 }
 
-/// Each field alone reaches the members.
+/// Changing any single field updates the members.
 pub async fn each_field(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     cluster.edit(json!({"timing": {"profile": "WAN"}})).await?;
@@ -198,7 +198,7 @@ pub async fn each_field(cluster: &Cluster) -> Result<String> {
     Ok("timing, resources".to_owned())
 }
 
-/// Labels, budgets and re-applied manifests restart and rewrite nothing.
+/// Changing labels or budgets, or reapplying the manifest, neither restarts nor rewrites any member.
 pub async fn reapply(cluster: &Cluster) -> Result<String> {
     let before = (pods(cluster).await?, records(cluster).await?);
     let manifest = cluster.custom_resource().await?;
@@ -213,7 +213,7 @@ pub async fn reapply(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// While nothing changes, the operator writes its Lease and, twice a minute, the numbers that move.
+/// While idle, the operator writes only its Lease and, twice a minute, the volatile status values.
 pub async fn quiet(cluster: &Cluster) -> Result<String> {
     const STATUS_WRITES_MAX: usize = 2;
     let Some(path) = cluster.args.audit_log.as_deref() else { return Ok("not checked: needs --audit-log".to_owned()) };
@@ -235,7 +235,7 @@ pub async fn quiet(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} status writes and {} reads in 40 s", status.len(), requests.len() - status.len()))
 }
 
-/// Specs nobody in his senses would write: refused with a reason, or carried out; the API server and the operator live on.
+/// Extreme specs are either rejected with a reason or handled, and crash neither the API server nor the operator.
 pub async fn hostile(cluster: &Cluster) -> Result<String> {
     let long = "x".repeat(70_000);
     let deep = (0..200).fold(json!(1), |inner, _| json!({ "a": inner }));
@@ -282,7 +282,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         }
     }
     let names: Vec<&str> = taken.iter().map(|(name, ..)| name.as_str()).collect();
-    // Whatever was accepted is paused: it may have nothing but a status.
+    // Every accepted cluster is paused, so it should have only a status.
     let sets = cluster.api.items(&format!("/apis/apps/v1/namespaces/{}/statefulsets", cluster.args.namespace)).await?;
     let strays = sets.iter().filter(|s| text(s, "/metadata/name").starts_with("hostile")).count();
     for chunk in names.chunks(20) {
@@ -291,7 +291,7 @@ pub async fn hostile(cluster: &Cluster) -> Result<String> {
         cluster.mine(&delete).await?;
     }
     ensure!(refused > 0, "nothing was refused");
-    // A null stands for a field that is absent: defaults apply.
+    // Null is equivalent to an absent field, so the default applies.
     let odd: Vec<_> = taken.iter().filter(|(_, _, value)| !matches!(value.as_str(), "null" | "{}")).collect();
     Ok(format!(
         "{refused} refused, {} taken as defaults or values, {} others {odd:?}, {strays} records",

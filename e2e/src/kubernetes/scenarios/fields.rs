@@ -1,4 +1,4 @@
-//! Fields by which users fit a cluster into what is around it, and what other tools do to its objects.
+//! Spec fields that integrate a cluster with its environment, and interactions with other tools.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -9,14 +9,14 @@ use crate::poll;
 
 const INSTANCE: &str = "app.kubernetes.io/instance";
 
-/// What prunes by the label of an application finds no volume, and one that an earlier release made loses the label.
+/// Volumes lack the instance label that pruning tools select by, and the operator removes it from older volumes.
 pub async fn pruned(cluster: &Cluster) -> Result<String> {
     let selector = format!("{INSTANCE}={NAME}");
     let found = async || cluster.mine(&["get", "pvc", "-l", &selector, "-o", "name"]).await;
     ensure!(found().await?.trim().is_empty(), "a tool that prunes would delete {}", found().await?);
     let volume = format!("{}-data", text(&follower(cluster).await?, "/metadata/name"));
     cluster.mine(&["label", "pvc", &volume, &selector]).await?;
-    poll::until("the label to be taken away", LIMIT, POLL, async || {
+    poll::until("the label to be removed", LIMIT, POLL, async || {
         let left = found().await?;
         ensure!(left.trim().is_empty(), "{left}");
         Ok(())
@@ -25,7 +25,7 @@ pub async fn pruned(cluster: &Cluster) -> Result<String> {
     Ok(format!("{volume} is safe again"))
 }
 
-/// A type set by hand outlives a new member, for which all Services are written; a field of the spec goes before it.
+/// A manually set Service type survives a scale-out, which rewrites all Services. A type in the spec overrides it.
 pub async fn client_service(cluster: &Cluster) -> Result<String> {
     let kind = async || cluster.mine(&["get", "service", NAME, "-o", "jsonpath={.spec.type}"]).await;
     cluster.mine(&["patch", "service", NAME, "-p", r#"{"spec":{"type":"NodePort"}}"#]).await?;
@@ -46,7 +46,7 @@ pub async fn client_service(cluster: &Cluster) -> Result<String> {
     Ok("NodePort stayed while the spec said nothing".to_owned())
 }
 
-/// What a policy of the platform asks of pods can be given to them, member by member.
+/// Pod template settings that platform policies require reach every member through a rolling update.
 pub async fn pod_template(cluster: &Cluster) -> Result<String> {
     let template = json!({
         "metadata": {"labels": {"cost-center": "42"}, "annotations": {"example.com/team": "shop"}},

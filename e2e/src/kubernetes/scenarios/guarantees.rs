@@ -1,4 +1,4 @@
-//! What the spec promises about writes, told by edits, while a zone is cut off; and whether the status says the same as a client hears.
+//! Edits the replication policy while a zone is partitioned, and checks that client responses and the status agree.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,10 +11,10 @@ use crate::poll;
 
 const LEDGER: &str = "ledger";
 
-/// What a client hears of a put while one of three zones is cut off.
+/// The expected result of a put while one of three zones is partitioned.
 enum PutOutcome {
     Success,
-    /// The error says this of the zone, and the write is there, or not.
+    /// The put fails with this text. The second field says whether the write took effect.
     Refusal(&'static str, IsThere),
 }
 
@@ -24,7 +24,7 @@ enum IsThere {
     No,
 }
 
-/// Spec, what a client hears, and whether the condition `ReplicationSatisfied` holds. ZONE is the one that is cut off.
+/// Each case has a spec, the expected put result, and the status of `ReplicationSatisfied`. ZONE stands for the partitioned zone.
 fn policies() -> [(Value, PutOutcome, &'static str); 7] {
     let spec = |synchronous: &str, then: &str, unavailable: &str| {
         json!({
@@ -87,7 +87,7 @@ async fn put_is_answered(cluster: &Cluster, zone: &str, heard: &PutOutcome) -> R
         let endpoint = format!("--endpoints=http://{LEDGER}:2379");
         cluster.exec(&[&["/etcdctl", &endpoint, "--command-timeout=8s"][..], args].concat()).await
     };
-    // A key of its own for each try: what an earlier one left behind proves nothing.
+    // Use a new key for each attempt, so that earlier attempts cannot affect the result.
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
     let key = format!("tried-at-{}", now.as_millis());
     let outcome = etcdctl(&["put", &key, "value"]).await;
@@ -110,7 +110,7 @@ struct LostFollower {
     zone: String,
 }
 
-/// One whose node may be touched.
+/// Finds a follower on a node that may be disrupted.
 async fn follower(cluster: &Cluster) -> Result<LostFollower> {
     let quiet = cluster.quiet_node().await?;
     let status = object(cluster, LEDGER).await?["status"].clone();
@@ -125,7 +125,7 @@ async fn follower(cluster: &Cluster) -> Result<LostFollower> {
     bail!("no follower runs on another node than {quiet}: {status}")
 }
 
-/// Nothing passes between this member and the others; clients and the operator still reach it.
+/// Adds or removes the firewall rules that block this member's peer traffic. Clients and the operator can still reach it.
 async fn cut(cluster: &Cluster, member: &LostFollower, verb: &str) -> Result<()> {
     for side in ["-s", "-d"] {
         let rule = ["iptables", verb, "FORWARD", side, &member.ip, "-p", "tcp", "--dport", "2380", "-j", "DROP"];

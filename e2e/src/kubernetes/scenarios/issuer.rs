@@ -1,4 +1,4 @@
-//! Stands in for cert-manager and an issuer: the part of its published definition that matters here, and an authority.
+//! A minimal stand-in for cert-manager: the relevant part of its Certificate CRD, and a CA.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,7 @@ use rcgen::{
 };
 use serde_json::{Value, json};
 
-/// Fields as cert-manager.io/v1 has them; whatever else is sent is refused where the API server validates strictly.
+/// The fields of cert-manager.io/v1 that the operator uses. With strict validation, the API server rejects any others.
 pub static DEFINITION: LazyLock<Value> = LazyLock::new(|| {
     let text = json!({"type": "string"});
     let texts = json!({"type": "array", "items": text, "x-kubernetes-list-type": "atomic"});
@@ -62,17 +62,17 @@ pub static DEFINITION: LazyLock<Value> = LazyLock::new(|| {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
     Long,
-    /// It ended before it was given.
+    /// The certificate is already expired when it is issued.
     Over,
 }
 
-/// Signs whatever a Certificate asks for.
+/// A CA that signs any Certificate.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-/// What is filled into a Secret, as PEM.
+/// The PEM contents of an issued Secret.
 pub struct Made {
     pub authority: String,
     pub certificate: String,
@@ -90,7 +90,7 @@ impl Authority {
         Ok(Authority { issuer: Issuer::new(params, key), pem })
     }
 
-    /// The certificate that the spec of a Certificate asks for.
+    /// Issues a certificate for the spec of a Certificate resource.
     pub fn issue(&self, spec: &Value, lifetime: Lifetime) -> Result<Made> {
         let list = |field: &str| -> Vec<String> {
             spec[field].as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()

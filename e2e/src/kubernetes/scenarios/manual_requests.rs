@@ -1,4 +1,4 @@
-//! Objects and members that a person takes away, and promises of others that hold things up.
+//! Manual deletion of objects and members, and external obstacles such as finalizers and quotas.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use super::common::{follower, member_id, names, nothing_left};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
-/// Long enough for the operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(10);
 
-/// Deleting a record means: retire and replace this member. Of the leader it means: hand over first.
+/// Deleting a member's StatefulSet requests its replacement. A leader transfers leadership first.
 pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
     let (leader, term) = cluster.leader().await?;
     cluster.mine(&["delete", "statefulset", &leader, "--wait=false"]).await?;
@@ -21,29 +21,29 @@ pub async fn leader_record_deleted(cluster: &Cluster) -> Result<String> {
     Ok(format!("{leader} replaced, {after} leads"))
 }
 
-/// A record that vanishes without leaving takes nothing along: it comes back under the same name with the same volume and id.
+/// A StatefulSet that is force-deleted without leaving the cluster is recreated with the same name, volume and member ID.
 pub async fn record_orphaned(cluster: &Cluster) -> Result<String> {
     let record = |set: &Value| (text(set, "/metadata/name"), text(set, "/metadata/uid"), member_id(set));
     let (name, uid, id) = record(&follower(cluster).await?);
     let none = r#"{"metadata":{"finalizers":null}}"#;
     cluster.mine(&["patch", "statefulset", &name, "--type=merge", "-p", none]).await?;
     cluster.mine(&["delete", "statefulset", &name, "--cascade=orphan"]).await?;
-    let back = poll::until("the record to be back", LIMIT, POLL, async || {
+    let back = poll::until("the StatefulSet to be recreated", LIMIT, POLL, async || {
         let sets = cluster.owned("statefulsets").await?;
         let found = sets.iter().map(record).find(|(n, u, _)| *n == name && *u != uid);
-        found.context("there is no new record of that name")
+        found.context("there is no new StatefulSet of that name")
     })
     .await?;
     ensure!(back.2 == id && !id.is_empty(), "{name} had the member id {id}, now {}", back.2);
     Ok(format!("{name} is member {id} again"))
 }
 
-/// Waits until a member is replaced by one that was not there before, and gives the seconds it took.
+/// Waits until a new member has replaced `victim`, and reports how long that took.
 pub(super) async fn replaced(cluster: &Cluster, before: &[String], victim: &str, since: Instant) -> Result<String> {
     let new = poll::until("a replacement", LIMIT, POLL, async || {
         let now = names(cluster).await?;
-        ensure!(!now.iter().any(|n| n == victim), "{victim} still has its record");
-        now.into_iter().find(|n| !before.contains(n)).context("no new record")
+        ensure!(!now.iter().any(|n| n == victim), "{victim} still has its StatefulSet");
+        now.into_iter().find(|n| !before.contains(n)).context("no new StatefulSet")
     })
     .await?;
     cluster.ready(3).await?;
@@ -60,7 +60,7 @@ pub async fn volume_lost(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// The claim alone: Kubernetes keeps it while its pod runs, and so does the member until another has caught up.
+/// Only the PVC is deleted. Kubernetes keeps it while the pod runs, and the member stays until its replacement has caught up.
 pub async fn claim_deleted(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -78,7 +78,7 @@ pub async fn claim_deleted(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// The same for the leader, with its pod killed.
+/// Like `volume_lost`, for the leader, whose pod is force-deleted.
 pub async fn leader_volume_lost(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let (victim, _) = cluster.leader().await?;
@@ -88,13 +88,13 @@ pub async fn leader_volume_lost(cluster: &Cluster) -> Result<String> {
     replaced(cluster, &before, &victim, since).await
 }
 
-/// A member that was taken out by `etcdctl member remove` is not added again; another takes its place.
+/// A member removed with `etcdctl member remove` is replaced by a new one instead of being added again.
 pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     let set = follower(cluster).await?;
     let (victim, id) = (text(&set, "/metadata/name"), member_id(&set));
     let since = Instant::now();
-    // Asked of the leader: the member that leaves may close the connection before it has answered.
+    // Send the request to the leader, because the removed member may close the connection before it responds.
     cluster.exec(&["/etcdctl", "--endpoints=https://orders-leader:2379", "member", "remove", &id]).await?;
     let told = replaced(cluster, &before, &victim, since).await?;
     let list = cluster.etcdctl(&["member", "list"]).await?;
@@ -102,7 +102,7 @@ pub async fn removed_by_hand(cluster: &Cluster) -> Result<String> {
     Ok(told)
 }
 
-/// A member that somebody else added is reported and left alone; it blocks what would need its place, and nothing else.
+/// An externally added member is reported and left alone. It blocks only the operations that conflict with it.
 pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
     let id = add_stranger(cluster).await?;
     poll::until("the foreign member to be reported", LIMIT, POLL, async || {
@@ -111,7 +111,7 @@ pub async fn foreign_member(cluster: &Cluster) -> Result<String> {
         Ok(())
     })
     .await?;
-    ensure!(member_list(cluster).await?.contains(&id), "the stranger is gone");
+    ensure!(member_list(cluster).await?.contains(&id), "the foreign member was removed");
     cluster.etcdctl(&["member", "remove", &id]).await?;
     Ok(format!("member {id}"))
 }
@@ -120,10 +120,10 @@ async fn member_list(cluster: &Cluster) -> Result<String> {
     cluster.etcdctl(&["member", "list"]).await
 }
 
-/// Adds a learner that nobody runs, and gives its id.
+/// Adds a learner without a process, and returns its ID.
 async fn add_stranger(cluster: &Cluster) -> Result<String> {
     cluster.etcdctl(&["member", "add", "stranger", "--learner", "--peer-urls=https://stranger.invalid:2380"]).await?;
-    id_of(&member_list(cluster).await?, |line| line.contains("stranger")).context("the stranger is not there")
+    id_of(&member_list(cluster).await?, |line| line.contains("stranger")).context("the foreign member is not listed")
 }
 
 fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
@@ -131,11 +131,11 @@ fn id_of(list: &str, is_meant: impl Fn(&str) -> bool) -> Option<String> {
     line.split(',').next().map(|id| id.trim().to_owned())
 }
 
-/// One learner at a time: beside a stranger's nobody of ours is added, and growth goes on once it is gone.
+/// Only one learner is allowed at a time, so a foreign learner blocks a scale-out until it is removed.
 pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     let stranger = add_stranger(cluster).await?;
     cluster.scale(5).await?;
-    poll::until("growth to be held up", LIMIT, POLL, async || {
+    poll::until("the scale-out to stall", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         ensure!(condition(&status, "Stalled") == "True", "{}", conditions(&status));
         Ok(())
@@ -145,7 +145,7 @@ pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     let learners = member_list(cluster).await?.lines().filter(|line| line.trim_end().ends_with("true")).count();
     ensure!(learners == 1, "{learners} learners at the same time");
     let told = conditions(&cluster.status().await?);
-    ensure!(told.contains(&stranger), "nobody is told about {stranger}: {told}");
+    ensure!(told.contains(&stranger), "the status does not mention {stranger}: {told}");
     cluster.etcdctl(&["member", "remove", &stranger]).await?;
     cluster.ready(5).await?;
     cluster.scale(3).await?;
@@ -153,13 +153,13 @@ pub async fn second_learner(cluster: &Cluster) -> Result<String> {
     Ok(format!("waited for {stranger} to go"))
 }
 
-/// A learner whose place in the configuration is taken away before it ever ran is made anew under another id.
+/// A learner that is removed from the configuration before it first starts is recreated with a new ID.
 pub async fn learner_removed(cluster: &Cluster) -> Result<String> {
     let before = names(cluster).await?;
     cluster.apply(&pods_at_most(4)).await?;
     cluster.scale(5).await?;
     let ours = |line: &str| line.contains(NAME) && !before.iter().any(|name| line.contains(name));
-    let id = poll::until("a learner that has no room to run", LIMIT, POLL, async || {
+    let id = poll::until("a learner that the quota blocks", LIMIT, POLL, async || {
         id_of(&member_list(cluster).await?, ours).context("no learner of ours")
     })
     .await?;
@@ -172,7 +172,7 @@ pub async fn learner_removed(cluster: &Cluster) -> Result<String> {
     Ok(format!("{id} was taken out, another came"))
 }
 
-/// Services, the budget and the leader's endpoints come back.
+/// Deleted Services, the disruption budget and the leader's endpoints are recreated.
 pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
     let member = text(&follower(cluster).await?, "/metadata/name");
     let slice = format!("endpointslice/{NAME}-leader");
@@ -202,14 +202,15 @@ pub async fn shared_objects(cluster: &Cluster) -> Result<String> {
     Ok(told.join(", "))
 }
 
-/// A foreign finalizer holds a volume: the member is replaced all the same, and its record goes once it is let go.
+/// A third-party finalizer blocks a volume's deletion. The member is still replaced, and its StatefulSet is deleted once the finalizer is
+/// removed.
 pub async fn stuck_finalizer(cluster: &Cluster) -> Result<String> {
     let victim = text(&follower(cluster).await?, "/metadata/name");
     let claim = format!("pvc/{victim}-data");
     let hold = r#"[{"op":"add","path":"/metadata/finalizers/-","value":"example.com/hold"}]"#;
     cluster.mine(&["patch", &claim, "--type=json", "-p", hold]).await?;
     cluster.mine(&["delete", "statefulset", &victim, "--wait=false"]).await?;
-    poll::until("a replacement beside the volume that is held", LIMIT, POLL, async || {
+    poll::until("a replacement despite the finalizer", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let members = status["members"].as_array().cloned().unwrap_or_default();
         ensure!(!members.iter().any(|m| m["name"] == victim.as_str() && m["ready"] == true), "{victim} still serves");
@@ -225,12 +226,12 @@ pub async fn stuck_finalizer(cluster: &Cluster) -> Result<String> {
 
 const NO_MORE: &str = "no-more";
 
-/// The writer's pod counts, too.
+/// A pod quota. The writer's pod counts toward it.
 fn pods_at_most(count: u64) -> Value {
     json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": NO_MORE}, "spec": {"hard": {"pods": count.to_string()}}})
 }
 
-/// No room for another pod: the learner waits, the voters serve, and growth goes on when there is room.
+/// While the pod quota is exhausted, the learner waits and the voters serve. The scale-out resumes once the quota is lifted.
 pub async fn quota(cluster: &Cluster) -> Result<String> {
     cluster.apply(&pods_at_most(4)).await?;
     cluster.scale(5).await?;
@@ -242,7 +243,6 @@ pub async fn quota(cluster: &Cluster) -> Result<String> {
         status["replicas"],
         status["readyReplicas"]
     );
-    // A voter that goes meanwhile gets its place back: it is not another pod.
     cluster.mine(&["delete", "resourcequota", NO_MORE]).await?;
     cluster.ready(5).await?;
     cluster.scale(3).await?;
@@ -256,7 +256,7 @@ fn small(name: &str, replicas: u64) -> Value {
     })
 }
 
-/// A cluster deleted while it is being made, at several moments.
+/// Deletes clusters at several points during their creation.
 pub async fn deleted_midway(cluster: &Cluster) -> Result<String> {
     for (nth, ms) in [0, 700, 2_500, 6_000].into_iter().enumerate() {
         let name = format!("short-{nth}");
@@ -268,7 +268,7 @@ pub async fn deleted_midway(cluster: &Cluster) -> Result<String> {
     Ok("after 0, 0.7, 2.5 and 6 s".to_owned())
 }
 
-/// Volumes and pods of two of three are lost; the cluster cannot be asked any more, and is deleted all the same.
+/// A cluster that has lost two of its three volumes and pods, and so its quorum, can still be deleted.
 pub async fn deleted_without_quorum(cluster: &Cluster) -> Result<String> {
     let name = "doomed";
     cluster.apply(&small(name, 3)).await?;

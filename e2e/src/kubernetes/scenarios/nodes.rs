@@ -1,4 +1,4 @@
-//! Nodes that freeze, lose their kubelet, are rotated or are a zone of their own, and an API server that goes away.
+//! Node freezes, kubelet failures, node rotation, zone loss and API server outages.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use super::common::{back_to_three, beside, is_ready, member_id, object, pods, up
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, text};
 use crate::poll;
 
-/// The node of a follower freezes longer than Kubernetes waits, and comes back.
+/// A node freezes for longer than the node controller's grace period, and then resumes.
 pub async fn node_frozen(cluster: &Cluster) -> Result<String> {
     let node = cluster.nodes().await?.into_iter().next().context("there are no nodes")?;
     cluster.node(&["pause", &node]).await?;
@@ -21,7 +21,7 @@ pub async fn node_frozen(cluster: &Cluster) -> Result<String> {
     Ok(format!("{node} for 75 s"))
 }
 
-/// The kubelet stops while its pods run on: nothing happens to the members.
+/// Stopping a kubelet while its pods keep running does not affect the members.
 pub async fn kubelet_stopped(cluster: &Cluster) -> Result<String> {
     let node = cluster.nodes().await?.into_iter().next().context("there are no nodes")?;
     cluster.node(&["exec", &node, "systemctl", "stop", "kubelet"]).await?;
@@ -59,7 +59,7 @@ pub(super) async fn node_ready(cluster: &Cluster, node: &str) -> Result<()> {
     .await
 }
 
-/// No API server for a minute: members and clients do not notice, and the status is true again after it.
+/// A one-minute API server outage affects neither members nor clients, and the status is correct again afterward.
 pub async fn no_api_server(cluster: &Cluster) -> Result<String> {
     let plane = cluster.quiet_node().await?;
     let manifest = "/etc/kubernetes/manifests/kube-apiserver.yaml";
@@ -82,7 +82,7 @@ pub async fn no_api_server(cluster: &Cluster) -> Result<String> {
     Ok(format!("back after {back:.0} s more; {told}"))
 }
 
-/// The API server ends itself while the cluster grows and while it shrinks: nobody is made or removed twice.
+/// The API server is killed during a scale-out and a scale-in. No member is added or removed twice.
 pub async fn api_server_restarted(cluster: &Cluster) -> Result<String> {
     let plane = cluster.quiet_node().await?;
     for size in [5, 3] {
@@ -101,7 +101,7 @@ pub async fn api_server_restarted(cluster: &Cluster) -> Result<String> {
     Ok("killed at 4 voters, twice".to_owned())
 }
 
-/// Node after node is tainted, drained, deleted and made anew, as autoscalers do: never more than one voter is down for it.
+/// Each node in turn is tainted, drained, deleted and recreated, as an autoscaler would do. At most one voter is down at a time.
 pub async fn rotation(cluster: &Cluster) -> Result<String> {
     const ZONE: &str = "topology.kubernetes.io/zone";
     let nodes = cluster.nodes().await?;
@@ -125,7 +125,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
             let drain = ["drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=140s"];
             cluster.kubectl(&drain, None).await?;
             cluster.kubectl(&["delete", "node", node], None).await?;
-            // The machine that takes its place has the same name and disks: volumes here are its directories.
+            // The replacement node has the same name and disks, because the volumes are host directories.
             cluster.node(&["exec", node, "systemctl", "restart", "kubelet"]).await?;
             node_ready(cluster, node).await?;
             if let Some(zone) = zone {
@@ -144,7 +144,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{} nodes, never fewer than {least} ready", workers.len()))
 }
 
-/// A zone goes, and what happens is what the status said would: three in three zones serve on, two in two do not.
+/// Losing a zone has the effect that the status predicted: three members in three zones keep serving, and two in two do not.
 pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     let name = "pair";
     cluster.apply(&beside(name, 2, json!({"size": "64Mi"}))).await?;
@@ -171,7 +171,7 @@ pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
         .await?;
         if three == true {
             poll::until("a write of the three", Duration::from_secs(10), POLL, async || {
-                // The Service names the member that is gone for a while yet: who gets it tries again soon.
+                // The Service still lists the lost member for a while, so use short timeouts and retry.
                 let soon = ["--dial-timeout=1s", "--command-timeout=1s"];
                 cluster.etcdctl(&[&soon[..], &["put", "from", "two zones"]].concat()).await.map(drop)
             })
@@ -189,7 +189,7 @@ pub async fn zone_lost(cluster: &Cluster) -> Result<String> {
     Ok(format!("three in {spread} zones: {three}, two in two: {two}"))
 }
 
-/// Who is to tell of a lost node may not be lost with it.
+/// Moves the operator off the node that is about to fail, so that it can report the failure.
 async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<()> {
     let namespace = &cluster.args.operator_namespace;
     cluster.kubectl(&["cordon", node], None).await?;
@@ -204,8 +204,8 @@ async fn operator_elsewhere(cluster: &Cluster, node: &str) -> Result<()> {
     moved.map(drop)
 }
 
-/// The kubelet is cut off and its member's pod is taken off the books while the process runs on: at no time do two processes
-/// have one identity, and the member is the same afterwards.
+/// A member's pod is force-deleted while its kubelet is down and its process keeps running. Two processes must never share an identity, and
+/// the member must keep its ID.
 pub async fn forced_off_the_books(cluster: &Cluster) -> Result<String> {
     let quiet = cluster.quiet_node().await?;
     let set = follower_elsewhere(cluster, &quiet).await?;
@@ -238,11 +238,11 @@ pub async fn forced_off_the_books(cluster: &Cluster) -> Result<String> {
     let running = count().await?;
     ensure!(running.trim() == "1", "{} processes of {name} in the end", running.trim());
     let sets = cluster.owned("statefulsets").await?;
-    ensure!(sets.iter().any(|s| member_id(s) == id), "member {id} of {name} is another one now");
+    ensure!(sets.iter().any(|s| member_id(s) == id), "member {id} of {name} was replaced");
     Ok(format!("{name} is member {id} still"))
 }
 
-/// A follower whose node may be touched.
+/// Finds a follower on a node that may be disrupted.
 pub(super) async fn follower_elsewhere(cluster: &Cluster, quiet: &str) -> Result<Value> {
     let (leader, _) = cluster.leader().await?;
     let pods = pods(cluster).await?;

@@ -1,4 +1,4 @@
-//! Operators that were away, have much to look after, or may do little; and the chart that brings them.
+//! Operator downtime, many clusters, namespace-scoped installations, and the Helm chart's lifecycle.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use super::common::{beside, claims, follower, nothing_left, object, open, operat
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
 use crate::poll;
 
-/// Long enough for an operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(10);
-/// A status is correct within this.
+/// The status must be correct within this time.
 const TOLD_WITHIN: Duration = Duration::from_secs(10);
 
-/// What was deleted while no operator looked is dealt with once one is back: nothing depends on having seen it happen.
+/// Deletions that happen while no operator is running are handled when one starts, so reconciliation does not depend on seeing events.
 pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     let other = "forgotten";
     cluster.apply(&beside(other, 1, json!({"size": "64Mi"}))).await?;
@@ -43,7 +43,7 @@ pub async fn missed_deletions(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} replaced, {other} gone"))
 }
 
-/// Clusters whose members hang do not keep the operator from fifty others. Those sleep, so that they cost nothing but looking after.
+/// Clusters with hung members do not delay fifty other clusters. Those are scaled to zero, so that they need only reconciliation.
 pub async fn crowd(cluster: &Cluster) -> Result<String> {
     const OTHERS: usize = 50;
     const WEDGED: usize = 3;
@@ -65,7 +65,7 @@ pub async fn crowd(cluster: &Cluster) -> Result<String> {
         cluster.node(&["exec", node, "pkill", "-STOP", "-f", "--", process]).await?;
     }
     let outcome = async {
-        // Until every one of them was looked at in vain.
+        // Wait until the operator has timed out on each hung cluster.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let since = Instant::now();
         let edit = json!({"spec": {"resources": {"requests": {"cpu": "11m"}}}});
@@ -82,7 +82,7 @@ pub async fn crowd(cluster: &Cluster) -> Result<String> {
     cluster.mine(&["delete", "consistentcluster", "-l", "crowd=yes", "--timeout=140s"]).await?;
     let (edited, told) = outcome?;
     Ok(format!(
-        "{OTHERS} edits within {} ms, all told {} ms after the first, beside {WEDGED} that hang",
+        "{OTHERS} edits within {} ms, all observed {} ms after the first, with {WEDGED} hung clusters",
         edited.as_millis(),
         told.as_millis()
     ))
@@ -94,9 +94,9 @@ fn crowded(name: &str, replicas: u64) -> Value {
     made
 }
 
-/// Waits until the status of each of the crowd that sleeps is about its newest spec.
+/// Waits until the status of every scaled-to-zero cluster reflects its latest generation.
 async fn told(cluster: &Cluster, path: &str, limit: Duration) -> Result<()> {
-    poll::until("everybody to be looked after", limit, Duration::from_millis(200), async || {
+    poll::until("every cluster to be reconciled", limit, Duration::from_millis(200), async || {
         let all = cluster.api.items(&format!("{path}?labelSelector=crowd=yes")).await?;
         let is_late = |c: &&Value| c["metadata"]["generation"] != c["status"]["observedGeneration"];
         let late = all.iter().filter(|c| c["spec"]["replicas"] == 0).filter(is_late).count();
@@ -112,11 +112,11 @@ async fn hosts(cluster: &Cluster, name: &str) -> Result<(String, String)> {
     let told = "jsonpath={.items[0].spec.nodeName} {.items[0].metadata.labels.quorate\\.dev/member}";
     let told = cluster.mine(&["get", "pods", "-l", &label, "-o", told]).await?;
     let (node, member) = told.trim().split_once(' ').unwrap_or_default();
-    ensure!(!member.is_empty(), "{name} has no pod that tells where it runs: {told:?}");
+    ensure!(!member.is_empty(), "{name} has no scheduled pod: {told:?}");
     Ok((node.to_owned(), format!("--name={member} ")))
 }
 
-/// An operator of one namespace, installed by the chart beside the one that looks after all, which rests meanwhile.
+/// A namespace-scoped operator, installed with the chart while the cluster-wide operator is scaled to zero.
 struct Scoped<'a> {
     cluster: &'a Cluster,
 }
@@ -160,12 +160,12 @@ impl Scoped<'_> {
         self.here(&["wait", "--for=condition=Ready", &format!("qcc/{name}"), "--timeout=140s"]).await.map(drop)
     }
 
-    /// Runs `body` while the operator of all namespaces rests, and leaves nothing behind.
+    /// Runs `body` with the cluster-wide operator scaled to zero, then cleans up.
     async fn alone<T>(&self, body: impl Future<Output = Result<T>>) -> Result<T> {
         operator_replicas(self.cluster, 0).await?;
         let outcome = body.await;
         operator_replicas(self.cluster, 1).await?;
-        // Whoever is left is ended by the operator of all namespaces.
+        // The cluster-wide operator finalizes any remaining clusters.
         self.here(&["delete", "consistentcluster", "--all", "--timeout=120s"]).await?;
         let _ = self.uninstall().await;
         self.cluster.kubectl(&["delete", "namespace", SCOPED, "--timeout=120s"], None).await?;
@@ -173,7 +173,7 @@ impl Scoped<'_> {
     }
 }
 
-/// With rights in one namespace only, an operator does its work there, and leaves others alone.
+/// An operator with permissions in one namespace manages the clusters there and ignores all others.
 pub async fn scoped(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let (inside, outside) = ("inside", "outside");
@@ -186,13 +186,13 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
         scoped.here(&["patch", &format!("qcc/{inside}"), "--type=merge", "-p", &grown]).await?;
         scoped.up(inside).await?;
         tokio::time::sleep(TEMPTATION).await;
-        // The API server gives it a status that says nothing yet.
+        // The CRD gives every cluster a default status, so check the `operator` field.
         let looked_after = object(cluster, outside).await?["status"]["operator"].clone();
-        ensure!(looked_after.is_null(), "{outside} in another namespace is looked after by {looked_after}");
+        ensure!(looked_after.is_null(), "{outside} in another namespace is managed by {looked_after}");
         ensure!(claims(cluster, outside).await?.is_empty(), "{outside} in another namespace has volumes");
         let log = scoped.here(&["logs", "deployment/quorate-operator", "--tail=-1"]).await?;
         let refused: Vec<&str> = log.lines().filter(|l| l.contains("forbidden")).collect();
-        ensure!(refused.is_empty(), "asked for without a right to it: {refused:?}");
+        ensure!(refused.is_empty(), "the operator was denied permissions: {refused:?}");
         scoped.here(&["delete", &format!("consistentcluster/{inside}"), "--timeout=120s"]).await?;
         Ok("1 to 3 members and deleted, with a Role".to_owned())
     });
@@ -203,7 +203,7 @@ pub async fn scoped(cluster: &Cluster) -> Result<String> {
     Ok(told)
 }
 
-/// The chart is upgraded, taken away and installed again: members run on, and data, definition and cluster stay.
+/// Upgrading, uninstalling and reinstalling the chart preserves the running members, their data, the CRD and the cluster.
 pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let name = "kept";
@@ -231,14 +231,14 @@ pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
         scoped.up(name).await?;
         ensure!(uids().await? == before, "an upgrade of the chart changed members");
         scoped.uninstall().await?;
-        ensure!(uids().await? == before, "taking the chart away changed members");
+        ensure!(uids().await? == before, "uninstalling the chart changed members");
         cluster.exec(&["/etcdctl", &endpoint, "put", "is", "kept without an operator"]).await?;
         cluster.kubectl(&["get", "crd", "consistentclusters.quorate.dev", "-o", "name"], None).await?;
         scoped.install("info").await?;
         let grown = json!({"spec": {"replicas": 2}}).to_string();
         scoped.here(&["patch", &format!("qcc/{name}"), "--type=merge", "-p", &grown]).await?;
         scoped.up(name).await?;
-        ensure!(id().await? == cluster_id, "it is another cluster now");
+        ensure!(id().await? == cluster_id, "the cluster ID changed");
         let read = cluster.exec(&["/etcdctl", &endpoint, "get", "is"]).await?;
         ensure!(read.contains("kept without an operator"), "read {read:?}");
         Ok("upgraded, taken away, installed again".to_owned())
@@ -249,7 +249,8 @@ pub async fn chart_comes_and_goes(cluster: &Cluster) -> Result<String> {
     Ok(told)
 }
 
-/// A namespace is deleted with its operator, whose rights end with it, and clusters in it: all of it goes by itself.
+/// A namespace that contains clusters and their operator is deleted without manual help, although the operator's permissions are deleted
+/// with it.
 pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     operator_replicas(cluster, 0).await?;
@@ -262,13 +263,13 @@ pub async fn namespace_ends(cluster: &Cluster) -> Result<String> {
         Ok(format!("gone in {} s", since.elapsed().as_secs()))
     };
     let outcome = outcome.await;
-    // Whatever is left, the operator of all namespaces sees to.
+    // The cluster-wide operator cleans up anything that remains.
     operator_replicas(cluster, 1).await?;
     cluster.kubectl(&["delete", "namespace", SCOPED, "--ignore-not-found", "--timeout=120s"], None).await?;
     outcome
 }
 
-/// An operator that is installed where another one works leaves its clusters alone, and says so.
+/// A second operator installation leaves the first one's clusters alone, and reports the conflict.
 pub async fn second_installation(cluster: &Cluster) -> Result<String> {
     let scoped = Scoped { cluster };
     let name = "shared";

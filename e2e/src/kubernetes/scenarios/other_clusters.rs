@@ -1,4 +1,4 @@
-//! Scenarios on clusters of their own beside the one under test, and what tools outside make of a status.
+//! Scenarios that use their own clusters, and checks of how external tools interpret the status.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::common::{SIZE, all_claims, beside, claims, edit, expanded, object, po
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, conditions, text};
 use crate::poll;
 
-/// Long enough for the operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(15);
 
 async fn class(cluster: &Cluster, name: &str) -> Result<()> {
@@ -24,7 +24,7 @@ async fn class(cluster: &Cluster, name: &str) -> Result<()> {
     cluster.apply(&made).await.map(drop)
 }
 
-/// Growing asks for more on every claim and restarts nobody; the storage itself is the expander's, which is this suite here.
+/// A larger size updates every PVC without restarting a member. The suite acts as the volume resizer.
 pub async fn expand(cluster: &Cluster) -> Result<String> {
     let (name, grows) = ("grown", "quorate-e2e-grows");
     class(cluster, grows).await?;
@@ -48,7 +48,7 @@ pub async fn expand(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Smaller volumes, then another class, by replacing member after member.
+/// Shrinks the volumes and then changes their class, by replacing one member at a time.
 pub async fn surge(cluster: &Cluster) -> Result<String> {
     let (name, other) = ("moved", "quorate-e2e-other");
     class(cluster, other).await?;
@@ -65,13 +65,13 @@ pub async fn surge(cluster: &Cluster) -> Result<String> {
     edit(cluster, name, json!({"storage": {"storageClassName": other}})).await?;
     all_claims(cluster, name, 3, "/spec/storageClassName", other).await?;
     up(cluster, name).await?;
-    ensure!(object(cluster, name).await?["status"]["clusterID"] == id, "it is another cluster now");
+    ensure!(object(cluster, name).await?["status"]["clusterID"] == id, "the cluster ID changed");
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
     cluster.kubectl(&["delete", "storageclass", other], None).await?;
     Ok("96Mi to 64Mi, then another class".to_owned())
 }
 
-/// A majority of the disks is lost: it is told, and nothing is made anew, whatever time goes by.
+/// The loss of a majority of disks is reported, and the cluster is never recreated automatically.
 pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     let name = "bereft";
     cluster.apply(&beside(name, 3, json!({"size": "64Mi"}))).await?;
@@ -91,7 +91,7 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     }
     let stalled = ["wait", "--for=condition=Stalled", &format!("qcc/{name}"), "--timeout=120s"];
     cluster.mine(&stalled).await?;
-    // The first loss may be noticed while there still is a quorum to replace it with.
+    // The operator may start replacing the first lost member while a quorum still exists.
     let at_once = records().await?;
     tokio::time::sleep(TEMPTATION).await;
     let after = object(cluster, name).await?["status"].clone();
@@ -104,7 +104,7 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     Ok("QuorumLost is told, the records stay".to_owned())
 }
 
-/// What kstatus, and with it many a tool, takes a resource to be. What says nothing is done.
+/// Computes the status as kstatus does, which many deployment tools use. A resource without conditions counts as ready.
 fn kstatus(object: &Value) -> &'static str {
     let status = &object["status"];
     let observed = &status["observedGeneration"];
@@ -119,7 +119,7 @@ fn kstatus(object: &Value) -> &'static str {
     }
 }
 
-/// A spec that makes no sense is told as failed and changes nobody; the old one heals it.
+/// An invalid spec is reported as failed and changes no member. Reverting it clears the failure.
 pub async fn invalid(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     let now = async || -> Result<&'static str> { Ok(kstatus(&cluster.custom_resource().await?)) };
@@ -137,17 +137,17 @@ pub async fn invalid(cluster: &Cluster) -> Result<String> {
     cluster.edit(json!({"resources": bad})).await?;
     becomes("Failed").await?;
     tokio::time::sleep(TEMPTATION).await;
-    ensure!(pods(cluster).await? == before, "members were changed by a spec that makes no sense");
+    ensure!(pods(cluster).await? == before, "members were changed by an invalid spec");
     let put = |kind: &str| cpu[kind]["cpu"].clone();
     cluster
         .edit(json!({"resources": {"requests": {"cpu": put("requests")}, "limits": {"cpu": put("limits")}}}))
         .await?;
     becomes("Current").await?;
-    ensure!(pods(cluster).await? == before, "members were changed by going back");
+    ensure!(pods(cluster).await? == before, "members were changed by reverting the spec");
     Ok("Current, Failed, Current".to_owned())
 }
 
-/// A cluster of the same name made while volumes of the old one are still held keeps its own.
+/// A cluster that is recreated with the same name while the old volumes still exist uses its own volumes.
 pub async fn namesake(cluster: &Cluster) -> Result<String> {
     let name = "again";
     let made = beside(name, 1, json!({"size": "64Mi"}));
@@ -169,12 +169,12 @@ pub async fn namesake(cluster: &Cluster) -> Result<String> {
     Ok(format!("{old} went, {} stays", left[0]))
 }
 
-/// Rolls wait for a person who set `spec.approval`, and go on once they allow the very plan that is shown.
+/// With `spec.approval`, a rolling update waits until the user approves the hash of the displayed plan.
 pub async fn approval(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     let cpu = cluster.custom_resource().await?["spec"]["resources"]["requests"]["cpu"].clone();
     cluster.edit(json!({"approval": "Disruptive", "resources": {"requests": {"cpu": "15m"}}})).await?;
-    let hash = poll::until("a plan to allow", LIMIT, POLL, async || {
+    let hash = poll::until("a plan to approve", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let hash = text(&status, "/planHash");
         ensure!(!hash.is_empty() && condition(&status, "Ready") == "False", "{}", conditions(&status));
@@ -182,7 +182,7 @@ pub async fn approval(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     tokio::time::sleep(TEMPTATION).await;
-    ensure!(pods(cluster).await? == before, "members were restarted before anybody allowed it");
+    ensure!(pods(cluster).await? == before, "members were restarted without approval");
     let allow = format!("quorate.dev/approve={hash}");
     cluster.mine(&["annotate", "qcc/orders", &allow, "--overwrite"]).await?;
     cluster.ready(3).await?;
@@ -193,7 +193,7 @@ pub async fn approval(cluster: &Cluster) -> Result<String> {
     Ok(format!("waited for {hash}"))
 }
 
-/// Three zones, three nodes: any one may go, and the status says so.
+/// With three nodes in three zones, the status reports that the cluster survives the loss of a zone.
 pub async fn topology(cluster: &Cluster) -> Result<String> {
     let status = cluster.status().await?;
     let zones: std::collections::BTreeSet<String> =

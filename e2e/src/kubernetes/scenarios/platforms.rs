@@ -1,4 +1,4 @@
-//! What platforms insist on: user ids of their own, and a mesh that lets nobody in who does not speak its TLS.
+//! Platform constraints: platform-assigned user IDs, and a service mesh with strict mutual TLS.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::common::{beside, edit, object, up};
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, conditions, text};
 use crate::poll;
 
-/// A policy lets in only pods that leave users and groups to the platform. Its words are told, and one field of the spec obeys it.
+/// An admission policy rejects pods that set their own user or group. The status shows its message, and one spec field satisfies it.
 pub async fn own_users(cluster: &Cluster) -> Result<String> {
     let (name, policy) = ("own-users", "quorate-e2e-own-users");
     let is_ours = format!("object.metadata.?labels['quorate.dev/cluster'].orValue('') == '{name}'");
@@ -46,7 +46,7 @@ pub async fn own_users(cluster: &Cluster) -> Result<String> {
     outcome.map(|()| "podTemplate.securityContext: {}".to_owned())
 }
 
-/// An API server needs some seconds until a new policy counts.
+/// Waits until the new policy is enforced, which takes a few seconds.
 async fn enforced(cluster: &Cluster, name: &str) -> Result<()> {
     let pod = json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -54,8 +54,8 @@ async fn enforced(cluster: &Cluster, name: &str) -> Result<()> {
         "spec": {"securityContext": {"runAsUser": 65532}, "containers": [{"name": "none", "image": "none"}]},
     });
     let path = format!("/api/v1/namespaces/{}/pods?dryRun=All", cluster.args.namespace);
-    poll::until("the policy to count", LIMIT, POLL, async || {
-        ensure!(cluster.api.post(&path, &pod).await.is_err(), "a pod with a user of its own is let in");
+    poll::until("the policy to be enforced", LIMIT, POLL, async || {
+        ensure!(cluster.api.post(&path, &pod).await.is_err(), "a pod that sets its own user was admitted");
         Ok(())
     })
     .await
@@ -72,8 +72,8 @@ async fn told(cluster: &Cluster, name: &str, words: &str) -> Result<()> {
 
 const EXCLUDED: &str = "traffic.sidecar.istio.io/excludeInboundPorts";
 
-/// In a mesh that insists on its own TLS, the sidecar of a pod resets what comes from outside the mesh, as the operator does. Ports that
-/// the pod's annotation excludes are let pass. Firewalls of the nodes stand in for the sidecars.
+/// With strict mutual TLS, a sidecar resets connections from outside the mesh, including the operator's, unless a pod annotation excludes
+/// the port. Firewall rules on the nodes simulate the sidecars.
 pub async fn mesh(cluster: &Cluster) -> Result<String> {
     let name = "meshed";
     let mut excluded = BTreeSet::new();
@@ -101,7 +101,7 @@ pub async fn mesh(cluster: &Cluster) -> Result<String> {
     outcome.map(|()| EXCLUDED.to_owned())
 }
 
-/// As a sidecar does: the connection is taken, and reset at its first words.
+/// Like a sidecar, accepts the connection and resets it at the first data packet.
 const RESET: [&str; 11] =
     ["-p", "tcp", "--dport", "2381", "-m", "length", "--length", "80:", "-j", "REJECT", "--reject-with=tcp-reset"];
 
@@ -109,7 +109,7 @@ fn pass(address: &str) -> [&str; 8] {
     ["-d", address, "-p", "tcp", "--dport", "2381", "-j", "ACCEPT"]
 }
 
-/// Lets pass what goes to pods with the annotation, and to members of other clusters, which are in no mesh.
+/// Allows traffic to pods that have the annotation, and to members of other clusters, which are outside the mesh.
 async fn exclude(cluster: &Cluster, name: &str, excluded: &mut BTreeSet<String>) -> Result<()> {
     let pods = cluster.api.items(&format!("/api/v1/namespaces/{}/pods", cluster.args.namespace)).await?;
     let is_strict = |pod: &Value| {

@@ -1,4 +1,4 @@
-//! Pods that go, are evicted, drained or cut off, with and without an operator and an API server.
+//! Pod deletions, evictions and node drains, and restarts of the operator.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ async fn delete_pods(cluster: &Cluster, count: usize) -> Result<()> {
     let mut args = vec!["delete", "pod", "--wait=false", "--grace-period=1"];
     args.extend(names.iter().map(String::as_str));
     cluster.mine(&args).await?;
-    // Until the readings are about what is left.
+    // Wait until the status reflects the deletions.
     tokio::time::sleep(Duration::from_secs(3)).await;
     Ok(())
 }
@@ -31,7 +31,7 @@ pub async fn all_pods(cluster: &Cluster) -> Result<String> {
     cluster.ready(3).await
 }
 
-/// A follower's pod goes and comes back; the leader does not notice.
+/// Deleting a follower's pod does not change the leader.
 pub async fn follower_deleted(cluster: &Cluster) -> Result<String> {
     let led = cluster.leader().await?;
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -42,7 +42,7 @@ pub async fn follower_deleted(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} deleted, {} leads on", leads.0))
 }
 
-/// Two of three have no node to run on for a while: it is told, nobody is made anew, and the same cluster goes on.
+/// Two of three members are temporarily unschedulable. The quorum loss is reported, no member is recreated, and the same cluster resumes.
 pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
     let members = async || -> Result<(Vec<String>, [Value; 2])> {
         let status = cluster.status().await?;
@@ -55,7 +55,7 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
         cluster.kubectl(&["cordon", &node], None).await?;
     }
     delete_pods(cluster, 2).await?;
-    let told = poll::until("the loss to be told", LIMIT, POLL, async || {
+    let told = poll::until("the loss to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         ensure!(condition(&status, "Available") == "False", "{}", conditions(&status));
         Ok(conditions(&status))
@@ -67,11 +67,11 @@ pub async fn quorum_away(cluster: &Cluster) -> Result<String> {
         cluster.kubectl(&["uncordon", &node], None).await?;
     }
     cluster.ready(3).await?;
-    ensure!(members().await? == before, "it is another cluster now");
+    ensure!(members().await? == before, "the cluster or member IDs changed");
     Ok(told.split(", ").find(|c| c.starts_with("Available=")).unwrap_or_default().to_owned())
 }
 
-/// The leader's pod again and again; each time somebody of a later term serves.
+/// Force-deletes the leader's pod ten times. Each time, a leader of a later term must serve.
 pub async fn leader_ten_times(cluster: &Cluster) -> Result<String> {
     for _ in 0..10 {
         let (leader, term) = cluster.leader().await?;
@@ -86,7 +86,7 @@ pub async fn operator_absent(cluster: &Cluster) -> Result<String> {
     operator_replicas(cluster, 0).await?;
     let (leader, _) = cluster.leader().await?;
     cluster.mine(&["delete", "pod", &format!("{leader}-0")]).await?;
-    // The Services know the members without the operator.
+    // The Services route to the members without the operator.
     poll::until("a write without the operator", LIMIT, POLL, async || {
         cluster.etcdctl(&["put", "from", "nobody"]).await.map(drop)
     })
@@ -95,7 +95,7 @@ pub async fn operator_absent(cluster: &Cluster) -> Result<String> {
     cluster.ready(3).await
 }
 
-/// The operator is killed at odd moments while the cluster grows and shrinks.
+/// The operator is killed at irregular intervals during a scale-out and a scale-in.
 pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     let mut kills = 0;
     for size in [5, 3] {
@@ -111,7 +111,7 @@ pub async fn operator_killed(cluster: &Cluster) -> Result<String> {
     Ok(format!("{kills} kills"))
 }
 
-/// A new build of the operator takes over and restarts nobody.
+/// Restarting the operator restarts no member.
 pub async fn operator_restarted(cluster: &Cluster) -> Result<String> {
     let before = pods(cluster).await?;
     let namespace = cluster.args.operator_namespace.as_str();
@@ -122,7 +122,7 @@ pub async fn operator_restarted(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// A second operator that does not know the first one's Lease works on the same cluster at the same time.
+/// Two operators with different Leases reconcile the same cluster concurrently.
 pub async fn two_operators(cluster: &Cluster) -> Result<String> {
     let namespace = cluster.args.operator_namespace.as_str();
     let text = cluster.kubectl(&["-n", namespace, "get", OPERATOR, "-o", "json"], None).await?;
@@ -171,7 +171,7 @@ pub async fn two_operators(cluster: &Cluster) -> Result<String> {
     Ok(format!("the second took {steps} steps"))
 }
 
-/// A member that does not answer may be drained, since the others are all well; one of the others may not.
+/// An unresponsive member can be evicted while the others are healthy, but a healthy member cannot.
 pub async fn evict_unhealthy(cluster: &Cluster) -> Result<String> {
     let sick = text(&follower(cluster).await?, "/metadata/name");
     let pod = cluster.pod(&format!("{sick}-0")).await?.context("the follower has no pod")?;
@@ -195,14 +195,14 @@ pub async fn evict_unhealthy(cluster: &Cluster) -> Result<String> {
         evict(cluster, &format!("{sick}-0")).await.map(drop)
     };
     let outcome = outcome.await;
-    // So that it ends in time.
+    // Resume the process, so that it can terminate promptly.
     signal("-CONT").await?;
     outcome?;
     replaced(cluster, &text(&pod, "/metadata/uid")).await?;
     Ok(format!("{sick} was evicted"))
 }
 
-/// Waits until an evicted pod is gone and another is in its place. It may serve for a while after it was told to go.
+/// Waits until an evicted pod has been replaced. It may keep serving for a while after the eviction.
 async fn replaced(cluster: &Cluster, uid: &str) -> Result<()> {
     poll::until("the evicted pod to be gone", LIMIT, POLL, async || {
         ensure!(pods(cluster).await?.iter().all(|pod| pod.uid != uid), "it is still there");
@@ -219,10 +219,10 @@ async fn evict(cluster: &Cluster, pod: &str) -> Result<Value> {
     cluster.api.post(&format!("/api/v1/namespaces/{namespace}/pods/{pod}/eviction"), &body).await
 }
 
-/// Two evictions at once: the budget lets one through.
+/// Of several concurrent evictions, the disruption budget allows only one.
 pub async fn evictions(cluster: &Cluster) -> Result<String> {
     let all = pods(cluster).await?;
-    // One after the other would be another question: the first pod may be back before the second is asked for.
+    // The evictions must be concurrent. Otherwise the first pod could be back before the second request.
     let (mut evicted, mut refused) = (Vec::new(), 0);
     for (pod, answer) in all.iter().zip(join_all(all.iter().map(|pod| evict(cluster, &pod.name))).await) {
         match answer {
@@ -237,7 +237,7 @@ pub async fn evictions(cluster: &Cluster) -> Result<String> {
     Ok(format!("1 evicted, {refused} refused"))
 }
 
-/// Two nodes drained one right after the other; the second waits until the first is back.
+/// Drains two nodes in succession. The second drain waits until the first member is back.
 pub async fn drain_two(cluster: &Cluster) -> Result<String> {
     let nodes = cluster.nodes().await?;
     let mut told = Vec::new();
@@ -250,7 +250,7 @@ pub async fn drain_two(cluster: &Cluster) -> Result<String> {
             )
             .await?;
         told.push(format!("{node} in {:.0} s", since.elapsed().as_secs_f64()));
-        // A volume of this machine cannot move: its member waits for the node.
+        // A local volume cannot move, so its member needs the node back.
         cluster.kubectl(&["uncordon", node], None).await?;
     }
     cluster.ready(3).await?;

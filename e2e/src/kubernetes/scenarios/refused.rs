@@ -1,4 +1,4 @@
-//! What an API server refuses, and what people do to objects that are the operator's to keep.
+//! Requests that the API server rejects, and manual changes to objects that the operator manages.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::common::{
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
-/// Long enough for the operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(12);
 
-/// A priority class with a typo costs nothing: the only member runs on, the words of the API server are told, and taking the edit back
-/// ends it.
+/// A mistyped priority class causes no downtime: the only member keeps running, the status shows the API server's error, and reverting the
+/// edit clears it.
 pub async fn template(cluster: &Cluster) -> Result<String> {
     let name = "typo";
     cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;
@@ -24,7 +24,7 @@ pub async fn template(cluster: &Cluster) -> Result<String> {
     let uid = async || Ok::<_, anyhow::Error>(cluster.pod(&pod).await?.map(|pod| text(&pod, "/metadata/uid")));
     let before = uid().await?;
     edit(cluster, name, json!({"podTemplate": {"priorityClassName": "hihg"}})).await?;
-    let told = poll::until("the refusal to be told", LIMIT, POLL, async || {
+    let told = poll::until("the rejection to be reported", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
         let told = conditions(&status);
         ensure!(told.contains("hihg") && condition(&status, "Available") == "True", "{told}");
@@ -32,15 +32,15 @@ pub async fn template(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     tokio::time::sleep(TEMPTATION).await;
-    ensure!(uid().await? == before, "the member was stopped for a pod that cannot be made");
+    ensure!(uid().await? == before, "the member was stopped for a pod that cannot be created");
     edit(cluster, name, json!({"podTemplate": {"priorityClassName": null}})).await?;
     up(cluster, name).await?;
-    ensure!(uid().await? == before, "the member was restarted to take an edit back");
+    ensure!(uid().await? == before, "the member was restarted when the edit was reverted");
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
     Ok(told.split(", ").find(|c| c.contains("hihg")).unwrap_or_default().to_owned())
 }
 
-/// A quota that was there for every pod but one: who lost its pod is told with the reason, and comes back once there is room.
+/// A quota prevents a deleted pod from being recreated. The status gives the reason, and the pod returns once the quota is lifted.
 pub async fn pod(cluster: &Cluster) -> Result<String> {
     let quota = "quorate-e2e-no-pods";
     let victim = text(&follower(cluster).await?, "/metadata/name");
@@ -49,7 +49,7 @@ pub async fn pod(cluster: &Cluster) -> Result<String> {
     made["spec"] = hard["spec"].clone();
     cluster.apply(&made).await?;
     cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
-    poll::until("the refusal to be told", LIMIT, POLL, async || {
+    poll::until("the rejection to be reported", LIMIT, POLL, async || {
         let status = cluster.status().await?;
         let told = conditions(&status);
         ensure!(condition(&status, "Degraded") == "True" && told.contains("exceeded quota"), "{told}");
@@ -61,7 +61,7 @@ pub async fn pod(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} was back"))
 }
 
-/// A Service that is refused holds up its own member, and neither a roll nor the way back.
+/// A rejected Service blocks only its own member, and neither a rolling update nor a scale-in.
 pub async fn service(cluster: &Cluster) -> Result<String> {
     let quota = "quorate-e2e-no-services";
     let path = format!("/api/v1/namespaces/{}/services", cluster.args.namespace);
@@ -72,7 +72,7 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     });
     cluster.apply(&made).await?;
     cluster.scale(5).await?;
-    poll::until("the refusal to be told", LIMIT, POLL, async || {
+    poll::until("the rejection to be reported", LIMIT, POLL, async || {
         let told = conditions(&cluster.status().await?);
         ensure!(told.contains("exceeded quota"), "{told}");
         Ok(())
@@ -94,8 +94,8 @@ pub async fn service(cluster: &Cluster) -> Result<String> {
     Ok(format!("{count} Services allowed"))
 }
 
-/// Every claim is deleted under the members that use them, as tools do that prune by labels: one after the other is replaced, and while
-/// they serve the budget counts them.
+/// All PVCs are deleted while in use, as a pruning tool would do. The members are replaced one at a time, and count toward the disruption
+/// budget while they serve.
 pub async fn all_claims(cluster: &Cluster) -> Result<String> {
     let uids = async || -> Result<Vec<String>> {
         Ok(claims(cluster, NAME).await?.iter().map(|claim| text(claim, "/metadata/uid")).collect())
@@ -104,7 +104,7 @@ pub async fn all_claims(cluster: &Cluster) -> Result<String> {
     let label = format!("quorate.dev/cluster={NAME}");
     cluster.mine(&["delete", "pvc", "-l", &label, "--wait=false"]).await?;
     let mut fewest = usize::MAX;
-    poll::until("every volume to be another one", LIMIT * 2, POLL, async || {
+    poll::until("every volume to be replaced", LIMIT * 2, POLL, async || {
         let voters = cluster.owned("pods").await?;
         let labelled = voters.iter().filter(|pod| pod["metadata"]["labels"]["quorate.dev/voter"] == "true").count();
         fewest = fewest.min(labelled);
@@ -119,7 +119,7 @@ pub async fn all_claims(cluster: &Cluster) -> Result<String> {
     Ok(format!("never fewer than {fewest} in the budget"))
 }
 
-/// What somebody edits of an object that the operator keeps is put back, not only what he deletes.
+/// Manual edits to managed objects are reverted.
 pub async fn edited(cluster: &Cluster) -> Result<String> {
     let policy = format!("networkpolicy/{NAME}");
     let rules = async || Ok::<_, anyhow::Error>(json_of(cluster, &policy).await?["spec"]["ingress"].clone());
@@ -145,7 +145,7 @@ pub async fn edited(cluster: &Cluster) -> Result<String> {
     })
     .await?;
     cluster.ready(3).await?;
-    ensure!(pods(cluster).await? == uids, "members were restarted for it");
+    ensure!(pods(cluster).await? == uids, "reverting the edit restarted members");
     Ok(format!("{policy}, {set}"))
 }
 
@@ -153,7 +153,7 @@ async fn json_of(cluster: &Cluster, what: &str) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.mine(&["get", what, "-o", "json"]).await?)?)
 }
 
-/// Somebody takes the finalizer off a cluster while there is no operator. Its pods end once there is one; its volume stays.
+/// A cluster's finalizer is removed while no operator is running. When an operator starts, the pods are deleted and the volume is kept.
 pub async fn orphaned(cluster: &Cluster) -> Result<String> {
     let name = "left-behind";
     cluster.apply(&beside(name, 1, json!({"size": "64Mi"}))).await?;
@@ -166,20 +166,20 @@ pub async fn orphaned(cluster: &Cluster) -> Result<String> {
         cluster.mine(&["patch", &format!("qcc/{name}"), "--type=merge", "-p", free]).await?;
         cluster.gone(&format!("qcc/{name}")).await?;
         let runs = cluster.mine(&["get", "pod", "-l", &label, "-o", "name"]).await?;
-        ensure!(!runs.trim().is_empty(), "its pod ended by itself: there is nothing to see");
+        ensure!(!runs.trim().is_empty(), "the pod terminated without the operator, so the test is vacuous");
         Ok(())
     };
     let outcome = outcome.await;
     operator_replicas(cluster, 1).await?;
     outcome?;
-    poll::until("its pods to end", LIMIT, POLL, async || {
+    poll::until("the pods to terminate", LIMIT, POLL, async || {
         let left = cluster.mine(&["get", "statefulset,pod", "-l", &label, "-o", "name"]).await?;
         ensure!(left.trim().is_empty(), "{}", left.trim().replace('\n', " "));
         Ok(())
     })
     .await?;
     let kept = claims(cluster, name).await?.len();
-    ensure!(kept == 1, "{kept} volumes are left of one");
+    ensure!(kept == 1, "expected one retained volume, found {kept}");
     cluster.mine(&["delete", "pvc", "-l", &label, "--timeout=60s"]).await?;
     Ok("its volume was kept".to_owned())
 }

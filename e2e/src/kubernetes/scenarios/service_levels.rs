@@ -1,5 +1,5 @@
-//! What is promised with a number: restarts that no client notices, and a large member that is replaced quickly. The load is
-//! etcd's own benchmark tool, with etcd's own client library and what that does by itself when a member goes away.
+//! Quantitative targets: rolling restarts without client errors, and fast replacement of a large member. The load comes from etcd's
+//! benchmark tool, so it exercises the failover behavior of etcd's client library.
 
 use std::time::{Duration, Instant};
 
@@ -11,10 +11,10 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
 use crate::poll;
 
 const RATE: u64 = 200;
-/// The same load before anything happens: what this machine does to anybody.
+/// Duration of a baseline run without disruptions, which shows this machine's normal latency.
 const QUIET_SECONDS: u64 = 10;
 
-/// What the benchmark tool says of a run.
+/// The parsed output of the benchmark tool.
 #[derive(Debug, PartialEq)]
 struct BenchmarkResult {
     slowest_ms: f64,
@@ -23,7 +23,7 @@ struct BenchmarkResult {
 
 fn told(output: &str) -> Result<BenchmarkResult> {
     let line = output.lines().find(|line| line.trim_start().starts_with("Slowest:"));
-    let line = line.with_context(|| format!("the benchmark tool tells no slowest request: {output}"))?;
+    let line = line.with_context(|| format!("the benchmark tool did not report the slowest request: {output}"))?;
     let seconds = line.split_whitespace().nth(1).and_then(|word| word.parse::<f64>().ok());
     let seconds = seconds.with_context(|| format!("not a time: {line:?}"))?;
     let errors = output.lines().skip_while(|line| !line.contains("Error distribution")).skip(1);
@@ -31,8 +31,7 @@ fn told(output: &str) -> Result<BenchmarkResult> {
     Ok(BenchmarkResult { slowest_ms: seconds * 1_000.0, errors })
 }
 
-/// With the certificate of the writer, as etcdctl beside it has it by its environment. By itself each of the tool's clients is
-/// given one of the endpoints alone.
+/// Runs the benchmark tool in the writer's pod, with the writer's certificate. By default the tool gives each client only one endpoint.
 async fn benchmark(cluster: &Cluster, endpoints: &str, put: &[&str]) -> Result<BenchmarkResult> {
     const TLS: [&str; 3] = ["--cacert=/tls/ca.crt", "--cert=/tls/tls.crt", "--key=/tls/tls.key"];
     let mut command = vec!["/etcd-benchmark", "--endpoints", endpoints, "--conns=4", "--clients=8"];
@@ -40,7 +39,7 @@ async fn benchmark(cluster: &Cluster, endpoints: &str, put: &[&str]) -> Result<B
         command.extend(TLS);
     }
     if endpoints.contains(',') {
-        // Each learns all members from the first answer on, as a client does that is given all of them.
+        // Let each client discover all members, like a client that is configured with every endpoint.
         command.push("--auto-sync-interval=1s");
     }
     command.push("put");
@@ -48,7 +47,7 @@ async fn benchmark(cluster: &Cluster, endpoints: &str, put: &[&str]) -> Result<B
     told(&cluster.exec(&command).await?)
 }
 
-/// All members are restarted one after the other, beside one client that knows every member and one that knows the Service.
+/// Restarts all members in turn under two loads: one that uses every member's endpoint, and one that uses the Service.
 pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     cluster.edit(json!({"replicas": size})).await?;
     cluster.ready(size).await?;
@@ -82,7 +81,7 @@ pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     let (of_members, of_service, took) = tokio::join!(timed(&all), timed(SERVICE), roll);
     let ((of_members, first_end), (of_service, second_end), took) = (of_members?, of_service?, took?);
     back_to_three(cluster).await?;
-    ensure!(first_end.min(second_end) > took + 3.0, "the load ended before the last restart: nothing is proven");
+    ensure!(first_end.min(second_end) > took + 3.0, "the load ended before the last restart, so the test is vacuous");
     let failed = [&of_members.errors[..], &of_service.errors[..]].concat();
     ensure!(failed.is_empty(), "requests failed while {size} members were restarted: {failed:?}");
     Ok(format!(
@@ -96,17 +95,17 @@ pub async fn rolling_restart(cluster: &Cluster, size: u64) -> Result<String> {
     ))
 }
 
-/// A member that held 1 GiB loses its volume; from then until another one votes and all is well.
+/// A member with 1 GiB of data loses its volume. Measures the time until its replacement votes and the cluster is healthy.
 pub async fn large_volume_lost(cluster: &Cluster) -> Result<String> {
     let name = "large";
     cluster.apply(&open(name, 3, json!({"size": "8Gi"}))).await?;
     up(cluster, name).await?;
-    // Ten thousand values of 100 KiB and a bit, in parts that each end in time.
+    // Write about 10,000 values of 100 kB, in parts that each finish within the timeout.
     const PARTS: u64 = 4;
     for part in 0..PARTS {
         let seed = format!("--key-size={}", 16 + part);
         let put = ["--sequential-keys", "--key-space-size=2685", "--total=2685", "--val-size=100000", &seed];
-        // So much at once may stall the disk of this machine for a moment, which fails a few of them; the same keys then come again.
+        // The load can briefly stall the disk and fail some puts. A retry rewrites the same keys.
         poll::until("a part to be written", LIMIT, POLL, async || {
             let told = benchmark(cluster, &format!("http://{name}:2379"), &put).await?;
             ensure!(told.errors.is_empty(), "{:?}", told.errors);
@@ -122,7 +121,7 @@ pub async fn large_volume_lost(cluster: &Cluster) -> Result<String> {
     let since = Instant::now();
     cluster.mine(&["delete", "pvc", &format!("{victim}-data"), "--wait=false"]).await?;
     cluster.mine(&["delete", "pod", &format!("{victim}-0"), "--grace-period=0", "--force"]).await?;
-    poll::until("another member to vote and all to be well", LIMIT, POLL, async || {
+    poll::until("a replacement voter and a healthy cluster", LIMIT, POLL, async || {
         let now = object(cluster, name).await?["status"].clone();
         let is_in = now["members"].as_array().into_iter().flatten().any(|m| text(m, "/name") == victim);
         ensure!(!is_in && now["readyReplicas"] == 3 && now["quorum"]["caughtUp"] == 3, "{}", now["members"]);
@@ -139,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_benchmark_tool_tells_is_read() {
+    fn benchmark_output_is_parsed() {
         let good = "\nSummary:\n  Total:\t2.0021 secs.\n  Slowest:\t0.0125 secs.\n  Fastest:\t0.0001 secs.\n";
         assert_eq!(told(good).unwrap(), BenchmarkResult { slowest_ms: 12.5, errors: Vec::new() });
         let bad = format!("{good}\nError distribution:\n  [3]\tetcdserver: request timed out\n");

@@ -1,4 +1,4 @@
-//! Whether the status tells the truth: while leadership moves, and while nobody can know.
+//! Checks that the status is accurate during leader changes and while the members are unreachable.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use super::common::pods;
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
-/// A status is correct within this.
+/// The status must be correct within this time.
 const TOLD_WITHIN: Duration = Duration::from_secs(10);
 const SAMPLES: usize = 10_000;
 const READERS: usize = 4;
 
-/// Ten thousand readings of the status while leaders come and go: each agrees with itself, and terms never go back.
+/// Samples the status 10,000 times during leader changes. Each sample must be self-consistent, and the term must never decrease.
 pub async fn samples(cluster: &Cluster) -> Result<String> {
     let reader = async || {
         let (mut last, mut leaders) = (0, std::collections::BTreeSet::new());
@@ -49,7 +49,7 @@ pub async fn samples(cluster: &Cluster) -> Result<String> {
     Ok(format!("{SAMPLES} readings, {} leaders", leaders.len()))
 }
 
-/// What must hold of every status by itself.
+/// Checks the invariants of a single status.
 fn consistent(status: &Value) -> Result<()> {
     let members = || status["members"].as_array().into_iter().flatten();
     let leads: Vec<String> = members().filter(|m| m["role"] == "Leader").map(|m| text(m, "/id")).collect();
@@ -65,7 +65,7 @@ fn consistent(status: &Value) -> Result<()> {
     Ok(())
 }
 
-/// The operator is cut off from the members, who serve on: it says that it does not know, and does nothing.
+/// The operator is partitioned from members that keep serving. It must report Unknown and take no action.
 pub async fn unreachable(cluster: &Cluster) -> Result<String> {
     let namespace = cluster.args.operator_namespace.as_str();
     let operator = format!("/api/v1/namespaces/{namespace}/pods?labelSelector=app.kubernetes.io/name=quorate-operator");
@@ -106,7 +106,10 @@ pub async fn unreachable(cluster: &Cluster) -> Result<String> {
         })
         .await?;
         tokio::time::sleep(TOLD_WITHIN).await;
-        ensure!(condition(&cluster.status().await?, "Available") == "Unknown", "green again without a word");
+        ensure!(
+            condition(&cluster.status().await?, "Available") == "Unknown",
+            "Available is not Unknown, although no member is reachable"
+        );
         ensure!(pods(cluster).await? == before, "members were changed by an operator that cannot reach them");
         cluster.nothing_lost().await
     };
@@ -123,7 +126,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_status_that_contradicts_itself_is_seen() {
+    fn inconsistent_status_is_detected() {
         let good = json!({
             "leader": {"id": "a", "name": "x", "term": 3}, "raft": {"term": 3}, "readyReplicas": 1,
             "members": [{"id": "a", "role": "Leader", "ready": true}, {"id": "b", "role": "Follower", "ready": false}],

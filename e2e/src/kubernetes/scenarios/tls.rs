@@ -1,4 +1,4 @@
-//! Certificates on a real Kubernetes: made, filled in by others, expired, exchanged, and never told.
+//! Certificates on Kubernetes: issuance, external issuers, expiry, CA rotation, and secrecy of private keys.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use super::issuer::{self, Authority, Lifetime};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, condition, conditions, text};
 use crate::poll;
 
-/// The kubelet brings a changed Secret to a pod within a minute and a half, and an exchange takes three of these.
+/// The kubelet takes up to 90 seconds to update a mounted Secret, and a CA rotation needs three updates.
 const EXCHANGE_LIMIT: Duration = Duration::from_secs(600);
-/// The operator gives clients a tenth of it for each step of an exchange: a little more than the kubelet takes.
+/// Each step of a CA rotation lasts a tenth of the certificate lifetime, which must exceed the kubelet's delay.
 const LIFETIME_SECONDS: u32 = 1_000;
 
-/// Long enough for the operator to do what it should not.
+/// How long to wait when checking that the operator takes no action.
 const TEMPTATION: Duration = Duration::from_secs(12);
 
 async fn members(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
@@ -29,9 +29,9 @@ async fn secret(cluster: &Cluster, name: &str) -> Result<Value> {
     cluster.api.get(&format!("/api/v1/namespaces/{}/secrets/{name}", cluster.args.namespace)).await
 }
 
-/// Waits until every member's pod was made to speak this, and all are well.
+/// Waits until every member's pod has these TLS modes and the cluster is healthy.
 async fn all_speak(cluster: &Cluster, name: &str, count: usize, modes: &str) -> Result<()> {
-    poll::until(&format!("{count} members that speak {modes}"), LIMIT, POLL, async || {
+    poll::until(&format!("{count} members with TLS modes {modes}"), LIMIT, POLL, async || {
         let spoken: Vec<String> = members(cluster, name)
             .await?
             .iter()
@@ -44,9 +44,9 @@ async fn all_speak(cluster: &Cluster, name: &str, count: usize, modes: &str) -> 
     up(cluster, name).await
 }
 
-/// Waits until the status says what TLS waits for.
+/// Waits until `TLSReady` is False and the status mentions `remedy`.
 async fn lacks_for_tls(cluster: &Cluster, name: &str, remedy: &str) -> Result<()> {
-    poll::until(&format!("{remedy:?} to be told"), LIMIT, POLL, async || {
+    poll::until(&format!("{remedy:?} to be reported"), LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
         let told = conditions(&status);
         ensure!(condition(&status, "TLSReady") == "False" && told.contains(remedy), "{told}");
@@ -66,7 +66,7 @@ async fn remove(cluster: &Cluster, name: &str, pods: &[&str]) -> Result<()> {
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await.map(drop)
 }
 
-/// From plain text to TLS and nothing else while clients write, first without, then with a certificate; and back again.
+/// Migrates from plaintext to required TLS and back while clients write, first without and then with a certificate.
 pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     let (name, plain, by_tls) = ("opened", "writer-plain", "writer-tls");
     let mut wanted = beside(name, 3, json!({"size": "64Mi"}));
@@ -74,7 +74,7 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     cluster.apply(&wanted).await?;
     up(cluster, name).await?;
     let refused = edit(cluster, name, planes("Required")).await;
-    ensure!(refused.is_err_and(|e| format!("{e:#}").contains("one step")), "two steps were taken at once");
+    ensure!(refused.is_err_and(|e| format!("{e:#}").contains("one step")), "skipping a TLS mode was accepted");
     let pace = ["--pause-ms=20", "--reconnect-every=10", "--seconds-max=900"];
     cluster.writer_pod(plain, "http://opened:2379", None, &pace).await?;
     edit(cluster, name, planes("Preferred")).await?;
@@ -88,7 +88,7 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
         async move { cluster.mine(&command).await }
     };
     etcdctl("--endpoints=https://opened:2379").await?;
-    ensure!(etcdctl("--endpoints=http://opened:2379").await.is_err(), "plain text is still answered");
+    ensure!(etcdctl("--endpoints=http://opened:2379").await.is_err(), "plaintext is still accepted");
     let second = cluster.stop_writer(by_tls).await?;
     let told = (first.check()?, second.check()?);
     edit(cluster, name, planes("Preferred")).await?;
@@ -102,13 +102,13 @@ pub async fn off_to_required(cluster: &Cluster) -> Result<String> {
     Ok(format!("plain: {}; TLS: {}", told.0, told.1))
 }
 
-/// One that was founded when open meant plain text has no mark of its defaults, and stays as it was.
+/// A cluster from before TLS was the default has no defaults annotation, and must remain unchanged.
 pub async fn older(cluster: &Cluster) -> Result<String> {
     let name = "elder";
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
     wanted["spec"]["tls"] = planes("Disabled")["tls"].clone();
     wanted["spec"]["network"] = json!({"policy": "Disabled"});
-    // What today's defaults would set, and those of then would not.
+    // Set explicitly the values that only the current defaults would supply.
     wanted["spec"]["resources"] = json!({"requests": {"cpu": "10m", "memory": "64Mi"}});
     wanted["spec"]["options"] = json!({"autoCompactionRetention": "1h"});
     cluster.apply(&wanted).await?;
@@ -131,26 +131,26 @@ pub async fn older(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// What somebody spoilt is made anew, and clients go on.
+/// A corrupted Secret is reissued, and clients keep working.
 pub async fn damaged(cluster: &Cluster) -> Result<String> {
     let name = format!("{NAME}-client-tls");
     let before = secret(cluster, &name).await?;
     let spoil = r#"[{"op":"remove","path":"/data/tls.key"}]"#;
     cluster.mine(&["patch", "secret", &name, "--type=json", "-p", spoil]).await?;
-    poll::until("the Secret to be whole", LIMIT, POLL, async || {
+    poll::until("the Secret to be repaired", LIMIT, POLL, async || {
         let now = secret(cluster, &name).await?;
         ensure!(now["data"]["tls.key"].is_string(), "it has no key");
         ensure!(now["data"]["tls.crt"] != before["data"]["tls.crt"], "the certificate is the old one");
         Ok(())
     })
     .await?;
-    // The kubelet may have brought the pod what was spoilt, and comes by again after a minute or more.
+    // The kubelet may have mounted the corrupted Secret, and can take over a minute to refresh it.
     poll::until("etcdctl to have its key", LIMIT, POLL, async || cluster.etcdctl(&["put", "from", "a pod"]).await)
         .await?;
     Ok(String::new())
 }
 
-/// Leaves and authority are exchanged under a writer that connects anew all the time, and nothing fails.
+/// Leaf certificates and the CA are rotated while a writer keeps reconnecting. No request may fail.
 pub async fn rotation(cluster: &Cluster) -> Result<String> {
     let (writer, client) = ("writer-rotation", format!("{NAME}-client-tls"));
     let operator = cluster.args.operator_namespace.clone();
@@ -172,18 +172,18 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     let since = Instant::now();
     let ask = format!("quorate.dev/rotate-authority={old}");
     cluster.mine(&["annotate", &format!("qcc/{NAME}"), &ask, "--overwrite"]).await?;
-    poll::until("the old authority to be dropped", EXCHANGE_LIMIT, POLL, async || {
+    poll::until("the old CA to be dropped", EXCHANGE_LIMIT, POLL, async || {
         let authority = secret(cluster, &format!("{NAME}-tls-ca")).await?;
         let now = secret(cluster, &client).await?;
-        ensure!(issuer(&now) != old.as_str(), "clients still have a certificate by the old authority");
-        ensure!(authority["data"]["previous.crt"].is_null(), "the old authority is still trusted");
+        ensure!(issuer(&now) != old.as_str(), "clients still have a certificate from the old CA");
+        ensure!(authority["data"]["previous.crt"].is_null(), "the old CA is still trusted");
         let status = cluster.status().await?;
         ensure!(condition(&status, "TLSReady") == "True", "{}", conditions(&status));
         Ok(())
     })
     .await?;
     let took = since.elapsed().as_secs();
-    // What was dropped leaves the members' files, too, while the writer goes on.
+    // Keep writing until the old CA has also been removed from the members' mounted files.
     tokio::time::sleep(Duration::from_secs(90)).await;
     let summary = cluster.stop_writer(writer).await?;
     let told = summary.check()?;
@@ -199,7 +199,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     Ok(format!("{told}, 0 connections refused, exchanged in {took} s"))
 }
 
-/// Certificates end whatever else is held up: they are renewed while the cluster is paused, and while its spec is refused.
+/// Certificates expire regardless of the cluster's state, so they are renewed while it is paused or its spec is invalid.
 pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
     const SECONDS: u64 = 150;
     let (name, operator) = ("held", cluster.args.operator_namespace.clone());
@@ -219,7 +219,10 @@ pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
             edit(cluster, name, spec).await?;
             let before = secret(cluster, &client).await?["data"]["tls.crt"].clone();
             poll::until("another certificate", LIMIT, POLL, async || {
-                ensure!(secret(cluster, &client).await?["data"]["tls.crt"] != before, "it is the old one");
+                ensure!(
+                    secret(cluster, &client).await?["data"]["tls.crt"] != before,
+                    "the certificate has not been renewed"
+                );
                 Ok(())
             })
             .await?;
@@ -232,7 +235,7 @@ pub async fn renewed_while_held(cluster: &Cluster) -> Result<String> {
     outcome
 }
 
-/// The Certificates of one cluster that are to be there.
+/// Lists a cluster's Certificate resources.
 async fn certificates(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
     let namespace = &cluster.args.namespace;
     let path = format!(
@@ -241,10 +244,10 @@ async fn certificates(cluster: &Cluster, name: &str) -> Result<Vec<Value>> {
     cluster.api.items(&path).await
 }
 
-/// Stands in for cert-manager until the cluster is up: fills the Secret of each Certificate and says so in its status.
+/// Acts as cert-manager until the cluster is ready: fills in each Certificate's Secret and updates its status.
 async fn issue_until_up(cluster: &Cluster, authority: &Authority, name: &str, members: u64) -> Result<()> {
     let mut filled = BTreeSet::new();
-    poll::until(&format!("{name} to be up by certificates of the suite"), LIMIT, POLL, async || {
+    poll::until(&format!("{name} to become ready with the issued certificates"), LIMIT, POLL, async || {
         for certificate in certificates(cluster, name).await? {
             let called = text(&certificate, "/metadata/name");
             if !filled.contains(&called) {
@@ -283,7 +286,7 @@ fn by_cert_manager(name: &str, replicas: u64) -> Value {
     wanted
 }
 
-/// Without cert-manager's definition the condition names the remedy; with it, members use what it fills in.
+/// Without cert-manager's CRD, the condition names the remedy. With it, the members use the issued certificates.
 pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     let name = "certified";
     cluster.apply(&by_cert_manager(name, 1)).await?;
@@ -300,7 +303,7 @@ pub async fn cert_manager(cluster: &Cluster) -> Result<String> {
     Ok(format!("{told}; {left} Certificates left to the garbage collector"))
 }
 
-/// A member whose certificates have ended is told, the others serve; with new ones it comes back by itself.
+/// A member with expired certificates is reported while the others serve, and recovers automatically with new ones.
 pub async fn expired(cluster: &Cluster) -> Result<String> {
     let (name, writer) = ("lapsed", "writer-lapsed");
     cluster.kubectl(&["apply", "-f", "-"], Some(&issuer::DEFINITION.to_string())).await?;
@@ -319,9 +322,9 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     for certificate in own().await? {
         fill(cluster, &authority, &certificate, Lifetime::Over).await?;
     }
-    // It reads them when it starts, and on its own a minute later.
+    // Restart the member, which would otherwise reload its certificates only after a minute.
     cluster.mine(&["delete", "pod", &format!("{victim}-0")]).await?;
-    poll::until("the expired certificate to be told", LIMIT, POLL, async || {
+    poll::until("the expired certificate to be reported", LIMIT, POLL, async || {
         let status = object(cluster, name).await?["status"].clone();
         let told = conditions(&status);
         ensure!(condition(&status, "TLSReady") == "False" && told.contains("has expired"), "{told}");
@@ -348,10 +351,10 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     Ok(format!("{victim} back {back} s after it got new ones; {told}"))
 }
 
-/// A line that stands in no file but a key's.
+/// A marker line that may appear only in a key file.
 const CANARY: &str = "Q0FOQVJZLW5vYm9keS1tYXktcmVhZC10aGlzLWxpbmUtYW55d2hlcmU=";
 
-/// Lines of the keys in the Secrets of this namespace that are long enough to be found by accident nowhere.
+/// The lines of all private keys in these Secrets that are long enough not to match by accident.
 pub(super) fn key_lines(secrets: &[Value]) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
     for (name, data) in secrets.iter().flat_map(|s| s["data"].as_object().into_iter().flatten()) {
@@ -365,7 +368,7 @@ pub(super) fn key_lines(secrets: &[Value]) -> Result<BTreeSet<String>> {
     Ok(lines)
 }
 
-/// As after kustomize has renamed it.
+/// The spec refers to a Secret that does not exist, as happens after kustomize renames it.
 pub async fn missing_secret(cluster: &Cluster) -> Result<String> {
     let name = "unkeyed";
     let mut wanted = beside(name, 1, json!({"size": "64Mi"}));
@@ -376,7 +379,7 @@ pub async fn missing_secret(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// No key is in a log, an Event, a status or a pod, not even where it could not be read.
+/// No private key appears in a log, Event, status or pod, even if the key cannot be parsed.
 pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
     let (name, namespace) = ("canary", cluster.args.namespace.as_str());
     let pem = |kind: &str| format!("-----BEGIN {kind}-----\n{CANARY}\n-----END {kind}-----\n");
@@ -396,14 +399,18 @@ pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
         Ok(all)
     };
     poll::until("a member to say that it cannot use its certificate", LIMIT, POLL, async || {
-        ensure!(logs().await?.contains("/tls-client/"), "nobody complains of it");
+        ensure!(logs().await?.contains("/tls-client/"), "no member has logged the error");
         Ok(())
     })
     .await?;
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=120s"]).await?;
     let secrets = cluster.api.items(&format!("/api/v1/namespaces/{namespace}/secrets")).await?;
     let mut keys = key_lines(&secrets)?;
-    ensure!(keys.contains(CANARY) && keys.len() > 8, "{} lines of keys: the search is blind", keys.len());
+    ensure!(
+        keys.contains(CANARY) && keys.len() > 8,
+        "only {} key lines were found, so the search is vacuous",
+        keys.len()
+    );
     keys.insert(CANARY.trim_end_matches('=').to_owned());
     let operator = cluster.args.operator_namespace.as_str();
     let places = [
@@ -417,7 +424,7 @@ pub async fn told_nowhere(cluster: &Cluster) -> Result<String> {
         ("pods and records", cluster.mine(&["get", "pods,statefulsets", "-o", "json"]).await?),
     ];
     for (place, told) in &places {
-        ensure!(told.len() > 200, "{place}: there is nothing in it to look at");
+        ensure!(told.len() > 200, "{place}: the output is too short to check");
         ensure!(!keys.iter().any(|line| told.contains(line.as_str())), "a key is in {place}");
     }
     cluster.mine(&["delete", "secret", name]).await?;

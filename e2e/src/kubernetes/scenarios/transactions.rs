@@ -12,7 +12,7 @@ use crate::poll;
 const PAYER: &str = "payer";
 const PAYEE: &str = "payee";
 const MOVER: &str = "transfers";
-/// Between two deletions of the coordinator's leader.
+/// Interval between deletions of the coordinator's leader.
 const PEACE: Duration = Duration::from_secs(20);
 const DELETIONS: usize = 4;
 
@@ -35,7 +35,7 @@ async fn members(cluster: &Cluster) -> Result<Vec<String>> {
     Ok(pods.lines().map(str::to_owned).collect())
 }
 
-/// Money moves between two clusters that name each other while the coordinator's leader is deleted again and again.
+/// Transfers money between two clusters while the coordinator's leader is repeatedly deleted.
 pub async fn transfers(cluster: &Cluster) -> Result<String> {
     for name in [PAYER, PAYEE] {
         cluster.apply(&beside(name, 3, json!({"size": "64Mi"}))).await?;
@@ -50,7 +50,7 @@ pub async fn transfers(cluster: &Cluster) -> Result<String> {
     for name in [PAYER, PAYEE] {
         told(cluster, name, "ParticipantsReady", "True", "are possible").await?;
     }
-    ensure!(members(cluster).await? == before, "members were restarted to know another cluster");
+    ensure!(members(cluster).await? == before, "members were restarted when a participant was added");
     let command = [
         "/quorate-e2e",
         "transfers",
@@ -74,7 +74,7 @@ pub async fn transfers(cluster: &Cluster) -> Result<String> {
     for name in [PAYER, PAYEE] {
         told(cluster, name, "TransactionsInDoubt", "False", "").await?;
     }
-    // The other one is gone: that is told, and goes with the participant.
+    // The status must report a deleted participant.
     cluster.mine(&["delete", "pod", MOVER, "--grace-period=0", "--force"]).await?;
     cluster.mine(&["delete", "consistentcluster", PAYEE, "--timeout=120s"]).await?;
     told(cluster, PAYER, "ParticipantsReady", "False", "there is no ConsistentCluster").await?;
