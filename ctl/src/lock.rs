@@ -23,7 +23,7 @@ use crate::options::ttl;
 use crate::output::{base64, hex, kv_json};
 
 const KILL_AFTER: Duration = Duration::from_secs(2);
-/// How long to stay after giving up a wait, while the lease is revoked in the background.
+/// Delay before exiting after a wait is abandoned, so that the lease can be revoked in the background.
 const LEAVE_QUEUE: Duration = Duration::from_millis(300);
 
 const HELP: &str = "\

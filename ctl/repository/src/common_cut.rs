@@ -26,7 +26,7 @@ impl Repository {
         Ok(names.map(str::to_owned).collect())
     }
 
-    /// A cluster must not start empty while a partner has its share of their transactions.
+    /// A cluster must not start empty while a partner's backup contains transactions that involved both.
     pub(crate) async fn ensure_no_partner_has_cut(&self) -> Result<()> {
         for partner in self.partners().await? {
             let theirs = self.sibling(&partner).inventory().await?;

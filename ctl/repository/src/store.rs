@@ -35,9 +35,9 @@ pub struct Repository {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredObject {
     pub path: String,
-    /// Including the envelope.
+    /// The size in bytes, including the envelope.
     pub size: u64,
-    /// By the clock of the storage.
+    /// The modification time, according to the storage service's clock.
     pub modified: Timestamp,
 }
 
@@ -87,7 +87,7 @@ impl Repository {
         let read = async {
             match self.store.get(&location).await {
                 Err(error) if is_absent(&error) => Ok(None),
-                // It is not downloaded, and fails the checksum.
+                // Skip the download of an oversized object. The empty result fails the checksum.
                 Ok(found) if found.meta.size > OBJECT_BYTES_MAX => Ok(Some(Bytes::new())),
                 found => found?.bytes().await.map(Some),
             }

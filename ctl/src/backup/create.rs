@@ -111,7 +111,7 @@ async fn snapshot(connection: Connection, file: &Path) -> Result<Contents> {
             Err(error) if error.is::<std::io::Error>() => return Err(error.context("check the space in --scratch-dir")),
             Err(error) => error,
         };
-        // The first context is the name of the scratch file.
+        // Skip the outermost context, which only names the scratch file.
         let cause = error.chain().skip(1).map(ToString::to_string).collect::<Vec<_>>().join(": ");
         if error.downcast().is_ok_and(|SnapshotRefused(status)| failure_reason(&status.into()) == AccessDenied) {
             return Err(AccessDenied.error(format!("{cause}: use --user with a user that has the role root")).into());

@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-/// Writes all keys into a file, which gets its name once it is whole and was read back. What had that name before stays until then.
+/// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only then.
 ///
-/// `consistency` is a level as reads have it: `linearizable`, or `eventual` for what the member asked has.
+/// `consistency` is a read level: `linearizable`, or `eventual` for the member's local state.
 ///
 /// # Errors
-/// The member refuses or ends, or the file cannot be written.
+/// The member rejects or aborts the request, or the file cannot be written.
 pub async fn save(channel: impl Into<Connection>, path: &Path, consistency: &str) -> Result<Contents> {
     save_with_progress(channel.into(), path, consistency, |_, _| {}).await
 }
@@ -61,7 +61,7 @@ async fn fetch(
     Ok(headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned()))
 }
 
-/// The error of a save that the member refused or ended.
+/// The member rejected or aborted a snapshot request.
 #[derive(thiserror::Error, Debug)]
 #[error("{}", .0.message())]
 pub struct SnapshotRefused(pub Status);

@@ -1,6 +1,6 @@
 //! Protects the archive from a member whose clock is wrong.
 //!
-//! One time in the far future would extend the window to that time for good, and make retention remove its beginning.
+//! A single far-future timestamp would permanently extend the restore window to that time, and make retention delete its start.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

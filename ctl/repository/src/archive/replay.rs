@@ -113,7 +113,7 @@ impl ArchiveFolder {
     }
 
     async fn apply_segments(&self, mut replay: LogReplay, plan: ReplayPlan) -> Result<ReplayedState> {
-        // Tasks, so that downloads do not time out while a segment is being applied.
+        // Download in separate tasks, so that requests do not time out while a segment is being applied.
         let download = |name| {
             let folder = self.clone();
             let task = tokio::spawn(async move { folder.segment(name).await });

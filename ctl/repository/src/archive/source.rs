@@ -30,7 +30,7 @@ use crate::manifest::HistoryId;
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a survey waits for further members once one has answered.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
-/// For each message of a snapshot or of the registers.
+/// Timeout for each message of a snapshot or register download.
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -105,7 +105,7 @@ impl ArchiveSource {
         locked(&self.connections).retain(|url, _| urls.contains(url));
         let ask = |url: String| {
             let source = self.clone();
-            // A task, so that a slow member is connected by the next survey.
+            // Spawn a task, so that a slow member keeps connecting and is ready for the next survey.
             tokio::spawn(async move { (source.position(&url).await, url) })
         };
         let mut calls: FuturesUnordered<_> = urls.into_iter().map(ask).collect();
@@ -114,7 +114,7 @@ impl ArchiveSource {
             match result {
                 Ok(answer @ (_, mark, is_leader)) => {
                     if is_leader || answers.is_empty() {
-                        // Now, because the rest of the survey can take longer than the tolerated skew.
+                        // Measure the skew immediately, because the rest of the survey can take longer than the tolerated skew.
                         self.clock.observe(mark.complete_us);
                     }
                     answers.push((answer, url));

@@ -38,7 +38,7 @@ pub struct Restored {
     pub keys: usize,
     /// The revision at which the cluster continues.
     pub revision: i64,
-    /// What was not carried over or needs attention.
+    /// Warnings about data that was not restored or needs attention.
     pub warnings: Vec<String>,
 }
 

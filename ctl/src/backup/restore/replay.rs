@@ -27,9 +27,9 @@ pub const WARNING: &str = "the target is etcd or below cluster version 0.2, so t
 const OPERATIONS_MAX: usize = 128;
 /// The distance that etcd's documentation recommends.
 const BUMP_REVISION: u64 = 1_000_000_000;
-/// What etcd answers who brings a lease that is there: an earlier attempt did.
+/// etcd's error for a lease that already exists, which means that an earlier attempt granted it.
 const LEASE_EXISTS: &str = "lease already exists";
-/// What it answers for a lease that ended meanwhile: they live for some seconds only, and nobody renews them here.
+/// etcd's error for an expired lease. Restored leases are not renewed here, so short ones can expire during the restore.
 const LEASE_ENDED: &str = "requested lease not found";
 
 /// Returns the revision after the last write.
@@ -62,7 +62,7 @@ pub async fn replay(
         sent(keys);
     }
     drop(writes);
-    // Locks and elections order contenders by create revision, so these get a revision each, in their old order.
+    // Locks and elections order contenders by create revision, so write each leased key separately, in its original order.
     leased.sort_by_key(|kv| kv.create_revision);
     for kv in leased {
         revision = write(channel, leases, options.overwrite, vec![put(kv)]).await?;
@@ -76,7 +76,7 @@ fn put(kv: KeyValue) -> pb::PutRequest {
 }
 
 async fn bump(channel: &Connection, revision: i64) -> Result<()> {
-    // An interrupted restore has raised it already.
+    // An earlier, interrupted restore may already have raised the revision.
     if count_keys(channel).await?.header.is_some_and(|header| header.revision >= revision) {
         return Ok(());
     }
@@ -96,12 +96,12 @@ async fn grant(channel: Connection, id: i64, ttl: i64) -> Result<()> {
     .with_context(|| format!("lease {id:x}"))
 }
 
-/// The key is compared, put, and read where that fails.
+/// The key appears three times in a request: in the compare, the put, and the read of the failure branch.
 fn size_of_put(put: &pb::PutRequest) -> usize {
     3 * put.key.len() + put.value.len()
 }
 
-/// Writes these keys, and nothing else than these keys: unless it is to overwrite, none may be there. Gives the revision afterwards.
+/// Writes a batch of keys in one transaction and returns the new revision. Without `overwrite`, none of the keys may exist.
 async fn write(
     channel: &Connection,
     leases: &BTreeMap<i64, i64>,
@@ -148,7 +148,8 @@ fn is_missing(key: Bytes) -> pb::Compare {
     }
 }
 
-/// Keys that all have what they should have were written by an attempt whose answer was lost.
+/// Accepts a failed compare if every key already has the expected value, which means that an earlier attempt succeeded but its response was
+/// lost.
 fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result<()> {
     let mut others = Vec::new();
     for (put, found) in batch.iter().zip(&response.responses) {
@@ -157,7 +158,7 @@ fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result
             others.extend((is_written != Some(true)).then_some((is_written.is_none(), &put.key)));
         }
     }
-    // One that is there, rather than one that is missing for its sake.
+    // Prefer to report a conflicting key over one that is missing only because the batch failed.
     let Some((_, key)) = others.iter().min() else { return Ok(()) };
     bail!(
         "{:?} or a key beside it was written by somebody else meanwhile: keep clients away until the cluster is restored, or write over \

@@ -8,13 +8,13 @@ use tonic::{Code, Status};
 
 /// Concurrent requests: enough to keep the leader's disk busy.
 pub const UNDER_WAY: usize = 8;
-/// A cluster without a leader for longer needs a person.
+/// Total time for retries. A cluster that has no leader for longer requires manual intervention.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A member that is frozen never answers; another one does.
+/// Timeout of one attempt, so that a frozen member does not prevent a retry on another.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// Calls again while the cluster may still answer: between two leaders, or busy.
+/// Retries a call while its error is transient, for example during an election or overload.
 pub async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<tonic::Response<T>, Status>) -> Result<T> {
     let began = Instant::now();
     loop {
@@ -30,8 +30,8 @@ pub async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<tonic::Response<
     }
 }
 
-/// A full store says that its resources are exhausted, and stays full; one that is busy says so in other words. A cluster that has just begun
-/// has not agreed yet on what its members can, and one that grows has members that take no writes.
+/// Whether an error is transient. RESOURCE_EXHAUSTED can mean either a full store or overload, so the message decides. A cluster that has
+/// not yet agreed on its version, and a learner that rejects writes, are also temporary.
 fn is_passing(refused: &Status) -> bool {
     let words = ["too many requests", "cluster has agreed on", "not supported for learner"];
     let codes = [Code::Unavailable, Code::DeadlineExceeded, Code::Unknown, Code::Cancelled, Code::Aborted];
