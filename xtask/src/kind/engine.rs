@@ -1,7 +1,7 @@
-//! The Docker engine that kind runs its nodes in: the one that answers, else one of our own.
+//! Finds a running Docker engine for kind, or starts a private one.
 //!
-//! Our own has its data in the cache and its socket under `/run`, so it neither needs nor disturbs a system's engine.
-//! Must not know anything about Kubernetes.
+//! The private engine keeps its data in the cache and its socket under `/run`, so it does not interfere with a system installation. This
+//! module is independent of Kubernetes.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -15,22 +15,22 @@ use crate::cmd::{cache_dir, root};
 use crate::tools::run::{Run, step, wait_for};
 use crate::tools::{apt, as_root, is_root};
 
-/// Socket and pid file of our own engine. Not in the cache: a socket's path may be 107 bytes long at most.
+/// Directory of the private engine's socket and PID file. It is outside the cache because socket paths are limited to 107 bytes.
 const RUNTIME_DIR: &str = "/run/quorate";
-/// Which bit of a capability set CAP_SYS_RESOURCE is (capabilities(7)).
+/// The bit number of CAP_SYS_RESOURCE in a capability set; see capabilities(7).
 const CAP_SYS_RESOURCE: u32 = 24;
-/// A daemon that is up answers at once, unless the machine is busy.
+/// A running daemon responds immediately, unless the machine is busy.
 const ANSWER_LIMIT_SECONDS: u64 = 5;
-/// Starting takes two seconds; with containers of a run that was cut off, longer.
+/// Startup takes about two seconds, or longer if an interrupted run left containers behind.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// Ending waits for the containers, which get ten seconds.
+/// Shutdown gives each container ten seconds to stop.
 const STOP_LIMIT: Duration = Duration::from_secs(40);
 
-/// With cgroup v1 all containers together weigh as much as one process beside them, 1024: a build would starve the cluster, and
-/// members would hold elections for want of a processor. Does nothing where there is no such file.
+/// Raises the containers' CPU shares under cgroup v1. By default they share the weight of a single process (1024), so a concurrent build
+/// would starve the members and cause elections. Does nothing if the file does not exist.
 const WEIGH_CONTAINERS: &str = "f=/sys/fs/cgroup/cpu/docker/cpu.shares; [ ! -e $f ] || echo 16384 >$f";
 
-/// An engine turns forwarding on and drops by default what it does not know; both are put back when ours ends.
+/// Saves the IP forwarding setting and the FORWARD policy, which Docker changes, so that they can be restored at shutdown.
 const NOTE_FORWARDING: &str = "{ cat /proc/sys/net/ipv4/ip_forward; iptables -S FORWARD | sed -n 's/^-P FORWARD //p'; } \
      >/run/quorate/forwarding";
 /// Removes the engine's chains and the rules that jump to them, and nothing else.
@@ -41,22 +41,22 @@ const RESTORE_FORWARDING: &str = "set -eu
     echo \"$forward\" >/proc/sys/net/ipv4/ip_forward
     rm /run/quorate/forwarding";
 
-/// An engine that answers.
+/// A running Docker engine.
 #[derive(Debug, Clone)]
 pub struct Engine {
-    /// None: the environment's (`DOCKER_HOST`, context or default socket).
+    /// `None` uses the environment's engine (`DOCKER_HOST`, the current context or the default socket).
     host: Option<String>,
 }
 
 impl Engine {
-    /// Our own engine if it runs, else the system's if one answers.
+    /// Returns the private engine if it is running, or else the system's engine if it responds.
     pub fn answering() -> Option<Engine> {
         let own = Engine { host: Some(format!("unix://{}", socket().display())) };
         let system = Engine { host: None };
         [socket().exists().then_some(own), Some(system)].into_iter().flatten().find(Engine::answers)
     }
 
-    /// An engine that answers, started if there is none.
+    /// Returns a running engine, starting a private one if necessary.
     pub fn ensure() -> Result<Engine> {
         let _lock = crate::tools::lock("engine")?;
         if let Some(engine) = Engine::answering() {
@@ -68,22 +68,22 @@ impl Engine {
             });
         }
         apt(&[("dockerd", "docker.io"), ("iptables", "iptables"), ("jq", "jq"), ("ip", "iproute2")])?;
-        step("kind", "no Docker engine answers: starting one", start)
+        step("kind", "starting a private Docker engine", start)
     }
 
     pub fn is_own(&self) -> bool {
         self.host.is_some()
     }
 
-    /// Gives our own containers their share of a busy machine; to be called when there are some.
+    /// Raises the CPU shares of the private engine's containers. Call it after they have been created.
     pub fn weigh_containers(&self) -> Result<()> {
         if !self.is_own() {
             return Ok(());
         }
-        as_root("sh", "giving the containers their share of the processors").args(["-c", WEIGH_CONTAINERS]).run()
+        as_root("sh", "raising the containers' CPU shares").args(["-c", WEIGH_CONTAINERS]).run()
     }
 
-    /// What `DOCKER_HOST` must be to talk to this engine; None if it is the environment's own.
+    /// The `DOCKER_HOST` of this engine, or `None` if it is the environment's default.
     pub fn host(&self) -> Option<&str> {
         self.host.as_deref()
     }
@@ -98,7 +98,7 @@ impl Engine {
         self.environment(Run::new("docker", purpose))
     }
 
-    /// Any program that talks to an engine by itself, made to talk to this one.
+    /// Configures a command, such as kind, to use this engine.
     pub fn environment(&self, run: Run) -> Run {
         match &self.host {
             Some(host) => run.env("DOCKER_HOST", host),
@@ -111,9 +111,9 @@ impl Engine {
         inspect.end().is_ok_and(|ended| ended.success())
     }
 
-    /// Makes an image of the files below a directory.
+    /// Creates an image from a directory tree.
     pub fn import(&self, image: &str, tree: &Path, changes: &[String]) -> Result<()> {
-        // tar reads as root what only root may read; the engine takes the stream from whoever may use it.
+        // Only tar runs as root, to read protected files. `docker import` runs as the current user.
         let sudo = if is_root() { "" } else { "sudo -n " };
         let flags: Vec<String> = changes.iter().map(|change| quoted(&format!("--change={change}"))).collect();
         let script = format!(
@@ -149,7 +149,7 @@ fn log_file() -> PathBuf {
 fn start() -> Result<Engine> {
     clear_runtime_dir()?;
     as_root("mkdir", format!("making {RUNTIME_DIR}")).args(["-p", RUNTIME_DIR]).run()?;
-    as_root("sh", "noting how this machine forwards packets").args(["-c", NOTE_FORWARDING]).run()?;
+    as_root("sh", "saving the IP forwarding settings").args(["-c", NOTE_FORWARDING]).run()?;
     let group = Run::new("id", "asking for this user's group").arg("-gn").output()?;
     let mut arguments = vec![
         format!("--data-root={}", data_dir().display()),
@@ -157,14 +157,14 @@ fn start() -> Result<Engine> {
         format!("--pidfile={}", pid_file().display()),
         format!("--host=unix://{}", socket().display()),
         format!("--group={}", group.trim()),
-        // kind makes a network of its own.
+        // kind creates its own network.
         "--bridge=none".to_owned(),
         "--log-level=warn".to_owned(),
     ];
     if !has_resource_capability()? {
-        // Kept in the cache: the engine outlives the clone it was started from.
+        // Copy the wrapper to the cache, because the engine can outlive the checkout that started it.
         let detour = cache_dir().join("bin").join("runc-without-resource-cap");
-        fs::create_dir_all(cache_dir().join("bin")).context("cannot make the cache's bin directory")?;
+        fs::create_dir_all(cache_dir().join("bin")).context("cannot create the cache's bin directory")?;
         fs::copy(root().join("e2e/rig/node/bin/runc-without-resource-cap"), &detour)
             .with_context(|| format!("cannot copy to {}", detour.display()))?;
         arguments.push(format!("--add-runtime=fewer={}", detour.display()));
@@ -182,12 +182,12 @@ fn start() -> Result<Engine> {
         .stdin(Stdio::null())
         .stdout(log.try_clone().context("cannot share a log file")?)
         .stderr(log)
-        // Ctrl-C in the terminal is for xtask; the engine is ended by `down`.
+        // Use a separate process group, so that Ctrl-C stops only xtask. `down` stops the engine.
         .process_group(0)
         .spawn()
         .context("cannot start dockerd")?;
     let engine = Engine { host: Some(format!("unix://{}", socket().display())) };
-    wait_for("our own dockerd to answer", START_LIMIT, || {
+    wait_for("the private dockerd to respond", START_LIMIT, || {
         if let Some(status) = child.try_wait()? {
             bail!("dockerd ended with {status}");
         }
@@ -197,14 +197,14 @@ fn start() -> Result<Engine> {
     Ok(engine)
 }
 
-/// Ends our own engine, if there is one, and removes what it left in `/run` and among the network interfaces.
+/// Stops the private engine, if any, and removes its files in `/run` and its network interfaces.
 pub fn stop_own() -> Result<()> {
     let Some(pid) = own_pid() else {
         return clear_runtime_dir();
     };
-    step("kind", "stopping our own Docker engine", || {
-        as_root("kill", "ending dockerd").args(["-TERM", &pid]).run()?;
-        wait_for("our own dockerd to end", STOP_LIMIT, || match own_pid() {
+    step("kind", "stopping the private Docker engine", || {
+        as_root("kill", "stopping dockerd").args(["-TERM", &pid]).run()?;
+        wait_for("the private dockerd to exit", STOP_LIMIT, || match own_pid() {
             None => Ok(()),
             Some(pid) => bail!("process {pid} still runs"),
         })
@@ -213,17 +213,16 @@ pub fn stop_own() -> Result<()> {
     })
 }
 
-/// Process id of our own engine if it is alive and really dockerd.
+/// The private engine's PID, if that process is alive and is dockerd.
 fn own_pid() -> Option<String> {
     let pid = fs::read_to_string(pid_file()).ok()?.trim().to_owned();
     let comm = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    // A zombie that nobody waits for yet is not alive.
+    // An unreaped zombie does not count as alive.
     let alive = fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
     (comm.trim() == "dockerd" && alive).then_some(pid)
 }
 
-/// Removes what an engine that is gone left behind: its files, the mount it makes of its own data directory, and mounts
-/// of containers that were killed with it.
+/// Cleans up after a stopped engine: its files, the mount of its data directory, and the mounts of killed containers.
 fn clear_runtime_dir() -> Result<()> {
     if own_pid().is_some() || !Path::new(RUNTIME_DIR).exists() {
         return Ok(());
@@ -238,7 +237,7 @@ fn clear_runtime_dir() -> Result<()> {
     for mount in below.into_iter().rev() {
         as_root("umount", format!("unmounting {mount}")).args(["-l", mount]).run()?;
     }
-    as_root("sh", "putting back how this machine forwards packets").args(["-c", RESTORE_FORWARDING]).run()?;
+    as_root("sh", "restoring the IP forwarding settings").args(["-c", RESTORE_FORWARDING]).run()?;
     as_root("rm", format!("removing {RUNTIME_DIR}")).args(["-rf", RUNTIME_DIR]).run()
 }
 
@@ -263,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_missing_capability_is_seen_in_the_bounding_set() {
+    fn missing_capability_is_detected_in_the_bounding_set() {
         let set = bounding_set("CapEff:\t0\nCapBnd:\t000001fffeffffff\n").unwrap();
         assert_eq!(set >> CAP_SYS_RESOURCE & 1, 0);
         assert_eq!(bounding_set("CapBnd:\t000001ffffffffff\n").unwrap() >> CAP_SYS_RESOURCE & 1, 1);
@@ -271,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn quoting_survives_a_quote() {
+    fn single_quotes_are_escaped() {
         assert_eq!(quoted("ENV A='b'"), r"'ENV A='\''b'\'''");
     }
 }

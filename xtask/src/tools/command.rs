@@ -27,7 +27,7 @@ enum Tool {
 
 pub fn install(args: &ToolsArgs) -> Result<()> {
     let names = if args.names.is_empty() { Tool::value_variants() } else { &args.names };
-    // One after the other, so that each can be used as soon as it is there.
+    // Install sequentially, so that each tool is usable as soon as it is ready.
     for name in names {
         let path = match name {
             Tool::Etcdctl => tools::etcdctl(),

@@ -1,8 +1,7 @@
-//! Runs other programs with a time limit and with their output kept for the error message.
+//! Runs external programs with a time limit, and captures their output for error messages.
 //!
-//! Everything a rig does is running somebody else's program. What goes wrong there is a program that hangs or one
-//! whose reason is lost in a log; so every run here names what it is for, ends by itself and shows its last lines when
-//! it fails. Must not interpret what a program printed.
+//! External programs typically fail by hanging or by burying the cause in a log. Every run therefore has a stated purpose and a timeout,
+//! and a failure shows the last lines of output. This module does not interpret the output.
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -13,16 +12,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// How often an ended child is looked for: short beside anything that is run here.
+/// Interval for checking whether the child has exited, which is negligible compared with its run time.
 const POLL: Duration = Duration::from_millis(20);
-/// After a child's end, how long its pipes are read on: a grandchild that lives on may hold them open for ever.
+/// How long to keep reading after the child exits, since a surviving grandchild can hold the pipes open indefinitely.
 const DRAIN_LIMIT: Duration = Duration::from_secs(2);
-/// Last lines of a failed program's output that an error shows.
+/// Number of output lines shown when a program fails.
 const SHOWN_LINES: usize = 30;
-/// What a program may take if nothing else is said: client calls to something on this machine.
+/// The default time limit, which suits client calls to local services.
 const DEFAULT_LIMIT: Duration = Duration::from_secs(60);
 
-/// A program to run, what for, and how long it may take.
+/// A command with its purpose and time limit.
 #[derive(Debug)]
 pub struct Run {
     command: Command,
@@ -31,10 +30,10 @@ pub struct Run {
     input: Option<Vec<u8>>,
 }
 
-/// How a program ended and what it printed.
+/// A program's exit status and output.
 #[derive(Debug)]
 pub struct Ended {
-    /// None: it was killed at its time limit.
+    /// `None` if the program was killed at its time limit.
     pub status: Option<ExitStatus>,
     pub stdout: String,
     pub stderr: String,
@@ -76,13 +75,13 @@ impl Run {
         self
     }
 
-    /// What the program reads on its standard input; without it, nothing.
+    /// Sets the program's standard input, which is empty by default.
     pub fn input(mut self, input: impl Into<Vec<u8>>) -> Run {
         self.input = Some(input.into());
         self
     }
 
-    /// Runs to the end whatever it is; an error means that the program could not be started.
+    /// Runs the program to completion, regardless of its exit status. An error means that it could not be started.
     pub fn end(mut self) -> Result<Ended> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         self.command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -92,7 +91,7 @@ impl Run {
             .spawn()
             .with_context(|| format!("cannot start `{program}` ({}): is it installed?", self.purpose))?;
         if let (Some(input), Some(mut pipe)) = (self.input.take(), child.stdin.take()) {
-            // A program that ends before it read everything closes the pipe; its exit status tells then.
+            // Ignore write errors: a program that exits early closes the pipe, and its exit status reports any failure.
             thread::spawn(move || pipe.write_all(&input));
         }
         let stdout = child.stdout.take().map(collect);
@@ -102,7 +101,7 @@ impl Run {
         Ok(Ended { status, stdout: text(stdout), stderr: text(stderr) })
     }
 
-    /// Runs to the end and returns stdout; a failure is an error that shows the last lines.
+    /// Runs the program and returns its stdout. If it fails, the error includes the last lines of output.
     pub fn output(self) -> Result<String> {
         let (purpose, limit) = (self.purpose.clone(), self.limit);
         let ended = self.end()?;
@@ -115,13 +114,13 @@ impl Run {
         }
     }
 
-    /// As `output`, for programs whose output nobody needs.
+    /// Like `output`, but discards stdout.
     pub fn run(self) -> Result<()> {
         self.output().map(drop)
     }
 }
 
-/// Waits for the child's end; at the limit it is killed and None returned.
+/// Waits for the child to exit. At the time limit, kills it and returns `None`.
 fn wait(child: &mut Child, limit: Duration) -> Result<Option<ExitStatus>> {
     let started = Instant::now();
     loop {
@@ -137,7 +136,7 @@ fn wait(child: &mut Child, limit: Duration) -> Result<Option<ExitStatus>> {
     }
 }
 
-/// What a thread reads from a pipe, to be had at any time.
+/// The output that a background thread has read from a pipe so far.
 struct Collected {
     bytes: Arc<Mutex<Vec<u8>>>,
     reader: thread::JoinHandle<()>,
@@ -152,7 +151,7 @@ fn collect(mut pipe: impl Read + Send + 'static) -> Collected {
             if count == 0 {
                 return;
             }
-            into.lock().expect("no holder of this lock panics").extend_from_slice(&buffer[..count]);
+            into.lock().expect("the lock is not poisoned").extend_from_slice(&buffer[..count]);
         }
     });
     Collected { bytes, reader }
@@ -164,7 +163,7 @@ impl Collected {
         while !self.reader.is_finished() && started.elapsed() < DRAIN_LIMIT {
             thread::sleep(POLL);
         }
-        String::from_utf8_lossy(&self.bytes.lock().expect("no holder of this lock panics")).into_owned()
+        String::from_utf8_lossy(&self.bytes.lock().expect("the lock is not poisoned")).into_owned()
     }
 }
 
@@ -174,7 +173,7 @@ fn last_lines(stdout: &str, stderr: &str) -> String {
     lines[from..].iter().map(|line| format!("    {line}")).collect::<Vec<_>>().join("\n")
 }
 
-/// Prints what is being done, does it and prints how long it took.
+/// Runs `body`, and prints its description and duration.
 pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     // Whole lines, because steps of different threads overlap.
@@ -185,7 +184,7 @@ pub fn step<T>(area: &str, what: &str, body: impl FnOnce() -> Result<T>) -> Resu
     result
 }
 
-/// Asks again and again until the answer is Some; the error names what was waited for and the last reason it was not there.
+/// Polls `ask` until it succeeds. A timeout error names `what` and includes the last failure.
 pub fn wait_for<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {
@@ -204,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_ended_at_its_limit_and_the_error_names_its_purpose() {
+    fn timeout_kills_the_program_and_names_its_purpose() {
         let run = Run::new("sh", "sleeping").args(["-c", "echo begun; exec sleep 60"]).limit(5);
         let error = run.output().unwrap_err().to_string();
         assert!(error.starts_with("sleeping: no end after 5 s"), "{error}");
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn input_larger_than_a_pipe_comes_through() {
+    fn input_larger_than_the_pipe_buffer_is_delivered() {
         let input = vec![b'x'; 1 << 20];
         let output = Run::new("cat", "echoing").input(input.clone()).output().unwrap();
         assert_eq!(output.len(), input.len());
