@@ -88,8 +88,8 @@ impl RunArgs {
         // lifetime.
         ensure!(
             self.authority_lifetime >= self.certificate_lifetime,
-            "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: an authority must last at least as long as \
-             what it signs",
+            "--authority-lifetime is {} s, shorter than the {} s of --certificate-lifetime: a CA must last at least as long as \
+             the certificates that it signs",
             self.authority_lifetime,
             self.certificate_lifetime,
         );

@@ -42,7 +42,7 @@ async fn fetch(
     consistency: &str,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Option<String>> {
-    let mut file = PartialFile::create(path).context("it cannot be made")?;
+    let mut file = PartialFile::create(path).context("cannot create the file")?;
     let mut client = MaintenanceClient::new(channel);
     let mut request = Request::new(SnapshotRequest::default());
     let level = consistency.parse().context("--consistency: write linearizable or eventual")?;
@@ -50,7 +50,7 @@ async fn fetch(
     request.metadata_mut().insert(KeyHash::HEADER, MetadataValue::from_static("true"));
     let asked = timeout(PIECE_WITHIN, client.snapshot(request)).await;
     let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(SnapshotRefused)?.into_parts();
-    let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member says nothing any more");
+    let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member stopped sending data");
     let mut received = 0;
     while let Some(piece) = next().await?.map_err(SnapshotRefused)? {
         file.append(&piece.blob)?;

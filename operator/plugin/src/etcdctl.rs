@@ -65,7 +65,7 @@ pub async fn running_members(connection: &Connection, cluster: &str) -> Result<(
     found.pods.retain(|pod| pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running"));
     let members = chosen(&found, &[])?;
     if members.is_empty() {
-        bail!("no pod of {cluster} runs; `kubectl quorate status {cluster}` says why");
+        bail!("{cluster} has no running pod; `kubectl quorate status {cluster}` says why");
     }
     Ok((found, members))
 }

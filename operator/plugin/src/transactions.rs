@@ -135,18 +135,20 @@ fn intended(
     let word = decision.map(ResolveDecision::word);
     if coordinator_among(std::slice::from_ref(cluster), id).is_some() {
         let word = word.unwrap_or("abort");
-        return format!("{name} coordinates {id} and is to {word} it, which it refuses unless it can still abort it");
+        return format!(
+            "{name} coordinates {id} and would be asked to {word} it; it refuses unless the transaction can still be aborted"
+        );
     }
     let Some(one) = in_doubt else {
-        return format!("{name} does not coordinate {id}, and is to end it if it is in doubt about it");
+        return format!("{name} does not coordinate {id}, and would resolve it only if it is an in-doubt participant");
     };
     let (age, keys) = (age(one.age_ms), keys(&one.keys));
     match word {
         None => format!(
-            "{name} prepared {id} {age} ago and locks {keys}; its coordinator is asked, and {name} does as that has decided"
+            "{name} prepared {id} {age} ago and locks {keys}; {name} would ask the coordinator and apply its decision"
         ),
         Some(word) => format!(
-            "{name} prepared {id} {age} ago and locks {keys}; it is to {word} it, which is refused where others know better"
+            "{name} prepared {id} {age} ago and locks {keys}; it would be asked to {word} it, and refuses if other clusters can determine the outcome"
         ),
     }
 }
@@ -174,8 +176,10 @@ pub async fn reach(connection: &Connection, cluster: &str, named: Option<&str>) 
     let port = MemberPort::privileged(&found);
     let member = members.iter().find(|member| named.is_none_or(|named| *member == named));
     let member = member.with_context(|| match named {
-        Some(named) => format!("{named} is no member of {cluster} that runs; there are {}", members.join(", ")),
-        None => format!("no pod of {cluster} runs"),
+        Some(named) => {
+            format!("{named} is not a running member of {cluster}; the running members are {}", members.join(", "))
+        }
+        None => format!("{cluster} has no running pod"),
     })?;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let failed = ForwardFailure::default();
@@ -257,12 +261,12 @@ pub fn shown(transaction: &pb::Transaction) -> String {
     let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
     let mut text = format!("{} {}{why}, began {} ago\n", transaction.id, state.as_str_name(), age(transaction.age_ms));
     let vote = match state {
-        State::Unknown | State::Initiated => "was not asked yet",
-        State::Preparing => "is asked for its vote",
+        State::Unknown | State::Initiated => "has not been contacted yet",
+        State::Preparing => "is preparing",
         State::Prepared | State::PreCommitting | State::PreCommitted => "voted yes",
-        State::Committing => "voted yes, and is told to commit",
+        State::Committing => "voted yes, and is committing",
         State::Committed => "committed",
-        State::Aborting => "is told to abort",
+        State::Aborting => "is aborting",
         State::Aborted => "aborted",
     };
     for one in &transaction.participants {
@@ -335,7 +339,7 @@ mod tests {
     fn each_participants_state_is_shown() {
         let text = shown(&transaction(pb::TransactionState::Committing, [17, 0]));
         assert!(text.contains("orders voted yes, and applied it at revision 17"), "{text}");
-        assert!(text.contains("stock voted yes, and is told to commit"), "{text}");
+        assert!(text.contains("stock voted yes, and is committing"), "{text}");
     }
 
     #[test]
@@ -345,9 +349,9 @@ mod tests {
             Some(ConsistentClusterStatus { cluster_id: Some("1f".to_owned()), ..ConsistentClusterStatus::default() });
         let in_doubt = pb::InDoubt { id: "1f.1.812".to_owned(), age_ms: 3_000, keys: vec!["a".into()] };
         let own = intended(&cluster, "1f.1.812", Some(&in_doubt), None);
-        assert!(own.starts_with("orders coordinates 1f.1.812 and is to abort it"), "{own}");
+        assert!(own.starts_with("orders coordinates 1f.1.812 and would be asked to abort it"), "{own}");
         let other = intended(&cluster, "2e.1.7", Some(&in_doubt), None);
-        assert!(other.contains("its coordinator is asked"), "{other}");
+        assert!(other.contains("would ask the coordinator"), "{other}");
         let unknown = intended(&cluster, "2e.1.7", None, None);
         assert!(unknown.starts_with("orders does not coordinate 2e.1.7"), "{unknown}");
         let clusters = [cluster];

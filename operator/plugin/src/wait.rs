@@ -46,7 +46,7 @@ async fn write(connection: &Connection, name: &str, ask: &UserRequest) -> Result
             Err(error) => return Err(explain(&error, "annotate the ConsistentCluster")),
         }
     }
-    bail!("{name} is changed by somebody else all the time; try again")
+    bail!("{name} keeps being modified concurrently; try again")
 }
 
 async fn until_done(connection: &Connection, name: &str, goal: &Goal, timeout: Duration) -> Result<()> {

@@ -109,7 +109,7 @@ async fn write(
     batch: Vec<pb::PutRequest>,
 ) -> Result<i64> {
     let first = String::from_utf8_lossy(&batch[0].key).into_owned();
-    let what = || format!("writing {first:?} and what follows it");
+    let what = || format!("writing the batch that starts at {first:?}");
     let compares = if overwrite { Vec::new() } else { batch.iter().map(|put| is_missing(put.key.clone())).collect() };
     let operation = |request| pb::RequestOp { request: Some(request) };
     let txn = pb::TxnRequest {
@@ -161,8 +161,8 @@ fn check_written(batch: &[pb::PutRequest], response: &pb::TxnResponse) -> Result
     // Prefer to report a conflicting key over one that is missing only because the batch failed.
     let Some((_, key)) = others.iter().min() else { return Ok(()) };
     bail!(
-        "{:?} or a key beside it was written by somebody else meanwhile: keep clients away until the cluster is restored, or write over \
-         their keys by --overwrite",
+        "{:?} or another key in its batch was written during the restore: stop all clients until the restore completes, or replace \
+         their keys with --overwrite",
         String::from_utf8_lossy(key)
     )
 }

@@ -101,7 +101,7 @@ pub async fn majority_lost(cluster: &Cluster) -> Result<String> {
     ensure!(at_once == now, "records were {at_once}, now {now}");
     ensure!(first.lines().all(|record| now.lines().any(|n| n == record)), "records were {first}, now {now}");
     cluster.mine(&["delete", "consistentcluster", name, "--timeout=150s"]).await?;
-    Ok("QuorumLost is told, the records stay".to_owned())
+    Ok("QuorumLost was reported and the StatefulSets were kept".to_owned())
 }
 
 /// Computes the status as kstatus does, which many deployment tools use. A resource without conditions counts as ready.

@@ -196,7 +196,7 @@ pub async fn rotation(cluster: &Cluster) -> Result<String> {
     ensure!(pods().await? == before.1, "members were restarted for their certificates");
     lifetime("7776000").await?;
     cluster.mine(&["delete", "pod", writer, "--grace-period=0", "--force"]).await?;
-    Ok(format!("{told}, 0 connections refused, exchanged in {took} s"))
+    Ok(format!("{told}, 0 connections refused, rotated in {took} s"))
 }
 
 /// Certificates expire regardless of the cluster's state, so they are renewed while it is paused or its spec is invalid.
@@ -314,7 +314,7 @@ pub async fn expired(cluster: &Cluster) -> Result<String> {
     cluster.writer_pod(writer, "https://lapsed-leader:2379", Some("lapsed-client-tls"), &pace).await?;
     let status = object(cluster, name).await?["status"].clone();
     let follower = status["members"].as_array().into_iter().flatten().find(|m| m["role"] == "Follower");
-    let victim = text(follower.context("nobody follows")?, "/name");
+    let victim = text(follower.context("there is no follower")?, "/name");
     let own = async || -> Result<Vec<Value>> {
         let all = certificates(cluster, name).await?;
         Ok(all.into_iter().filter(|c| text(c, "/metadata/name").starts_with(&victim)).collect())

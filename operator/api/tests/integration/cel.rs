@@ -207,7 +207,7 @@ fn certificate_source_changes_only_while_tls_is_disabled() {
             .expect("renaming the Secret does not change the kind of source");
     }
     validate_cel_update(&from(TlsMode::Disabled, Some("peers")), &from(TlsMode::Disabled, None))
-        .expect("nobody uses one");
+        .expect("no certificate is in use");
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn server(conflicts: usize) -> (Connection, Changes) {
                 }
                 (Method::GET, "orders") => (200, cluster()),
                 (Method::GET, _) => (200, json!({"kind": "List", "apiVersion": "v1", "metadata": {}, "items": []})),
-                other => panic!("nobody asks {other:?}"),
+                other => panic!("unexpected request {other:?}"),
             };
             let body = Body::from(serde_json::to_vec(&answer).unwrap());
             Ok::<_, std::convert::Infallible>(Response::builder().status(code).body(body).unwrap())

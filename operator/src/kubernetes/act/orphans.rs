@@ -113,7 +113,7 @@ mod tests {
     fn restored_statefulsets_can_be_deleted_and_differ_from_foreign_ones() {
         let restored = set(true, &[names::FINALIZER_LEAVE], None, &LABELS);
         assert_eq!(owner(&restored), Some(("orders", "c0")));
-        assert_eq!(owner(&set(false, &[names::FINALIZER_LEAVE], None, &LABELS)), None, "nobody deleted it");
+        assert_eq!(owner(&set(false, &[names::FINALIZER_LEAVE], None, &LABELS)), None, "it is not being deleted");
         assert!(remedy(&restored.metadata, "rename it").contains("#adoption"));
         assert_eq!(remedy(&ObjectMeta::default(), "rename it"), "rename it");
         let going = set(false, &[], Some("ConsistentCluster"), &LABELS);
