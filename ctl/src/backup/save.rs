@@ -12,12 +12,12 @@ use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-/// Writes all keys into a file, which gets its name once it is whole and was read back. What had that name before stays until then.
+/// Saves all keys to a temporary file, verifies it, and renames it to `path`. An existing file is replaced only then.
 ///
-/// `consistency` is a level as reads have it: `linearizable`, or `eventual` for what the member asked has.
+/// `consistency` is a read level: `linearizable`, or `eventual` for the member's local state.
 ///
 /// # Errors
-/// The member refuses or ends, or the file cannot be written.
+/// The member rejects or aborts the request, or the file cannot be written.
 pub async fn save(channel: impl Into<Connection>, path: &Path, consistency: &str) -> Result<Contents> {
     save_with_progress(channel.into(), path, consistency, |_, _| {}).await
 }
@@ -42,7 +42,7 @@ async fn fetch(
     consistency: &str,
     mut progress: impl FnMut(u64, u64),
 ) -> Result<Option<String>> {
-    let mut file = PartialFile::create(path).context("it cannot be made")?;
+    let mut file = PartialFile::create(path).context("cannot create the file")?;
     let mut client = MaintenanceClient::new(channel);
     let mut request = Request::new(SnapshotRequest::default());
     let level = consistency.parse().context("--consistency: write linearizable or eventual")?;
@@ -50,7 +50,7 @@ async fn fetch(
     request.metadata_mut().insert(KeyHash::HEADER, MetadataValue::from_static("true"));
     let asked = timeout(PIECE_WITHIN, client.snapshot(request)).await;
     let (headers, mut pieces, _) = asked.context("the member does not answer")?.map_err(SnapshotRefused)?.into_parts();
-    let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member says nothing any more");
+    let mut next = async || timeout(PIECE_WITHIN, pieces.message()).await.context("the member stopped sending data");
     let mut received = 0;
     while let Some(piece) = next().await?.map_err(SnapshotRefused)? {
         file.append(&piece.blob)?;
@@ -61,7 +61,7 @@ async fn fetch(
     Ok(headers.get(KeyHash::HEADER).map(|hash| String::from_utf8_lossy(hash.as_bytes()).into_owned()))
 }
 
-/// The error of a save that the member refused or ended.
+/// The member rejected or aborted a snapshot request.
 #[derive(thiserror::Error, Debug)]
 #[error("{}", .0.message())]
 pub struct SnapshotRefused(pub Status);

@@ -1,5 +1,5 @@
-//! `kubectl quorate tx`: transactions across clusters, as the members tell of them. Ends one only by the members' own call, which refuses what
-//! is not safe.
+//! `kubectl quorate tx`: lists, shows and resolves cross-cluster transactions. Resolution uses the members' API, which rejects unsafe
+//! requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,17 +24,17 @@ use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
 use crate::screen::{ago, table};
 
-/// A member may wait for a leader first.
+/// Allows time for the member to wait for a leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Includes opening the port-forward.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A ping can queue behind a backup in a slow port-forward.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
-/// Of the keys that a transaction in doubt locks, so many are named.
+/// Maximum number of locked keys shown for an in-doubt transaction.
 const KEYS_SHOWN: usize = 3;
 
 /// # Errors
-/// No member can be asked, or it refuses, with its reason.
+/// No member is reachable, or the member rejects the request.
 pub async fn run(connection: &Connection, command: &TransactionsCommand) -> Result<()> {
     match command {
         TransactionsCommand::List { cluster, over, json } => list(connection, cluster.as_deref(), *over, *json).await,
@@ -85,7 +85,7 @@ async fn list(connection: &Connection, cluster: Option<&str>, over: bool, as_jso
     Ok(print(&if as_json { format!("{}\n", as_value(&listed)) } else { rows(&listed) })?)
 }
 
-/// The cluster that coordinates a transaction: its id begins with the id of that cluster.
+/// Finds the cluster that coordinates a transaction. A transaction ID starts with the coordinator's cluster ID.
 async fn coordinator(connection: &Connection, id: &str, cluster: Option<&str>) -> Result<String> {
     if let Some(name) = cluster {
         return Ok(name.to_owned());
@@ -124,7 +124,7 @@ async fn resolve(
     Ok(print(&shown(&ended))?)
 }
 
-/// What a cluster is asked to do. One that coordinates a transaction may have prepared a share of it, too.
+/// Describes what a resolve request would do. The coordinator can also be a prepared participant.
 fn intended(
     cluster: &ConsistentCluster,
     id: &str,
@@ -135,18 +135,20 @@ fn intended(
     let word = decision.map(ResolveDecision::word);
     if coordinator_among(std::slice::from_ref(cluster), id).is_some() {
         let word = word.unwrap_or("abort");
-        return format!("{name} coordinates {id} and is to {word} it, which it refuses unless it can still abort it");
+        return format!(
+            "{name} coordinates {id} and would be asked to {word} it; it refuses unless the transaction can still be aborted"
+        );
     }
     let Some(one) = in_doubt else {
-        return format!("{name} does not coordinate {id}, and is to end it if it is in doubt about it");
+        return format!("{name} does not coordinate {id}, and would resolve it only if it is an in-doubt participant");
     };
     let (age, keys) = (age(one.age_ms), keys(&one.keys));
     match word {
         None => format!(
-            "{name} prepared {id} {age} ago and locks {keys}; its coordinator is asked, and {name} does as that has decided"
+            "{name} prepared {id} {age} ago and locks {keys}; {name} would ask the coordinator and apply its decision"
         ),
         Some(word) => format!(
-            "{name} prepared {id} {age} ago and locks {keys}; it is to {word} it, which is refused where others know better"
+            "{name} prepared {id} {age} ago and locks {keys}; it would be asked to {word} it, and refuses if other clusters can determine the outcome"
         ),
     }
 }
@@ -164,8 +166,8 @@ async fn client(connection: &Connection, cluster: &str) -> Result<TransactionsCl
     Ok(TransactionsClient::new(reach(connection, cluster, None).await?))
 }
 
-/// Reaches a member of the cluster through a port-forward, any of them unless one is named; whoever it is, it asks its leader.
-/// The caller limits the duration of its calls.
+/// Connects through a port-forward to the named member, or to any running member. The member forwards requests to its leader. The caller
+/// must set timeouts on its calls.
 ///
 /// # Errors
 /// No member has a pod that can be reached, or the clients' certificate cannot be read.
@@ -174,8 +176,10 @@ pub async fn reach(connection: &Connection, cluster: &str, named: Option<&str>) 
     let port = MemberPort::privileged(&found);
     let member = members.iter().find(|member| named.is_none_or(|named| *member == named));
     let member = member.with_context(|| match named {
-        Some(named) => format!("{named} is no member of {cluster} that runs; there are {}", members.join(", ")),
-        None => format!("no pod of {cluster} runs"),
+        Some(named) => {
+            format!("{named} is not a running member of {cluster}; the running members are {}", members.join(", "))
+        }
+        None => format!("{cluster} has no running pod"),
     })?;
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let failed = ForwardFailure::default();
@@ -219,7 +223,7 @@ fn keys(keys: &[impl AsRef<[u8]>]) -> String {
     }
 }
 
-/// Those of all clusters, a line each.
+/// Formats the transactions of all clusters, one per line.
 pub fn rows(listed: &[(String, pb::ListTransactionsResponse)]) -> String {
     let mut rows = Vec::new();
     for (cluster, answer) in listed {
@@ -250,19 +254,19 @@ pub fn rows(listed: &[(String, pb::ListTransactionsResponse)]) -> String {
     table(&["CLUSTER", "TRANSACTION", "STATE", "AGE", "PARTICIPANTS"], &rows, 5)
 }
 
-/// One transaction with what is known of each participant.
+/// Formats one transaction with the state of each participant.
 pub fn shown(transaction: &pb::Transaction) -> String {
     use pb::TransactionState as State;
     let state = transaction.state();
     let why = if transaction.message.is_empty() { String::new() } else { format!(": {}", transaction.message) };
     let mut text = format!("{} {}{why}, began {} ago\n", transaction.id, state.as_str_name(), age(transaction.age_ms));
     let vote = match state {
-        State::Unknown | State::Initiated => "was not asked yet",
-        State::Preparing => "is asked for its vote",
+        State::Unknown | State::Initiated => "has not been contacted yet",
+        State::Preparing => "is preparing",
         State::Prepared | State::PreCommitting | State::PreCommitted => "voted yes",
-        State::Committing => "voted yes, and is told to commit",
+        State::Committing => "voted yes, and is committing",
         State::Committed => "committed",
-        State::Aborting => "is told to abort",
+        State::Aborting => "is aborting",
         State::Aborted => "aborted",
     };
     for one in &transaction.participants {
@@ -319,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_doubt_comes_with_the_keys_that_it_locks() {
+    fn in_doubt_transactions_show_their_locked_keys() {
         let keys = ["a", "b", "c", "d", "e"].map(|key| key.into()).to_vec();
         let in_doubt = vec![pb::InDoubt { id: "2e.1.7".to_owned(), age_ms: 200_000, keys }];
         let coordinated = vec![transaction(pb::TransactionState::Preparing, [0, 0])];
@@ -332,10 +336,10 @@ mod tests {
     }
 
     #[test]
-    fn each_participant_is_told_with_what_is_known_of_it() {
+    fn each_participants_state_is_shown() {
         let text = shown(&transaction(pb::TransactionState::Committing, [17, 0]));
         assert!(text.contains("orders voted yes, and applied it at revision 17"), "{text}");
-        assert!(text.contains("stock voted yes, and is told to commit"), "{text}");
+        assert!(text.contains("stock voted yes, and is committing"), "{text}");
     }
 
     #[test]
@@ -345,9 +349,9 @@ mod tests {
             Some(ConsistentClusterStatus { cluster_id: Some("1f".to_owned()), ..ConsistentClusterStatus::default() });
         let in_doubt = pb::InDoubt { id: "1f.1.812".to_owned(), age_ms: 3_000, keys: vec!["a".into()] };
         let own = intended(&cluster, "1f.1.812", Some(&in_doubt), None);
-        assert!(own.starts_with("orders coordinates 1f.1.812 and is to abort it"), "{own}");
+        assert!(own.starts_with("orders coordinates 1f.1.812 and would be asked to abort it"), "{own}");
         let other = intended(&cluster, "2e.1.7", Some(&in_doubt), None);
-        assert!(other.contains("its coordinator is asked"), "{other}");
+        assert!(other.contains("would ask the coordinator"), "{other}");
         let unknown = intended(&cluster, "2e.1.7", None, None);
         assert!(unknown.starts_with("orders does not coordinate 2e.1.7"), "{unknown}");
         let clusters = [cluster];
