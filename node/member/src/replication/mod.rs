@@ -1,29 +1,31 @@
-//! Synchronous replication: a write is acknowledged only once more than a majority holds it.
+//! Synchronous replication: a write is acknowledged only after more than a majority has it.
 //!
-//! Raft commits at a majority, and that costs nothing here: a write whose demand is a plain majority never comes this way. For more
-//! there are two ways to wait.
+//! Raft commits at a majority, so a write with that policy needs no further wait. A stricter policy waits in one of two ways.
 //!
-//! **Report.** The write is committed and applied like any other. Then the member that took it asks the leader to say when the
-//! entry is held as the [`ReplicationDemand`] wants, and for how long to wait for that (`asking`, [`PeerMessage::ReplicasAsked`]). The
-//! leader answers from the durable matches it keeps for its own sake (`watching`). Three rules make each answer true:
+//! **Report.** The write is committed and applied as usual. The member that received it then asks the leader to respond when the
+//! entry meets its [`ReplicationDemand`], or at a timeout (`asking`, [`PeerMessage::ReplicasAsked`]). The leader answers from the
+//! durable match indexes that it tracks anyway (`watching`). Three rules keep the answer true:
 //!
-//! 1. A leader answers for entries at or below its own commit index only. Such an entry is the same in every log, so a former leader
-//!    that knows nothing of its successor tells no lie either.
-//! 2. It counts what its own term has matched. A new leader therefore knows nothing at first and everything soon, and the question
-//!    is put again to whoever leads.
-//! 3. The set is judged on the newest committed configuration (`judge`).
+//! 1. A leader answers only for entries at or below its commit index. These are the same in every log, so the answer is correct
+//!    even if the leader has been deposed without knowing it.
+//! 2. It counts only matches of its own term. A new leader starts without any, and the request is sent again to each new leader.
+//! 3. The policy is evaluated on the newest committed configuration (`judge`).
 //!
-//! **Rollback.** The write is kept in the log unevaluated ([`quorate_state::pending_write`]), and a second entry executes or drops it.
-//! The leader decides as soon as the first entry is held as demanded, or when the time is over (`deciding`). A new leader decides on every
-//! write it finds once it has applied its own term's first entry: by then it knows all decisions there are. A caller that
-//! hears of none in time is told that the outcome is unknown.
+//! **Rollback.** The write is logged without being evaluated ([`quorate_state::pending_write`]), and a second entry executes or
+//! drops it. The leader decides when the first entry meets the policy, or at the timeout (`deciding`). A new leader decides the
+//! remaining writes after it has applied the first entry of its term, and with it all earlier decisions. If no decision arrives in
+//! time, the outcome is unknown.
+//!
+//! [`after_apply`] turns the results into the client's response.
 //!
 //! [`PeerMessage::ReplicasAsked`]: crate::io::PeerMessage::ReplicasAsked
 
 mod asking;
 mod deciding;
+mod effect;
 mod judge;
 mod lock_recipe;
+mod outcome;
 mod policy;
 mod report;
 mod watching;
@@ -31,8 +33,10 @@ mod watching;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub(crate) use asking::ReplicaQuestions;
+pub use effect::WriteEffect;
 pub use judge::{FAILURE_DOMAIN, FailureDomains, ReplicaState, is_there};
 pub use lock_recipe::is_lock_recipe;
+pub use outcome::{ExecutedWrite, WriteOutcome, WriteProgress, after_apply};
 pub use policy::{POLICY_BYTES_MAX, PolicyError, ReplicationPolicy};
 pub use report::ReplicationReport;
 pub(crate) use watching::Watching;
@@ -41,14 +45,14 @@ pub(crate) use watching::Watching;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct ReplicationDemand {
     pub policy: ReplicationPolicy,
-    /// A replica counts only once it serves the value, not as soon as it holds it.
+    /// A replica counts only after it has applied the write.
     pub needs_applied: bool,
-    /// Replicas that nobody has heard of lately are not waited for.
+    /// Unreachable replicas are skipped.
     pub may_degrade: bool,
 }
 
 impl ReplicationDemand {
-    /// Every committed write meets it.
+    /// Whether every committed write meets this demand.
     pub fn is_plain(&self) -> bool {
         self.policy == ReplicationPolicy::Majority && !self.needs_applied
     }
@@ -60,7 +64,7 @@ impl ReplicationDemand {
         out.put_slice(policy.as_bytes());
     }
 
-    /// Takes a demand off the front. None: these are not the bytes of one.
+    /// Consumes a demand from `input`. Returns `None` if it is malformed.
     pub fn decode(input: &mut Bytes) -> Option<ReplicationDemand> {
         let flags = input.try_get_u8().ok().filter(|flags| *flags < 4)?;
         let bytes = usize::from(input.try_get_u16_le().ok()?);
@@ -75,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_demand_survives_its_bytes() {
+    fn a_demand_round_trips_and_truncated_input_is_rejected() {
         let policy = "FIRST 2 (zone-a, \"zone b\", *)".parse().expect("a policy");
         let demand = ReplicationDemand { policy, needs_applied: true, may_degrade: false };
         let mut out = BytesMut::new();

@@ -1,12 +1,12 @@
-//! What a person is told about the replicas of a write, and its bytes: between members, and in the log.
+//! The report on the replicas of a write, and its encoding in peer messages and the log.
 
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Most replicas of one list.
+/// The most replicas in one list.
 const REPLICAS_MAX: usize = 256;
-/// Longest name: of a failure domain with the name of a member behind it.
+/// The longest name, which is a failure domain followed by a member name.
 const NAME_BYTES_MAX: usize = 1_024;
 
 /// How far a policy was met, as a leader saw it.
@@ -15,10 +15,10 @@ pub struct ReplicationReport {
     /// How many replicas the policy waited for, and how many of them have the write.
     pub needed: usize,
     pub held: usize,
-    /// Every replica that was asked for and has it, and how long after the leader appended it that was, if that is known.
+    /// The replicas of the policy that have the write, with the microseconds since the leader's append if known.
     pub acked: Vec<(String, Option<u64>)>,
     pub missing: Vec<String>,
-    /// Those that were not waited for, because nobody heard of them lately: the policy was degraded.
+    /// The replicas that were skipped, which means that the policy was degraded.
     pub left_out: Vec<String>,
 }
 
@@ -27,12 +27,18 @@ impl ReplicationReport {
         self.held >= self.needed
     }
 
-    /// Replicas that the policy asks for were not waited for.
     pub fn is_degraded(&self) -> bool {
         !self.left_out.is_empty()
     }
 
-    /// Of both halves of a joint configuration. The numbers are those of the half that lacks more.
+    /// Reports the missing replicas as skipped.
+    #[must_use]
+    pub(super) fn skip_missing(mut self) -> ReplicationReport {
+        self.left_out.append(&mut self.missing);
+        ReplicationReport { needed: self.held, ..self }
+    }
+
+    /// Combines the two halves of a joint configuration. The counts are those of a half that is unmet, if there is one.
     #[must_use]
     pub(super) fn and(self, other: ReplicationReport) -> ReplicationReport {
         let (mut worse, better) = if self.is_met() { (other, self) } else { (self, other) };
@@ -80,7 +86,7 @@ impl ReplicationReport {
         }
     }
 
-    /// Takes a report off the front. None: these are not the bytes of one.
+    /// Consumes a report from `input`. Returns `None` if it is malformed.
     pub fn decode(input: &mut Bytes) -> Option<ReplicationReport> {
         let count = |input: &mut Bytes| Some(usize::from(input.try_get_u16_le().ok()?));
         let length = |input: &mut Bytes| count(input).filter(|length| *length <= REPLICAS_MAX);
@@ -116,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_survives_its_bytes_and_what_is_cut_is_none() {
+    fn a_report_round_trips_and_truncated_input_is_rejected() {
         let report = ReplicationReport {
             needed: 3,
             held: 2,

@@ -1,0 +1,87 @@
+//! Decides what the client of a write is told.
+//!
+//! The shell proposes the write, as a pending write if it may be rolled back, and passes the result to [`after_apply`]. If that
+//! returns [`WriteProgress::AwaitReplicas`], the shell asks the leader and passes the report to [`ExecutedWrite::after_replicas`].
+
+use quorate_state::{Command, Response, StateError};
+
+use super::{ReplicationDemand, ReplicationReport, WriteEffect};
+
+/// The final result of one attempt of a write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum WriteOutcome {
+    /// The client gets the response. `report` is present under a replication policy.
+    Done { response: Response, report: Option<ReplicationReport> },
+    /// An earlier attempt was executed, and its response was too large to store.
+    ResponseLost { effect: WriteEffect, report: Option<ReplicationReport> },
+    /// The write is committed, but its policy is not confirmed. `report` is absent if no leader answered in time.
+    NotReplicated { effect: WriteEffect, report: Option<ReplicationReport> },
+    /// The pending write was discarded, and no other attempt was executed or is pending.
+    RolledBack(ReplicationReport),
+    /// The state machine rejected this attempt.
+    Refused(StateError),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum WriteProgress {
+    Finished(WriteOutcome),
+    /// Ask the leader which replicas have the entry that was just applied.
+    AwaitReplicas(ExecutedWrite),
+}
+
+/// A write that was executed and waits for its replicas.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExecutedWrite {
+    response: Response,
+    effect: WriteEffect,
+}
+
+/// `applied` is the result of the entry with `command`, or of the entry that decided it if it was a pending write. `demand` is
+/// `None` if the write waits only for its commit.
+pub fn after_apply(
+    command: &Command,
+    demand: Option<&ReplicationDemand>,
+    applied: Result<Response, StateError>,
+) -> WriteProgress {
+    let (result, decision) = match applied {
+        Ok(Response::Decided(mut decided)) => (decided.outcome, ReplicationReport::decode(&mut decided.report)),
+        other => (other, None),
+    };
+    let write = match result {
+        Ok(response) => ExecutedWrite { effect: WriteEffect::of(command, &response), response },
+        Err(StateError::RolledBack) => {
+            return WriteProgress::Finished(WriteOutcome::RolledBack(decision.unwrap_or_default()));
+        }
+        Err(error) => return WriteProgress::Finished(WriteOutcome::Refused(error)),
+    };
+    match (demand, decision) {
+        (None, _) => WriteProgress::Finished(write.done(None)),
+        // If the policy is unmet, this attempt was dropped and the response is that of an earlier one.
+        (Some(demand), Some(report)) if !report.is_met() || !demand.needs_applied => {
+            WriteProgress::Finished(write.after_replicas(Some(report)))
+        }
+        (Some(_), _) => WriteProgress::AwaitReplicas(write),
+    }
+}
+
+impl ExecutedWrite {
+    /// `report` is `None` if no leader answered in time.
+    pub fn after_replicas(self, report: Option<ReplicationReport>) -> WriteOutcome {
+        match report {
+            Some(report) if report.is_met() => self.done(Some(report)),
+            // An error would claim a write. The report still shows which replicas may lack the data that was read.
+            report if self.effect.has_written == Some(false) => self.done(report.map(ReplicationReport::skip_missing)),
+            report => WriteOutcome::NotReplicated { effect: self.effect, report },
+        }
+    }
+
+    fn done(self, report: Option<ReplicationReport>) -> WriteOutcome {
+        match self.response {
+            Response::NotKept { .. } => WriteOutcome::ResponseLost { effect: self.effect, report },
+            response => WriteOutcome::Done { response, report },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
