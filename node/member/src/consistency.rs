@@ -1,41 +1,46 @@
-//! How fresh a read must be: what clients may ask for, and what that means for the member that is asked.
+//! Consistency levels: what a client can request for a read, and which state the member then needs.
+
+use std::sync::Arc;
 
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::Index;
+use quorate_state::request::query::ReadQuery;
+use quorate_state::request::validation::{ReadStart, ReadValidation};
+use quorate_state::{Caller, View};
 
-/// What a read promises. Each may be answered with more than it promises.
+/// The minimum that a read includes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consistency {
-    /// It holds everything that was acknowledged before it began.
+    /// Every write that was acknowledged before the read began.
     Linearizable,
-    /// The same as long as the clocks of a majority run at nearly the same rate.
+    /// The same, provided that the clocks of a majority run at nearly the same rate.
     Lease,
-    /// It holds everything that this client has seen.
+    /// Everything that this client has seen.
     Sequential,
-    /// It holds everything that was seen by whoever handed on the session token.
+    /// Everything that the source of the session token has seen.
     Causal,
-    /// It holds everything that was acknowledged this long before it began.
+    /// Every write that was acknowledged this long before the read began.
     Bounded { age_us: u64 },
-    /// Whatever the member has.
+    /// Whatever the member has applied.
     Eventual,
 }
 
-/// What a client says about one read.
+/// The consistency that a client requests for one read.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReadWish {
     pub consistency: Option<Consistency>,
-    /// etcd's own word for "from this member's state".
+    /// etcd's flag for a read from the member's local state.
     pub is_serializable: bool,
-    /// The entry that its session token names.
+    /// The index in the session token.
     pub seen: Option<Index>,
 }
 
-/// What the cluster's settings say about reads.
+/// The cluster's settings for reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadDefaults {
-    /// Of reads that ask for `serializable` and say no more.
+    /// The level of a `serializable` read that names none.
     pub serializable: Consistency,
-    /// Whether a member may answer without its leader's word.
+    /// Whether a member may answer without contacting its leader.
     pub follower_reads: bool,
 }
 
@@ -45,20 +50,54 @@ impl Default for ReadDefaults {
     }
 }
 
-/// From which state a member may answer a read.
+/// What a state must include before a read is answered from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadLevel {
-    /// One that holds everything acknowledged before the read began.
+    /// Every write that was acknowledged before the read began.
     Latest(ReadMode),
-    /// One that holds everything acknowledged so long before the read began, and the entry at `from`.
+    /// Every write that was acknowledged `age_us` before the read began, and the entry at `from`.
     Within { age_us: u64, from: Index },
-    /// One that holds the entry at `from`; at 0 any.
+    /// The entry at `from`. With 0, any state suffices.
     From { from: Index },
 }
 
+impl ReadLevel {
+    pub const LINEARIZABLE: ReadLevel = ReadLevel::Latest(ReadMode::Index);
+
+    /// Decides about a read, given a view that meets this level. `now_ms` is called only if the read has to wait.
+    pub fn start(
+        self,
+        query: ReadQuery<'_>,
+        caller: &Caller,
+        view: Arc<View>,
+        now_ms: impl FnOnce() -> u64,
+    ) -> ReadStart {
+        match (query.authorize(&view, caller), self) {
+            (Err(denied), ReadLevel::Latest(_)) => ReadStart::Deny(denied),
+            // This member may not have applied a grant yet.
+            (Err(_), _) => ReadStart::Escalate,
+            (Ok(()), ReadLevel::From { from: 0 }) => ReadStart::Answer(view),
+            (Ok(()), _) => match query.writers(view.catalog()) {
+                writers if writers.is_empty() => ReadStart::Answer(view),
+                writers => ReadStart::Validate(Box::new(ReadValidation::new(view, writers, now_ms()))),
+            },
+        }
+    }
+}
+
 impl ReadWish {
-    /// A read that asks for nothing is linearizable, whatever the settings are: the lock recipes of etcd's clients make such reads, and
-    /// on a member that lags behind two of them would find that they hold the lock.
+    /// Whether [`ReadWish::level`] depends on the cluster's settings.
+    pub fn uses_defaults(&self) -> bool {
+        self.is_serializable || self.consistency.is_some()
+    }
+
+    /// As in etcd, a learner serves only reads that accept its local state.
+    pub fn allows_learner(&self, level: ReadLevel) -> bool {
+        self.is_serializable || !matches!(level, ReadLevel::Latest(_))
+    }
+
+    /// A read that requests nothing is linearizable under all settings. The lock recipes of etcd's clients make such reads, and
+    /// on a lagging member two clients could both find that they hold the lock.
     pub fn level(&self, defaults: ReadDefaults) -> ReadLevel {
         let unsaid = if self.is_serializable { defaults.serializable } else { Consistency::Linearizable };
         let latest = ReadLevel::Latest(ReadMode::Index);

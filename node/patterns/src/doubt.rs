@@ -1,26 +1,26 @@
-//! What a participant does about a transaction that it has prepared and whose end it does not know.
+//! What a participant does while it does not know the outcome of a transaction that it has prepared.
 
 use crate::consensus::is_majority;
 use crate::coordinator::Fate;
 use crate::id::{ClusterHistory, TransactionId};
 use crate::participant::Participation;
 
-/// It asks the coordinator so often.
+/// How often a participant in doubt asks the coordinator.
 pub const ASK_EVERY_MS: u64 = 2_000;
-/// With three phases, participants in doubt for longer go on without the coordinator.
+/// With three-phase commit, participants that are in doubt for longer decide without the coordinator.
 const TAKE_OVER_AFTER_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DoubtMove {
-    /// What was decided is carried out.
+    /// Apply the decision.
     End { commits: bool },
     /// The participants decide.
     TakeOver,
-    /// It is asked again later. With two phases there is nothing else to do, however long it takes.
+    /// Ask again later. With two-phase commit there is no alternative, however long it takes.
     Wait,
 }
 
-/// `fate` is what the coordinator has just said, if it answers at all. Times are by the clock on the wall.
+/// `fate` is the coordinator's response, if there was one. `now_ms` is wall-clock time.
 pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -> DoubtMove {
     let is_old = now_ms.saturating_sub(prepared.since_ms) > TAKE_OVER_AFTER_MS;
     match fate {
@@ -31,26 +31,14 @@ pub fn after_asking(prepared: &Participation, fate: Option<Fate>, now_ms: u64) -
     }
 }
 
-/// Whether a linearizable read may return the values from before a prepared share. `fate` was obtained after the read began.
-pub fn may_read_past(prepared: &Participation, fate: Fate) -> bool {
-    match fate {
-        // The decision is applied first. To a lagging member, a commit that the coordinator has forgotten looks like an abort.
-        Fate::Commit | Fate::Abort => false,
-        // With three-phase commit the participants decide before the coordinator knows.
-        Fate::Undecided => prepared.acceptor.is_none(),
-        // A restore has lost the outcome, like any write after the backup. Waiting would not end without an administrator.
-        Fate::Unknowable => true,
-    }
-}
-
-/// Which cluster is behind one name of the settings, as all of its members were just asked.
+/// The cluster behind one participant name, after all of its members were asked.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NamedCluster {
-    /// None: nobody answers.
+    /// `None` if no member responded.
     pub now: Option<ClusterHistory>,
-    /// Who answered there before, if that is known.
+    /// The cluster that last responded under this name.
     pub before: Option<ClusterHistory>,
-    /// A person says that it was destroyed.
+    /// An administrator declares it destroyed.
     pub is_given_up: bool,
 }
 
@@ -71,11 +59,11 @@ fn whereabouts(cluster: u64, own: ClusterHistory, named: &[NamedCluster]) -> Whe
     if named.iter().any(may_be_it) { Whereabouts::Silent } else { Whereabouts::Unknown }
 }
 
-/// How many of the participants that decide together never will again. Who was restored has forgotten what it had promised, and accepts
-/// nothing for the history before. Silence alone proves nothing: those that are cut off may have decided.
+/// The number of acceptors that can never vote again. A restored acceptor has lost its promises and accepts nothing for its
+/// earlier history. An unreachable one does not count, because it may have decided during a partition.
 fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedCluster]) -> usize {
     let given_up = || named.iter().filter(|one| one.is_given_up && one.now.is_none());
-    // Each of these may have been one of them.
+    // Each destroyed cluster of unknown identity may have been an acceptor.
     let mut nameless = given_up().filter(|one| one.before.is_none()).count();
     let is_lost = |one: &&ClusterHistory| match whereabouts(one.cluster, own, named) {
         // A member that is still replaying its log reports an earlier incarnation.
@@ -96,7 +84,7 @@ fn count_lost(acceptors: &[ClusterHistory], own: ClusterHistory, named: &[NamedC
     acceptors.iter().filter(is_lost).count()
 }
 
-/// Why a person may not decide. The others could have decided otherwise, or still do.
+/// Why a manual decision is refused: other clusters may have decided differently, or may still do so.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PersonRefused {
     #[error("coordinator_is_gone: cluster {0:x} coordinates the transaction and answers: leave that out")]
@@ -120,18 +108,18 @@ pub enum PersonRefused {
     Accepted(&'static str),
 }
 
-/// What a person says about a transaction in doubt.
+/// An administrator's decision about a transaction in doubt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PersonsWord {
     pub commits: bool,
     pub coordinator_is_gone: bool,
 }
 
-/// Whether a person's word can count for what `own` has prepared, where the coordinator does not know the outcome or, as the person says,
-/// is gone.
+/// Checks a manual decision about a share that `own` has prepared, if the coordinator does not know the outcome or is declared
+/// gone.
 ///
 /// # Errors
-/// Somebody is there who knows, or who still decides.
+/// A reachable cluster knows the outcome or can still decide it.
 pub fn may_person_decide(
     id: TransactionId,
     prepared: &Participation,

@@ -74,6 +74,7 @@ pub mod drive;
 mod id;
 pub mod participant;
 pub mod resolution;
+pub mod visibility;
 
 pub use consensus::{Acceptor, AcceptorAnswer, Ballot, Takeover, TakeoverMove};
 pub use coordinator::{

@@ -45,7 +45,7 @@ use crate::auth::Authenticator;
 pub use crate::config::args::ETCD_VERSION;
 use crate::features::leases::LeaseService;
 use crate::features::registers::Registers;
-use crate::features::transactions::Transactions;
+use crate::features::transactions::{Transactions, VoteHoldService};
 use crate::features::watch::Hub;
 use crate::replica::handle::{Handle, NodeStatus};
 use crate::system::connections::Connections;
@@ -158,13 +158,14 @@ impl Api {
         handle: Handle,
         leases: LeaseService,
         registers: Registers,
+        holds: VoteHoldService,
         options: Options,
         tls: Tls,
         connections: Connections,
     ) -> Api {
         let hub = Hub::start(handle.clone());
         let (readiness, calls) = (Readiness::default(), Arc::default());
-        let transactions = Transactions::new(handle.clone(), tls.clone());
+        let transactions = Transactions::new(handle.clone(), tls.clone(), holds);
         let inner = Inner {
             handle,
             options,
@@ -290,13 +291,14 @@ pub async fn serve(
     handle: Handle,
     leases: LeaseService,
     registers: Registers,
+    holds: VoteHoldService,
     options: Options,
     tls: Tls,
     listeners: Listeners,
 ) -> Result<()> {
     let shared = handle.shared.clone();
     let connections = listeners.connections;
-    let api = Api::new(handle, leases, registers, options, tls.clone(), connections.clone());
+    let api = Api::new(handle, leases, registers, holds, options, tls.clone(), connections.clone());
     let probing = tokio::spawn(health::probe(api.clone()));
     let (handle, door) = AcceptGate::closed();
     tokio::spawn(open(api.clone(), handle));

@@ -1,4 +1,5 @@
-//! Passwords and tokens. Users, roles and permission checks are in [`quorate_state::auth`].
+//! Passwords and tokens. Users, roles and permission checks are in [`quorate_state::auth`], and the admission of calls is in
+//! [`quorate_state::request::access`].
 
 mod cache;
 mod jwt;
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use quorate_member::decode_proposal;
 use quorate_raft::types::{Entry, Index, Payload};
 use quorate_state::auth::AuthStore;
+use quorate_state::request::access::{TokenRefusal, token_caller};
 use quorate_state::{AuthCommand, Caller, Command, Overview, RestoreCommand};
 use tonic::Status;
 
@@ -34,13 +36,6 @@ struct TokenClaims {
     user: Bytes,
     revision: u64,
     expires_ms: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum TokenRefusal {
-    Invalid,
-    /// The token refers to a state that this member has not reached.
-    Ahead,
 }
 
 enum TokenScheme {
@@ -157,10 +152,7 @@ impl Authenticator {
             TokenScheme::Simple(_) => simple::verify(token, overview),
             TokenScheme::Jwt(keys) => keys.verify(token).ok_or(TokenRefusal::Invalid),
         })?;
-        if revision > overview.catalog().auth().revision() {
-            return Err(TokenRefusal::Ahead);
-        }
-        Ok(Caller::Token { user, revision })
+        token_caller(overview, user, revision)
     }
 }
 

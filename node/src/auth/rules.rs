@@ -1,22 +1,6 @@
 //! Who may call each RPC while authentication is enabled. An RPC without a rule is denied.
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum AccessRule {
-    Open,
-    /// A valid token, or a verified certificate even if its name is not a user.
-    Identified,
-    /// An existing user. The handler checks the permissions that the request needs.
-    User,
-    /// Checked on a state that a quorum has confirmed, because most of these calls are not checked again.
-    Root,
-    /// Root according to the local state if there is no quorum. A handler that returns keys must check again.
-    LocalRoot,
-    /// A cluster that the settings name as a participant.
-    Participant,
-    /// The handler checks everything, because it answers some requests without valid credentials.
-    InHandler,
-    AdminPort,
-}
+pub(crate) use quorate_state::request::access::AccessRule;
 
 use AccessRule::{AdminPort, Identified, InHandler, LocalRoot, Open, Participant, Root, User};
 

@@ -32,6 +32,7 @@ use crate::config::args::{Args, CATCHUP_ENTRIES_DEFAULT};
 use crate::features::leases::LeaseService;
 use crate::features::publish::publish;
 use crate::features::registers::{DeskFiles, RegisterDesk, Registers};
+use crate::features::transactions::VoteHoldService;
 use crate::features::{auditor, compaction};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox;
@@ -101,6 +102,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let owner = RegisterOwner { cluster_id: opened.identity.cluster_id, member_id: origin.id().0, salt: random()? };
     let desk = RegisterDesk::start(DeskFiles::of(&args.data_dir), owner, handle.memory().bounds().memory_bytes)?;
     let registers = Registers::new(handle.clone(), local.clone(), desk);
+    let holds = VoteHoldService::new(handle.clone(), local.clone())?;
 
     // First of all inputs: the core must know where the engine stands before it hears from anybody.
     if has_checkpoint {
@@ -116,7 +118,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let identity = handle.identity();
     tracing::info!(member = %identity.member_id, cluster_id = format!("{:x}", identity.cluster_id), generation = identity.generation, "started");
     let served = async {
-        api::serve(handle, leases, registers, options, tls, listeners.api).await.context("serving ended")?;
+        api::serve(handle, leases, registers, holds, options, tls, listeners.api).await.context("serving ended")?;
         inbox.tell(MemberInput::ClientsGone);
         std::future::pending::<Result<()>>().await
     };

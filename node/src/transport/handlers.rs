@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use quorate_register::{Asked, Reply};
+use quorate_state::request::holds::HoldUpdate;
 
 use super::frame::{AuditAnswer, AuditQuestion, LeaseAnswer, LeaseQuestion};
 
@@ -15,6 +16,7 @@ pub(crate) struct PeerHandlers {
     /// Returns `None` if this member has lost its registers.
     pub registers: PeerHandler<Asked, Option<Reply>>,
     pub audits: PeerHandler<AuditQuestion, AuditAnswer>,
+    pub holds: PeerHandler<HoldUpdate, ()>,
 }
 
 type Callback<Q, A> = Box<dyn Fn(Q) -> BoxFuture<'static, A> + Send + Sync>;

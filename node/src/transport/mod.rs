@@ -10,6 +10,7 @@
 mod audits;
 pub mod frame;
 mod handlers;
+mod holds;
 mod identities;
 mod leases;
 mod link;
@@ -43,6 +44,7 @@ pub(crate) use audits::ask_auditor;
 use frame::FRAME_HEADER_BYTES;
 pub use frame::{ConnectionPurpose, Frame, Hello};
 pub(crate) use handlers::PeerHandlers;
+pub(crate) use holds::HoldLinks;
 pub use identities::Refused;
 pub(crate) use identities::{Identities, reread_identities};
 pub(crate) use leases::LeaderLink;

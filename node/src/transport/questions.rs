@@ -1,7 +1,7 @@
-//! Questions to another member and their answers, on a connection of their own: the driver has no part in it, and no number of them
-//! delays a vote.
+//! Requests to another member, on a separate connection for each protocol. They bypass the driver, so they cannot delay an
+//! election.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use super::link::{connect, read_frame, write_frame};
 use super::listener::check;
 use crate::tls::Stream;
 
-/// Something that members ask each other.
+/// A request and response protocol between members.
 pub(crate) trait Inquiry: Send + 'static {
     type Question: Send + 'static;
     type Answer: Send + 'static;
     const PURPOSE: ConnectionPurpose;
-    /// An answer is a promise of the member's disk, so whoever answers must show that it still has that disk.
+    /// Whether a response depends on the member's disk, so that the member must prove the identity of its data directory.
     const NEEDS_IDENTITY: bool;
-    /// Questions under way on one connection; more wait in the socket.
+    /// The most requests in flight on one connection. Further requests wait in the socket.
     const AT_ONCE: usize;
-    /// Who could not be reached is not dialled again so soon.
+    /// The pause after a failed connection.
     const REDIAL_PAUSE: Duration;
-    /// An answer comes within this, or the question is asked again, perhaps of somebody else.
+    /// After this time the caller retries, possibly with another member.
     const ANSWER_TIMEOUT: Duration;
     fn asked(number: u64, question: Self::Question) -> Frame;
     fn answered(number: u64, answer: Self::Answer) -> Frame;
@@ -40,7 +40,7 @@ struct SentQuestion<I: Inquiry> {
     answer: oneshot::Sender<I::Answer>,
 }
 
-/// The way to one member.
+/// A connection to one member.
 #[derive(Debug)]
 pub(crate) struct QuestionLink<I: Inquiry>(mpsc::Sender<SentQuestion<I>>);
 
@@ -57,7 +57,7 @@ impl<I: Inquiry> std::fmt::Debug for SentQuestion<I> {
 }
 
 impl<I: Inquiry> QuestionLink<I> {
-    /// Dials; the link is over when the connection is.
+    /// Dials the member. The link ends with its connection.
     pub(crate) fn begin(local: Arc<Local>, to: MemberId) -> QuestionLink<I> {
         let (sender, mut questions) = mpsc::channel(I::AT_ONCE);
         tokio::spawn(async move {
@@ -74,7 +74,7 @@ impl<I: Inquiry> QuestionLink<I> {
         self.0.is_closed()
     }
 
-    /// None: no answer came, for whatever reason.
+    /// `None` if no response arrived in time.
     pub(crate) async fn ask(&self, question: I::Question) -> Option<I::Answer> {
         let (answer, answered) = oneshot::channel();
         let asked = async move {
@@ -83,9 +83,33 @@ impl<I: Inquiry> QuestionLink<I> {
         };
         tokio::time::timeout(I::ANSWER_TIMEOUT, asked).await.ok().flatten()
     }
+
+    /// Queues a request without waiting for its response. It is dropped if the queue is full.
+    pub(crate) fn send(&self, question: I::Question) {
+        let _ = self.0.try_send(SentQuestion { question, answer: oneshot::channel().0 });
+    }
 }
 
-/// Puts questions until nobody has any more or the connection breaks.
+/// One link to each member, dialed on first use and again after it has ended.
+#[derive(Debug)]
+pub(crate) struct MemberLinks<I: Inquiry> {
+    local: Arc<Local>,
+    links: Mutex<BTreeMap<MemberId, QuestionLink<I>>>,
+}
+
+impl<I: Inquiry> MemberLinks<I> {
+    pub(crate) fn new(local: Arc<Local>) -> MemberLinks<I> {
+        MemberLinks { local, links: Mutex::default() }
+    }
+
+    pub(crate) fn to(&self, member: MemberId) -> QuestionLink<I> {
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.retain(|_, link| !link.is_over());
+        links.entry(member).or_insert_with(|| QuestionLink::begin(self.local.clone(), member)).clone()
+    }
+}
+
+/// Sends requests until all senders are dropped or the connection fails.
 async fn carry<I: Inquiry>(
     local: &Arc<Local>,
     to: MemberId,
@@ -120,7 +144,7 @@ async fn carry<I: Inquiry>(
                 bail!("it answered something else")
             };
             if let Some(waiting) = lock().remove(&number) {
-                // Whoever asked may have given up.
+                // The caller may have given up.
                 let _ = waiting.send(answer);
             }
         }
@@ -128,14 +152,14 @@ async fn carry<I: Inquiry>(
     tokio::select! { ended = asking => ended, ended = hearing => ended }
 }
 
-/// Whoever was dialled introduces itself as well.
+/// Reads and checks the hello with which the dialed member responds.
 async fn check_identity(local: &Arc<Local>, to: MemberId, stream: &mut Stream) -> Result<()> {
     let Frame::Hello(hello) = read_frame(stream).await? else { bail!("it does not say who it is") };
     if hello.member != to {
         bail!("it is member {}", hello.member);
     }
     let local = local.clone();
-    // Noting an identity flushes a file.
+    // Recording an identity flushes a file.
     let checked = tokio::task::spawn_blocking(move || check(&local, &hello)).await?;
     checked.map_err(|refused| anyhow::anyhow!(refused.why))
 }
@@ -149,7 +173,7 @@ pub(super) async fn introduce(
     write_frame(stream, &Frame::Hello(Box::new(Hello { purpose, to, ..local.hello.clone() }))).await
 }
 
-/// Answers until the other side has no more questions, or one cannot be answered.
+/// Serves requests until the peer closes the connection or a handler fails.
 pub(super) async fn answer<I: Inquiry, A: Future<Output = Result<I::Answer>>>(
     stream: Stream,
     answer: impl Fn(I::Question) -> A,

@@ -1,7 +1,6 @@
 //! Members ask each other for registers.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -10,7 +9,7 @@ use quorate_register::{Asked, Reply};
 
 use super::Local;
 use super::frame::{ConnectionPurpose, Frame};
-use super::questions::{self, Inquiry, QuestionLink};
+use super::questions::{self, Inquiry, MemberLinks};
 use crate::tls::Stream;
 
 #[derive(Debug)]
@@ -40,27 +39,16 @@ impl Inquiry for AboutRegisters {
     }
 }
 
-/// The ways to the other members.
 #[derive(Debug)]
-pub(crate) struct RegisterLinks {
-    local: Arc<Local>,
-    links: Mutex<BTreeMap<MemberId, QuestionLink<AboutRegisters>>>,
-}
+pub(crate) struct RegisterLinks(MemberLinks<AboutRegisters>);
 
 impl RegisterLinks {
     pub(crate) fn new(local: Arc<Local>) -> RegisterLinks {
-        RegisterLinks { local, links: Mutex::default() }
+        RegisterLinks(MemberLinks::new(local))
     }
 
     pub(crate) async fn ask(&self, to: MemberId, asked: Asked) -> Option<Reply> {
-        let link = self.link_to(to);
-        link.ask(asked).await
-    }
-
-    fn link_to(&self, to: MemberId) -> QuestionLink<AboutRegisters> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        links.retain(|_, link| !link.is_over());
-        links.entry(to).or_insert_with(|| QuestionLink::begin(self.local.clone(), to)).clone()
+        self.0.to(to).ask(asked).await
     }
 }
 

@@ -17,6 +17,7 @@
 //! | [`view`] | immutable reads |
 //! | [`machine`] | applies log entries in order |
 //! | [`snapshot`], `live` | write a machine to checkpoints, and share it between threads |
+//! | [`request`] | decisions outside the log: admission of calls, and validation of reads beside prepared writes |
 //!
 //! # Revisions
 //!
@@ -82,6 +83,7 @@
 mod live;
 pub mod machine;
 mod model;
+pub mod request;
 mod rules;
 pub mod snapshot;
 mod storage;

@@ -3,6 +3,7 @@
 //! `QUORATE_TRANSACTION_ROUNDS=20 cargo test -p quorate-node --test integration transactions` goes on for longer (2 rounds).
 
 mod lost_clusters;
+mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

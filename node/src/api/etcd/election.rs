@@ -4,9 +4,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::Stream;
+use quorate_member::ReadLevel;
 use quorate_proto::v3electionpb as pb;
 use quorate_proto::v3electionpb::election_server::Election;
-use quorate_state::{KeyAccess, KeyRange, KeyValue, View};
+use quorate_state::request::query::ReadQuery;
+use quorate_state::{KeyRange, KeyValue, Range, View};
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::lock_queue;
@@ -16,22 +19,20 @@ use crate::features::watch::Filters;
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
-/// What a call on behalf of a leader must name.
 fn leader_key(leader: Option<pb::LeaderKey>) -> Result<pb::LeaderKey, Status> {
     leader.ok_or_else(|| Status::invalid_argument("\"leader\" field must be provided"))
 }
 
 impl Api {
-    async fn view_of_election(&self, name: &[u8]) -> Result<Arc<View>, Status> {
-        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
-        self.authorize(&view, |rights| rights.range(KeyAccess::Read, &lock_queue::line_of(name))).await?;
-        Ok(view)
+    async fn view_of_election(&self, name: &[u8], metadata: &MetadataMap) -> Result<Arc<View>, Status> {
+        let candidates = Range { range: lock_queue::line_of(name), ..Range::default() };
+        self.view_at(ReadLevel::LINEARIZABLE, ReadQuery::Range(&candidates), metadata).await
     }
 
-    /// The next state of an election that differs from the last one told: its create and mod revision.
+    /// Waits for a leader key whose create and mod revisions differ from `told`, the pair that was last sent.
     async fn next_leader(&self, name: &[u8], told: (i64, i64)) -> Result<(pb::LeaderResponse, (i64, i64)), Status> {
         loop {
-            let view = self.view_of_election(name).await?;
+            let view = self.view_of_election(name, &MetadataMap::new()).await?;
             let leader = lock_queue::first_in_line(&view, name)?;
             if let Some(leader) = &leader
                 && (leader.create_revision, leader.mod_revision) != told
@@ -40,7 +41,7 @@ impl Api {
                 return Ok((self.leader_response(view.revision(), leader), told));
             }
             let range = leader.map_or_else(|| lock_queue::line_of(name), |leader| KeyRange::one(leader.key.clone()));
-            // Not held while it waits, which may take days.
+            // The wait can take days, so it must not keep the view alive.
             let revision = view.revision();
             drop(view);
             self.await_event(revision, &[range], Filters::default()).await?;
@@ -74,7 +75,7 @@ impl Election for Api {
 
     async fn leader(&self, request: Request<pb::LeaderRequest>) -> Result<Response<pb::LeaderResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let view = self.view_of_election(&request.get_ref().name).await?;
+        let view = self.view_of_election(&request.get_ref().name, request.metadata()).await?;
         let leader =
             lock_queue::first_in_line(&view, &request.into_inner().name)?.ok_or_else(status::nobody_elected)?;
         Ok(Response::new(self.leader_response(view.revision(), &leader)))
@@ -82,7 +83,7 @@ impl Election for Api {
 
     type ObserveStream = Leaders;
 
-    /// Tells the present leader and each later one, with what it proclaims. Who is slow to read is told the newest.
+    /// Streams the current leader and each later leader or proclamation. A slow client skips to the newest.
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> Result<Response<Leaders>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let (api, name) = (self.clone(), request.into_inner().name);

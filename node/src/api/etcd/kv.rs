@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader, TxnRequest, TxnResponse,
 };
+use quorate_state::request::query::ReadQuery;
 use quorate_state::{Applied, Command, RangeResult, Response as StoreResult, SortOrder, SortTarget};
 use tonic::{Request, Response, Status};
 
@@ -22,7 +23,7 @@ use crate::api::response::wire::LazyMessage;
 use crate::api::{Api, ForLearner};
 use crate::replica::handle::CallError;
 
-/// How often a compaction that is waited for is looked at.
+/// The polling interval of a physical compaction.
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);
 /// Keys in the first chunk of a streamed range.
 const FIRST_CHUNK_KEYS: usize = 10;
@@ -105,7 +106,7 @@ impl Api {
     }
 }
 
-/// The machine answers each command with its own kind of response.
+/// The error for a response whose type does not match the command.
 pub(crate) fn mismatch() -> Status {
     Status::internal("etcdserver: the store answered with another kind of response than was asked for")
 }
@@ -118,7 +119,7 @@ impl Kv for Api {
         let (metadata, _, request) = request.into_parts();
         let range = convert::range(request)?;
         range.validate().map_err(status::of_state)?;
-        let view = self.view_for_range(&metadata, is_serializable, &range).await?;
+        let view = self.view_for_query(&metadata, is_serializable, ReadQuery::Range(&range)).await?;
         let reading = self.scan(view.is_brief(&range), move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             responder.read(api.header(result.revision), StoreResult::Range(result))
@@ -143,7 +144,7 @@ impl Kv for Api {
         if bounds.iter().any(|bound| *bound != 0) {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
-        let view = self.view_for_range(&metadata, is_serializable, &range).await?;
+        let view = self.view_for_query(&metadata, is_serializable, ReadQuery::Range(&range)).await?;
         let reading = self.scan(view.is_brief(&range), move |api| {
             let result = api.read_range(&view, &range, &responder)?;
             Ok(responder.stream(stream_messages(api.header(result.revision), result, api.options().max_request_bytes)))
@@ -180,13 +181,13 @@ impl Kv for Api {
         let (metadata, _, request) = request.into_parts();
         let (txn, is_serializable) = convert::txn(request)?;
         let guard = self.guard(&metadata)?;
-        // A guard is checked where writes take effect, also if the transaction reads only.
+        // A guard is checked when an entry is applied, so a guarded read goes through the log too.
         if txn.is_read_only() && guard.is_none() {
             replication::check_reads_only(&metadata)?;
             txn.validate(self.options().limits).map_err(status::of_state)?;
-            // Without a range there is nothing that asked for local state.
+            // Only a range can request a serializable read.
             let has_ranges = !txn.success.is_empty() || !txn.failure.is_empty();
-            let view = self.view_for_txn(&metadata, is_serializable && has_ranges, &txn).await?;
+            let view = self.view_for_query(&metadata, is_serializable && has_ranges, ReadQuery::Txn(&txn)).await?;
             let reading = self.scan(scans::is_brief(&view, &txn), move |api| {
                 scans::reserve_txn(&view, &txn, &responder)?;
                 let result = view.txn(&txn).map_err(status::of_state)?;
@@ -202,8 +203,7 @@ impl Kv for Api {
         self.respond_to_write(written, responder).await
     }
 
-    /// Compacted revisions are out of everybody's reach at once and on every member alike. `physical` waits until this member has
-    /// forgotten them, too.
+    /// Compacted revisions become unreadable at once on every member. `physical` also waits until this member has freed them.
     async fn compact(&self, request: Request<CompactionRequest>) -> Result<Response<CompactionResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         self.seen_by(request.metadata())?;

@@ -2,15 +2,15 @@
 
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, header};
-use quorate_state::{AuthError, Caller, Overview};
+use quorate_state::request::access::{AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal};
+use quorate_state::{Caller, Overview};
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
 use crate::api::request::status;
 use crate::api::{Api, ForLearner};
-use crate::auth::TokenRefusal;
-use crate::auth::rules::AccessRule;
+use crate::auth::Authenticator;
 use crate::config::settings::PARTICIPANT_SECRET;
 use crate::features::transactions::unix_ms;
 use crate::features::transactions::wire::SECRET_HEADER;
@@ -44,25 +44,6 @@ pub(crate) fn calling_cluster(overview: &Overview, headers: &HeaderMap, extensio
     Some(setting[PARTICIPANT_SECRET.len()..].to_owned())
 }
 
-fn enforce(rule: AccessRule, overview: &Overview, caller: &Caller, request: &Parts) -> Result<(), Status> {
-    if !overview.catalog().auth().is_enabled() {
-        return Ok(());
-    }
-    let checked = match rule {
-        AccessRule::Open | AccessRule::InHandler => Ok(()),
-        AccessRule::Identified if matches!(caller, Caller::Certificate { .. }) => Ok(()),
-        AccessRule::Identified | AccessRule::User => overview.rights(caller).map(drop),
-        AccessRule::Root | AccessRule::LocalRoot => overview.rights(caller).and_then(|rights| rights.root()),
-        AccessRule::Participant => {
-            return calling_cluster(overview, &request.headers, &request.extensions)
-                .map(drop)
-                .ok_or_else(unknown_cluster);
-        }
-        AccessRule::AdminPort => Err(AuthError::PermissionDenied),
-    };
-    checked.map_err(status::of_auth)
-}
-
 pub(crate) fn unknown_cluster() -> Status {
     Status::permission_denied(
         "etcdserver: permission denied: the participant has authentication enabled and does not recognize the calling cluster: \
@@ -70,31 +51,33 @@ pub(crate) fn unknown_cluster() -> Status {
     )
 }
 
-impl Api {
-    /// `None` if this member must catch up before it can judge the token.
-    fn identify_caller(&self, overview: &Overview, request: &Parts) -> Option<Caller> {
-        if let Some(token) = token(&request.headers) {
-            return match self.options().authenticator.verify(token, overview, unix_ms()) {
-                Ok(caller) => Some(caller),
-                Err(TokenRefusal::Invalid) => Some(Caller::InvalidToken),
-                Err(TokenRefusal::Ahead) => None,
-            };
+struct RequestCredentials<'a> {
+    authenticator: &'a Authenticator,
+    request: &'a Parts,
+}
+
+impl PresentedCredentials for RequestCredentials<'_> {
+    fn caller(&self, state: &Overview) -> Result<Caller, TokenRefusal> {
+        if let Some(token) = token(&self.request.headers) {
+            return self.authenticator.verify(token, state, unix_ms());
         }
-        Some(match request.extensions.get() {
-            Some(CallRights::Named(user)) if request.extensions.get::<PlainHttp>().is_none() => {
+        Ok(match self.request.extensions.get() {
+            Some(CallRights::Named(user)) if self.request.extensions.get::<PlainHttp>().is_none() => {
                 Caller::Certificate { user: user.clone() }
             }
             _ => Caller::Anonymous,
         })
     }
 
-    /// Whether the local state is too weak a basis for admitting a call.
-    fn needs_quorum(&self, rule: AccessRule) -> bool {
-        match rule {
-            AccessRule::Root | AccessRule::Participant => true,
-            AccessRule::User | AccessRule::InHandler => self.has_outdated_users(),
-            AccessRule::Open | AccessRule::Identified | AccessRule::LocalRoot | AccessRule::AdminPort => false,
-        }
+    fn is_participant(&self, state: &Overview) -> bool {
+        calling_cluster(state, &self.request.headers, &self.request.extensions).is_some()
+    }
+}
+
+impl Api {
+    fn admission(&self, rule: AccessRule, request: &Parts, state: &Overview, freshness: Freshness) -> CallAdmission {
+        let credentials = RequestCredentials { authenticator: &self.options().authenticator, request };
+        rule.admit(&credentials, state, freshness, self.has_outdated_users())
     }
 
     /// The services as the request's caller, if the local state suffices to admit it. Otherwise use [`Api::admit_caller`].
@@ -102,42 +85,31 @@ impl Api {
         if *self.caller() == Caller::System {
             return request.extensions.get::<PlainHttp>().is_none().then(|| self.clone());
         }
-        if rule == AccessRule::Open {
-            return Some(self.clone());
+        match self.admission(rule, request, &self.handle().overview(), Freshness::Local) {
+            CallAdmission::Admit(caller) => Some(self.acting_as(caller)),
+            CallAdmission::Refresh(_) | CallAdmission::Deny(_) | CallAdmission::UnknownCluster => None,
         }
-        if rule == AccessRule::LocalRoot || self.needs_quorum(rule) {
-            return None;
-        }
-        let overview = self.handle().overview();
-        let caller = self.identify_caller(&overview, request)?;
-        enforce(rule, &overview, &caller, request).ok()?;
-        Some(self.acting_as(caller))
     }
 
-    /// Refuses only on the latest state: this member may not have applied the login or grant that the caller has just made.
     pub(super) async fn admit_caller(&self, rule: AccessRule, request: &Parts) -> Result<Api, Status> {
         if *self.caller() == Caller::System {
             return Err(Status::unimplemented(
                 "the admin port does not serve the JSON API: use gRPC or the client port",
             ));
         }
-        let admit =
-            |overview: &Overview, caller| enforce(rule, overview, &caller, request).map(|()| self.acting_as(caller));
-        let overview = if self.needs_quorum(rule) {
-            // A removed member, for example, must say so instead of waiting for a leader.
-            self.admit(&MetadataMap::from_headers(request.headers.clone()), ForLearner::Allowed)?;
-            let current = self.current_overview().await?;
-            let needs_latest = rule == AccessRule::Root && current.catalog().auth().is_in_use();
-            if needs_latest { self.latest_overview().await? } else { current }
-        } else if rule == AccessRule::LocalRoot {
-            self.overview_for_root().await
-        } else {
-            self.recent_overview().await
-        };
-        if let Some(Ok(api)) = self.identify_caller(&overview, request).map(|caller| admit(&overview, caller)) {
-            return Ok(api);
+        let mut freshness = Freshness::Local;
+        loop {
+            if freshness == Freshness::Recent {
+                // A removed member, for example, must say so instead of waiting for a leader.
+                self.admit(&MetadataMap::from_headers(request.headers.clone()), ForLearner::Allowed)?;
+            }
+            let state = self.overview_with(freshness).await?;
+            match self.admission(rule, request, &state, freshness) {
+                CallAdmission::Admit(caller) => return Ok(self.acting_as(caller)),
+                CallAdmission::Refresh(needed) => freshness = needed,
+                CallAdmission::Deny(denied) => return Err(status::of_auth(denied)),
+                CallAdmission::UnknownCluster => return Err(unknown_cluster()),
+            }
         }
-        let overview = self.latest_overview().await?;
-        admit(&overview, self.identify_caller(&overview, request).unwrap_or(Caller::InvalidToken))
     }
 }

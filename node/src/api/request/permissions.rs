@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_state::auth::Rights;
-use quorate_state::{Applied, AuthError, Caller, Command, Overview, StateError, View};
+use quorate_state::request::access::{self, Freshness, WriteAdmission};
+use quorate_state::{Applied, AuthError, Command, Overview, View};
 use tonic::Status;
 
 use crate::api::Api;
@@ -27,12 +28,14 @@ impl Api {
             && self.handle().overview().applied_index() < self.options().authenticator.last_logged_change()
     }
 
-    /// The latest state if there is a quorum, and otherwise the local one.
-    pub(crate) async fn overview_for_root(&self) -> Arc<Overview> {
-        if !self.handle().overview().catalog().auth().is_in_use() {
-            return self.recent_overview().await;
+    pub(crate) async fn overview_with(&self, freshness: Freshness) -> Result<Arc<Overview>, Status> {
+        match freshness {
+            Freshness::Local => Ok(self.handle().overview()),
+            Freshness::Recent => self.current_overview().await,
+            Freshness::Latest => self.latest_overview().await,
+            Freshness::RecentOrLocal => Ok(self.recent_overview().await),
+            Freshness::LatestOrLocal => Ok(self.overview_after(self.handle().linearizable_overview()).await),
         }
-        self.overview_after(self.handle().linearizable_overview()).await
     }
 
     async fn overview_after(&self, read: impl Future<Output = Result<Arc<Overview>, CallError>>) -> Arc<Overview> {
@@ -61,19 +64,20 @@ impl Api {
 
     /// The command with its caller, or `None` if it needs none. Commands that would be denied are kept out of the log.
     pub(crate) async fn with_caller(&self, command: &Command) -> Result<Option<Command>, Status> {
-        let overview = self.handle().overview();
-        if overview.authorize(self.caller(), command).is_err() {
-            Box::pin(self.latest_overview()).await?.authorize(self.caller(), command).map_err(status::of_auth)?;
+        let (mut state, mut is_latest) = (self.handle().overview(), false);
+        loop {
+            match access::admit_write(command, self.caller(), &state, is_latest) {
+                WriteAdmission::Propose => return Ok(None),
+                WriteAdmission::ProposeAs(command) => return Ok(Some(*command)),
+                WriteAdmission::Refresh => (state, is_latest) = (Box::pin(self.latest_overview()).await?, true),
+                WriteAdmission::Deny(denied) => return Err(status::of_auth(denied)),
+            }
         }
-        let needs_caller = overview.catalog().auth().is_in_use() && *self.caller() != Caller::Anonymous;
-        Ok(needs_caller.then(|| command.clone().on_behalf_of(self.caller().clone())))
     }
 
-    /// Whether a command was refused only because this member proposed it before learning of authentication. It can be repeated.
+    /// See [`access::lacked_caller`].
     pub(crate) fn lacked_caller(&self, proposed: &Command, applied: &Applied) -> bool {
-        matches!(applied.outcome, Err(StateError::Auth(AuthError::UserEmpty)))
-            && !matches!(proposed, Command::As { .. })
-            && *self.caller() != Caller::Anonymous
-            && self.handle().overview().catalog().auth().is_in_use()
+        applied.outcome.is_err()
+            && access::lacked_caller(proposed, &applied.outcome, self.caller(), &self.handle().overview())
     }
 }

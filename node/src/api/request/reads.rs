@@ -1,15 +1,12 @@
-//! From which state a read is answered: by its headers, its `serializable` flag and the cluster's settings.
+//! Obtains the view for a read. [`quorate_member::ReadLevel`] and [`quorate_state::request::validation`] make the decisions.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::future::try_join_all;
 use quorate_member::{Consistency, ReadDefaults, ReadLevel, ReadWish, SessionToken};
-use quorate_patterns::TransactionId;
 use quorate_raft::types::Index;
-use quorate_state::auth::Rights;
-use quorate_state::{AuthError, Catalog, KeyAccess, Range, StateError, Txn, View};
-use tokio::time::timeout;
+use quorate_state::View;
+use quorate_state::request::query::ReadQuery;
+use quorate_state::request::validation::{ReadStart, ReadValidation};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -26,75 +23,62 @@ fn level_of(metadata: &MetadataMap) -> Result<Option<Consistency>, Status> {
 impl Api {
     /// A view for a caller that reads all of it.
     pub(crate) async fn view_for(&self, metadata: &MetadataMap, is_serializable: bool) -> Result<Arc<View>, Status> {
-        self.settled_view(metadata, is_serializable, |rights| rights.root(), |_| BTreeSet::new()).await
+        self.view_for_query(metadata, is_serializable, ReadQuery::Backup).await
     }
 
-    pub(crate) async fn view_for_range(
+    /// A view at the level that the headers, the `serializable` flag and the cluster's settings select.
+    pub(crate) async fn view_for_query(
         &self,
         metadata: &MetadataMap,
         is_serializable: bool,
-        range: &Range,
-    ) -> Result<Arc<View>, Status> {
-        let check = |rights: Rights<'_>| rights.range(KeyAccess::Read, &range.range);
-        self.settled_view(metadata, is_serializable, check, |catalog| catalog.writers_of_range(range)).await
-    }
-
-    pub(crate) async fn view_for_txn(
-        &self,
-        metadata: &MetadataMap,
-        is_serializable: bool,
-        txn: &Txn,
-    ) -> Result<Arc<View>, Status> {
-        self.settled_view(metadata, is_serializable, |rights| rights.txn(txn), |catalog| catalog.writers_of_txn(txn))
-            .await
-    }
-
-    /// `writers` finds the prepared transactions that would change the result of the read.
-    async fn settled_view(
-        &self,
-        metadata: &MetadataMap,
-        is_serializable: bool,
-        check: impl Fn(Rights<'_>) -> Result<(), AuthError>,
-        writers: impl FnOnce(&Catalog) -> BTreeSet<TransactionId>,
+        query: ReadQuery<'_>,
     ) -> Result<Arc<View>, Status> {
         let wish = ReadWish { consistency: level_of(metadata)?, is_serializable, seen: self.seen_by(metadata)? };
-        // Most reads ask for nothing, and settings do not touch those.
-        let is_plain = !is_serializable && wish.consistency.is_none();
-        let defaults =
-            if is_plain { ReadDefaults::default() } else { consistency::defaults(self.handle().overview().catalog()) };
-        let level = wish.level(defaults);
-        let is_local = is_serializable || !matches!(level, ReadLevel::Latest(_));
-        self.admit(metadata, if is_local { ForLearner::Allowed } else { ForLearner::Refused })?;
-        let view = self.handle().view_at(level).await.map_err(status::of_call)?;
-        self.authorize(&view, &check).await?;
+        let level = wish.level(if wish.uses_defaults() {
+            consistency::defaults(self.handle().overview().catalog())
+        } else {
+            ReadDefaults::default()
+        });
+        self.admit(metadata, if wish.allows_learner(level) { ForLearner::Allowed } else { ForLearner::Refused })?;
+        let view = self.view_at(level, query, metadata).await?;
         // A restore may have been applied during the wait.
-        self.seen_by(metadata)?;
-        let may_be_stale = matches!(level, ReadLevel::From { from: 0 });
-        let writers = if may_be_stale { BTreeSet::new() } else { writers(view.catalog()) };
-        if writers.is_empty() {
-            return Ok(view);
-        }
-        drop(view);
-        self.await_writers(metadata, writers).await?;
-        // A transaction that was prepared meanwhile cannot have been reported as committed before this read began.
-        let view = self.handle().view();
-        self.authorize(&view, &check).await?;
         self.seen_by(metadata)?;
         Ok(view)
     }
 
-    async fn await_writers(&self, metadata: &MetadataMap, writers: BTreeSet<TransactionId>) -> Result<(), Status> {
+    /// A view that meets `level` and that the caller may read. Of `metadata`, only the deadline is used.
+    pub(crate) async fn view_at(
+        &self,
+        mut level: ReadLevel,
+        query: ReadQuery<'_>,
+        metadata: &MetadataMap,
+    ) -> Result<Arc<View>, Status> {
+        loop {
+            let view = self.handle().view_at(level).await.map_err(status::of_call)?;
+            match level.start(query, self.caller(), view, || self.transactions().now_ms()) {
+                ReadStart::Answer(view) => return Ok(view),
+                ReadStart::Deny(denied) => return Err(status::of_auth(denied)),
+                ReadStart::Escalate => level = ReadLevel::LINEARIZABLE,
+                // Boxed to keep the future of every other read small.
+                ReadStart::Validate(validation) => return Box::pin(self.validate(validation, query, metadata)).await,
+            }
+        }
+    }
+
+    async fn validate(
+        &self,
+        mut validation: Box<ReadValidation>,
+        query: ReadQuery<'_>,
+        metadata: &MetadataMap,
+    ) -> Result<Arc<View>, Status> {
         let limit = self.handle().request_timeout();
         // The client is told which transaction blocks it before its own deadline passes.
         let deadline = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
         let limit = deadline.map_or(limit, |deadline| limit.min(deadline * 9 / 10));
-        let waits = writers.into_iter().map(|id| async move {
-            timeout(limit, self.transactions().await_readable(id)).await.map_err(|_| StateError::KeyLocked(id))
-        });
-        try_join_all(waits).await.map(drop).map_err(status::of_state)
+        self.transactions().validate_read(&mut validation, query, self.caller(), limit).await.map_err(status::of_state)
     }
 
-    /// What writes is linearizable, and so keeps every level. One that is none is refused all the same.
+    /// A write is linearizable and so meets every level. An invalid level is refused all the same.
     pub(crate) fn check_level(&self, metadata: &MetadataMap) -> Result<(), Status> {
         level_of(metadata).map(drop)
     }

@@ -11,6 +11,7 @@ use quorate_proto::quorate::v1 as pb;
 use tokio::time::timeout;
 
 use super::Transactions;
+use super::links::Client;
 use super::wire::evidence_of;
 
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +29,13 @@ impl Transactions {
             }
         }
         None
+    }
+
+    /// Asks one member of another cluster. Reads do this often, and they repeat a request that gets no response.
+    pub(super) async fn inspect_cluster(&self, cluster: u64, id: TransactionId) -> Option<TransactionEvidence> {
+        let name = self.links.name_of(cluster).await?;
+        let ask = |mut client: Client| async move { client.inspect(pb::InspectRequest { id: id.to_string() }).await };
+        self.links.call(&name, ask).await.ok().map(evidence_of)
     }
 
     /// From this cluster and every reachable one in its settings.

@@ -1,12 +1,13 @@
-//! Transactions across clusters, as a leader drives them. The rules are in [`quorate_patterns`], the notes in the replicated machine;
-//! here are connections, clocks and patience.
+//! Drives transactions across clusters. The rules are in [`quorate_patterns`] and the records are in the state machine. This
+//! module adds connections, clocks and timeouts.
 //!
-//! Each open transaction has a task on the leader of the coordinating cluster. It shows the record to a [`Drive`], and does what that
-//! says. A new leader starts the same tasks from the same records.
+//! Each open transaction has a task on the coordinating cluster's leader, which passes the record to a [`Drive`] and executes
+//! the result. A new leader starts the same tasks from the same records.
 
 mod asking;
 mod doubts;
 mod evidence;
+mod holds;
 mod links;
 mod readers;
 mod takeover;
@@ -29,30 +30,32 @@ use tokio::time::{Instant, sleep};
 
 use crate::replica::handle::{CallError, Handle};
 use crate::tls::Tls;
+pub(crate) use holds::VoteHoldService;
 use links::Links;
 
 pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS);
-/// How often a leader looks for what others have changed, and whether it still leads.
+/// How often a leader checks the records and its own leadership.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Of another cluster's reason to abort a transaction. It goes into the log.
+/// The limit on another cluster's reason for an abort, which is written to the log.
 pub(crate) const REASON_CHARS_MAX: usize = 1_000;
-/// Looked at one by one when somebody asks how things stand.
+/// The most transactions that a status request examines.
 const COUNTED_MAX: usize = 1_000;
 
-/// By the clock on the wall: for ages that people read, and for patience.
+/// Wall-clock time, for the ages of transactions and for timeouts that must survive a leader change.
 pub(crate) fn unix_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What the services and the leader share.
+/// Shared by the services and the leader's tasks.
 #[derive(Debug)]
 pub(crate) struct Transactions {
     handle: Handle,
     pub links: Links,
-    /// Another cluster has called: links that were dead may work again.
+    pub holds: VoteHoldService,
+    /// Notified when another cluster calls, because failed links may then work again.
     contact: Notify,
-    /// For whom the transactions wait that this member drives.
+    /// Lock waits of the transactions that this member drives.
     waits: Mutex<WaitGraph>,
     started: Instant,
 }
@@ -64,22 +67,23 @@ struct CoordinatorTenure {
     incarnation: u64,
 }
 
-/// Questions that are under way, with their answers. They end with this.
+/// Requests in flight. Dropping the set cancels them.
 type Asking = JoinSet<(DueQuestion, ParticipantWord)>;
 
 impl Transactions {
-    pub(crate) fn new(handle: Handle, tls: Tls) -> Arc<Transactions> {
+    pub(crate) fn new(handle: Handle, tls: Tls, holds: VoteHoldService) -> Arc<Transactions> {
         let links = Links::new(handle.clone(), tls);
         Arc::new(Transactions {
             handle,
             links,
+            holds,
             contact: Notify::new(),
             waits: Mutex::default(),
             started: Instant::now(),
         })
     }
 
-    /// The history that this cluster lives in.
+    /// This cluster's current history.
     pub(crate) fn own(&self) -> ClusterHistory {
         self.handle.overview().catalog().own_history(self.cluster())
     }
@@ -92,12 +96,12 @@ impl Transactions {
         self.waits.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// By a clock that never goes back.
-    fn now_ms(&self) -> u64 {
+    /// Monotonic.
+    pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// What is not over, for those who look after this cluster.
+    /// The unfinished transactions, for status reports.
     pub(crate) fn counts(&self) -> TransactionCounts {
         let overview = self.handle.overview();
         let catalog = overview.catalog();
@@ -106,7 +110,7 @@ impl Transactions {
         let participants = open.iter().flat_map(|record| record.participants.iter().map(|one| one.name.clone()));
         let mut awaited: BTreeSet<String> = participants.collect();
         let coordinators = in_doubt.iter().map(|(id, _)| id.coordinator.cluster);
-        // With three phases the participants go on with each other.
+        // With three-phase commit the participants also need each other.
         let acceptors = in_doubt.iter().filter_map(|(_, prepared)| prepared.acceptor.as_ref());
         let others = acceptors.flat_map(|acceptor| &acceptor.acceptors).map(|one| one.cluster);
         let needed: BTreeSet<u64> = coordinators.chain(others.filter(|one| *one != self.own().cluster)).collect();
@@ -144,7 +148,7 @@ impl Transactions {
                     tokio::spawn(self.clone().drive(overview.catalog().transaction_id(self.cluster(), number), tenure));
                 }
             }
-            // A receiver that lags has missed nothing that the next look does not find.
+            // A lagging receiver loses nothing, because the next iteration reads the records again.
             tokio::select! { _ = news.recv() => {}, () = sleep(LOOK_EVERY) => {} }
         }
     }
@@ -231,7 +235,7 @@ impl Transactions {
         let random = crate::random().unwrap_or_default();
         let victim = drive.hear(ask, word, &mut self.waits(), self.now_ms(), random);
         while victims.try_join_next().is_some() {}
-        // One at a time: the others are found again with the next answer.
+        // One victim at a time. Further victims are found again with the next response.
         if let Some(victim) = victim.filter(|_| victims.is_empty()) {
             let this = self.clone();
             victims.spawn(async move { this.abort_victim(victim).await });

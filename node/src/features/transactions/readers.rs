@@ -1,47 +1,67 @@
-//! Holds back reads of keys with a prepared write until it is known whether the write has been committed.
+//! Executes the effects of a [`ReadValidation`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_patterns::Fate;
-use quorate_patterns::TransactionId;
-use quorate_patterns::doubt::may_read_past;
-use tokio::time::sleep;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quorate_patterns::visibility::WriterReport;
+use quorate_state::request::query::ReadQuery;
+use quorate_state::request::validation::{ReadEffect, ReadProgress, ReadValidation, WriterTicket};
+use quorate_state::{Caller, StateError, View};
+use tokio::time::{Instant, sleep};
 
 use super::Transactions;
-
-/// Most transactions end within this time, so the coordinator is not asked earlier.
-const ASK_AFTER: Duration = Duration::from_millis(50);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
+use super::holds::ReadHold;
 
 impl Transactions {
-    /// Returns once a read that began before this call cannot miss a reported commit of `id`.
-    pub(crate) async fn await_readable(&self, id: TransactionId) {
-        tokio::select! {
-            () = self.await_ended(id) => {}
-            () = self.ask_until_readable(id) => {}
-        }
-    }
-
-    async fn await_ended(&self, id: TransactionId) {
-        let mut pause = Duration::from_millis(1);
-        while self.handle.overview().catalog().prepared(id).is_some() {
-            sleep(pause).await;
-            pause = ASK_AFTER.min(pause * 2);
-        }
-    }
-
-    async fn ask_until_readable(&self, id: TransactionId) {
-        sleep(ASK_AFTER).await;
+    /// Fails with [`StateError::KeyLocked`] if no view is valid within `limit`.
+    pub(crate) async fn validate_read(
+        &self,
+        validation: &mut ReadValidation,
+        query: ReadQuery<'_>,
+        caller: &Caller,
+        limit: Duration,
+    ) -> Result<Arc<View>, StateError> {
+        let (began, hold) = (Instant::now(), self.holds.for_read());
+        let (mut effects, mut requests) = (Vec::new(), FuturesUnordered::new());
         loop {
-            let Some(prepared) = self.handle.overview().catalog().prepared(id) else { return };
-            match self.fate_from_any_cluster(id, prepared.history).await {
-                Ok(fate) if may_read_past(&prepared, fate) => return,
-                Ok(fate @ (Fate::Commit | Fate::Abort)) => {
-                    self.end_here(id, prepared.history, fate == Fate::Commit).await
-                }
-                Ok(_) | Err(_) => {}
+            let pause = match validation.poll(query, caller, &self.handle.shared.state, self.now_ms(), &mut effects) {
+                ReadProgress::Answer(view) => return Ok(view),
+                ReadProgress::Deny(denied) => return Err(denied.into()),
+                ReadProgress::Wait { pause_ms } => Duration::from_millis(pause_ms),
+            };
+            let remaining = limit.saturating_sub(began.elapsed());
+            if let Some(id) = validation.blocker().filter(|_| remaining.is_zero()) {
+                return Err(StateError::KeyLocked(id));
             }
-            sleep(ASK_AGAIN_AFTER).await;
+            for effect in effects.drain(..) {
+                requests.push(self.execute_for_read(effect, &hold));
+            }
+            tokio::select! {
+                Some(response) = requests.next() => {
+                    if let Some((ticket, report)) = response {
+                        validation.record(ticket, report, self.now_ms());
+                    }
+                }
+                () = sleep(pause.min(remaining)) => {}
+            }
         }
+    }
+
+    async fn execute_for_read(&self, effect: ReadEffect, hold: &ReadHold<'_>) -> Option<(WriterTicket, WriterReport)> {
+        match effect {
+            ReadEffect::AskCoordinator { ticket, participant } => {
+                let fate = self.fate_from_any_cluster(ticket.id, participant).await.ok()?;
+                return Some((ticket, WriterReport::Coordinator(fate)));
+            }
+            ReadEffect::AskAcceptor { ticket, acceptor } => {
+                let evidence = self.inspect_cluster(acceptor.cluster, ticket.id).await?;
+                return Some((ticket, WriterReport::Acceptor(evidence)));
+            }
+            ReadEffect::ApplyDecision { id, participant, commits } => self.end_here(id, participant, commits).await,
+            ReadEffect::HoldVotes(ranges) => hold.renew(ranges),
+        }
+        None
     }
 }

@@ -30,6 +30,8 @@ pub enum ConnectionPurpose {
     Registers,
     /// Asks what a member's clients would see.
     Audit,
+    /// Places and releases the vote holds of reads.
+    VoteHolds,
 }
 
 /// The first frame of each connection, by the one who dials.
@@ -83,6 +85,7 @@ pub(super) fn put_hello(hello: &Hello, out: &mut BytesMut) {
         ConnectionPurpose::Leases => 5,
         ConnectionPurpose::Registers => 6,
         ConnectionPurpose::Audit => 8,
+        ConnectionPurpose::VoteHolds => 9,
     });
     let words = [
         hello.cluster_id,
@@ -118,6 +121,7 @@ pub(super) fn hello(body: &mut Bytes) -> Result<Hello, PeerFrameError> {
         5 => ConnectionPurpose::Leases,
         6 => ConnectionPurpose::Registers,
         8 => ConnectionPurpose::Audit,
+        9 => ConnectionPurpose::VoteHolds,
         other => return Err(PeerFrameError::Kind(other)),
     };
     Ok(Hello {

@@ -5,6 +5,7 @@
 mod audit;
 mod fields;
 mod handshake;
+mod hold;
 mod lease;
 mod member;
 mod membership;
@@ -19,6 +20,7 @@ use quorate_raft::frame as envelope;
 use quorate_raft::types::{ConfigId, Entry, Index, MemberId, Membership, SnapshotMeta, Term};
 use quorate_raft::wire::Msg;
 use quorate_register::{Asked, Reply};
+use quorate_state::request::holds::HoldUpdate;
 
 use super::Refused;
 
@@ -69,6 +71,13 @@ pub enum Frame {
     },
     AuditAsked(AuditQuestion),
     AuditAnswer(AuditAnswer),
+    HoldSent {
+        number: u64,
+        update: HoldUpdate,
+    },
+    HoldReceived {
+        number: u64,
+    },
     SnapshotBegin {
         term: Term,
         meta: SnapshotMeta,
@@ -145,6 +154,7 @@ impl Frame {
             Frame::SnapshotChunk { chunk, .. } => SMALL + chunk.len(),
             Frame::RegisterAsked { asked, .. } => SMALL + asked.size_bytes(),
             Frame::RegisterReply { reply, .. } => SMALL + reply.size_bytes(),
+            Frame::HoldSent { update, .. } => SMALL + update.size_bytes(),
             _ => SMALL,
         }
     }
@@ -224,6 +234,15 @@ impl Frame {
                 out.put_u8(32);
                 audit::put_answer(answer, out);
             }
+            Frame::HoldSent { number, update } => {
+                out.put_u8(40);
+                out.put_u64_le(*number);
+                hold::put_update(update, out);
+            }
+            Frame::HoldReceived { number } => {
+                out.put_u8(41);
+                out.put_u64_le(*number);
+            }
             Frame::LeaseAsked { number, question } => {
                 out.put_u8(17);
                 out.put_u64_le(*number);
@@ -285,6 +304,8 @@ impl Frame {
                 let number = u64_of(&mut body)?;
                 Frame::RegisterReply { number, reply: Reply::decode(std::mem::take(&mut body))? }
             }
+            40 => Frame::HoldSent { number: u64_of(&mut body)?, update: hold::update(&mut body)? },
+            41 => Frame::HoldReceived { number: u64_of(&mut body)? },
             kind => Frame::Peer(member::message(kind, &mut body)?),
         };
         if body.has_remaining() { Err(PeerFrameError::Short) } else { Ok(frame) }

@@ -9,7 +9,8 @@ use quorate_member::{ChangeAnswer, ForwardRefusal, LeaseTime, PeerMessage, Repli
 use quorate_raft::io::{Change, Refusal};
 use quorate_raft::types::{ConfigId, Entry, MemberId, MemberInfo, Membership, Payload, SnapshotMeta};
 use quorate_raft::wire::Msg;
-use quorate_state::{AuditMark, ClusterVersion, RunEnd};
+use quorate_state::request::holds::HoldUpdate;
+use quorate_state::{AuditMark, ClusterVersion, KeyRange, RunEnd};
 
 use super::{AuditAnswer, AuditQuestion, ConnectionPurpose, Frame, Hello, LeaseAnswer, LeaseQuestion};
 use crate::transport::Refused;
@@ -103,6 +104,12 @@ pub(crate) fn samples() -> Vec<Frame> {
         Frame::AuditAsked(AuditQuestion::ReadAfter { index: 5 }),
         Frame::AuditAnswer(AuditAnswer::Written { mark: AuditMark { index: 5, round: 2 } }),
         Frame::AuditAnswer(AuditAnswer::Seen { mark: None, state_hash: Some(9) }),
+        Frame::HoldSent {
+            number: 1,
+            update: HoldUpdate { read: 7, ranges: vec![KeyRange::one("a"), KeyRange::all()] },
+        },
+        Frame::HoldSent { number: 2, update: HoldUpdate { read: 7, ranges: Vec::new() } },
+        Frame::HoldReceived { number: 2 },
         Frame::SnapshotEnd,
         Frame::SnapshotTaken,
         Frame::Members { cluster_id: 1, incarnation: 1, at, config: Membership::default(), started: vec![MemberId(3)] },

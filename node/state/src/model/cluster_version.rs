@@ -1,13 +1,12 @@
-//! What all members of a cluster understand, and what waits for it.
+//! The cluster version, and the features that it gates.
 //!
-//! A command that an earlier release cannot carry out may not enter the log before every member runs a release that can.
-//! So the log itself says from which entry on that is so: [`crate::Command::ClusterVersion`] raises the version that the
-//! cluster has agreed on, and the machine refuses what is newer. It never falls: what the log holds stays there, and a
-//! program that knows less than the version agreed on must not apply what follows.
+//! A command may enter the log only when every member can apply it. [`crate::Command::ClusterVersion`] raises the agreed
+//! version at one log index, and the machine refuses newer commands before that. The version never falls, because the log keeps
+//! its entries: a program that supports less must not apply what follows.
 
 use std::fmt;
 
-/// Major and minor number of a release: what decides which commands it knows.
+/// The major and minor number of a release, which determine the commands that it supports.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ClusterVersion {
     pub major: u16,
@@ -32,10 +31,10 @@ impl fmt::Display for ClusterVersion {
     }
 }
 
-/// What a cluster does only once all of its members can.
+/// A behavior that starts only when all members support it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
-    /// Alarms that a person raises: replicated, and obeyed by every member when it applies a command.
+    /// Replicated alarms that an administrator raises, and that every member enforces when it applies a command.
     RaisedAlarms,
     /// Leases, and the keys that end with them.
     Leases,
@@ -43,15 +42,15 @@ pub enum Feature {
     Settings,
     /// Transactions across clusters.
     Transactions,
-    /// Registers, and who holds them.
+    /// Registers and their epochs.
     Registers,
     /// Writes with a fence or a request id.
     GuardedWrites,
     /// Writes that wait for more than a majority.
     SynchronousReplication,
-    /// The auditor's mark.
+    /// The auditor's probe write.
     Audit,
-    /// What is left of leases survives a change of leaders.
+    /// The remaining time of a lease survives a leader change.
     LeaseRemainders,
     /// A restored cluster goes on from a higher revision.
     RevisionBumps,
@@ -68,10 +67,14 @@ pub enum Feature {
     CorruptAlarm,
     /// A small write frees only a little of what was compacted, and leaves the rest to the leader's own entries.
     PacedCompaction,
+    /// A read can ask the other members to delay votes on its keys.
+    VoteHolds,
+    /// A fence is refused while a prepared transaction deletes a key that it depends on.
+    SettledFences,
 }
 
 impl Feature {
-    /// The first version whose members can.
+    /// The first version that supports the feature.
     pub const fn since(self) -> ClusterVersion {
         match self {
             Feature::RaisedAlarms
@@ -86,6 +89,7 @@ impl Feature {
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
             Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),
             Feature::Authentication | Feature::CorruptAlarm | Feature::PacedCompaction => ClusterVersion::new(0, 3),
+            Feature::VoteHolds | Feature::SettledFences => ClusterVersion::V0_4,
         }
     }
 }

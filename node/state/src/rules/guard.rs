@@ -1,7 +1,9 @@
 //! Checks fences, and stores the sessions that make a request execute at most once.
 
 use bytes::{Bytes, BytesMut};
+use quorate_patterns::TransactionId;
 
+use crate::model::cluster_version::Feature;
 use crate::model::codec::{get_u64, put_u64};
 use crate::model::error::StateError;
 use crate::model::guard::Fence;
@@ -14,14 +16,32 @@ const SESSION_COUNT: &[u8] = b"";
 
 impl<S: Store> State<S> {
     pub(crate) fn check_fence(&self, fence: &Fence) -> Result<(), StateError> {
+        self.check_fence_ignoring(fence, |_| false)
+    }
+
+    /// A prepared transaction may already be committed, so its deletion of the lock key or of an earlier contender leaves the
+    /// holder unknown. `is_own` identifies the transaction that carries the fence, which may release its own lock.
+    pub(crate) fn check_fence_ignoring(
+        &self,
+        fence: &Fence,
+        is_own: impl Fn(TransactionId) -> bool,
+    ) -> Result<(), StateError> {
         let line = fence.line().ok_or(StateError::NotALockKey)?;
         if self.living(&fence.lock_key).is_none_or(|kv| kv.create_revision != fence.token)
             || self.catalog.predates_restore(fence.token)
         {
             return Err(StateError::LockLost);
         }
-        // Whoever only waits has a key as well.
-        let is_first = self.store.scan(&line, self.revision).all(|kv| kv.create_revision >= fence.token);
+        let contenders = || self.store.scan(&line, self.revision);
+        if self.require(Feature::SettledFences).is_ok() && self.catalog.locked_by(&line).is_some() {
+            let relevant = contenders().filter(|kv| kv.create_revision < fence.token || kv.key == fence.lock_key);
+            let mut deleters = relevant.filter_map(|kv| self.catalog.prepared_deleter(&kv.key));
+            if let Some(deleter) = deleters.find(|id| !is_own(*id)) {
+                return Err(StateError::KeyLocked(deleter));
+            }
+        }
+        // A contender that is still waiting has a key too.
+        let is_first = contenders().all(|kv| kv.create_revision >= fence.token);
         if is_first { Ok(()) } else { Err(StateError::LockNotHeld) }
     }
 
@@ -31,7 +51,7 @@ impl<S: Store> State<S> {
             return Err(StateError::SessionNotFound);
         }
         match self.catalog.get(Table::Sessions, &lease.to_be_bytes()) {
-            // A later release may have written it otherwise; then nothing is known of its requests.
+            // A later release may use another encoding. Its requests then count as forgotten.
             Some(known) => ClientSession::decode(known.clone()).map_err(|_| StateError::RequestForgotten),
             None if self.session_count() >= SESSIONS_MAX => Err(StateError::TooManySessions),
             None => Ok(ClientSession::default()),
@@ -45,7 +65,7 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(encoded));
     }
 
-    /// Its lease has ended.
+    /// Call when the lease has ended.
     pub(crate) fn close_session(&mut self, lease: i64) {
         if self.catalog.get(Table::Sessions, &lease.to_be_bytes()).is_some() {
             self.set_entry(Table::Sessions, &lease.to_be_bytes(), None);

@@ -1,11 +1,13 @@
 //! The integration tests of this crate, linked as one binary.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
+mod access;
 mod audited;
 mod auth;
 mod codec;
 mod common;
 mod model;
+mod reads;
 mod restore;
 mod scripts;
 mod sessions;

@@ -60,12 +60,13 @@ impl Api {
         overview.require(Feature::CombinedGuarantees).map(|()| token.to_string()).unwrap_or_default()
     }
 
-    /// Why this cluster takes no part in a transaction that it does not know yet.
+    /// Why this cluster refuses a new transaction, if it does.
     async fn why_no_part(&self, overview: &Overview, acceptors: &[ClusterHistory]) -> Option<String> {
         if let Some(why) = why_refused(overview) {
             return Some(why.to_owned());
         }
-        // Without the coordinator the participants decide together. Who cannot reach the others would hold its locks for ever.
+        // Without the coordinator the participants decide together. One that cannot reach the others would keep its locks
+        // indefinitely.
         let own = self.transactions().own().cluster;
         for ClusterHistory { cluster, .. } in acceptors {
             if *cluster != own && self.transactions().links.name_of(*cluster).await.is_none() {
@@ -108,7 +109,7 @@ impl Participant for Api {
             )));
         }
         let acceptors: Vec<_> = acceptors.into_iter().map(history_of).collect();
-        // A member that cannot tell gives no vote, and another one is asked.
+        // A member without a recent state fails the call, and the coordinator tries another member.
         let overview = self.current_overview().await?;
         if overview.catalog().participation(message.id).is_none()
             && let Some(reason) = self.why_no_part(&overview, &acceptors).await
@@ -121,6 +122,7 @@ impl Participant for Api {
         let vote = match no_vote_yet {
             Some(no_vote_yet) => Err(no_vote_yet),
             None => {
+                self.transactions().holds.await_earlier_reads(message.id, &share).await;
                 let now_ms = unix_ms();
                 let command = TransactionCommand::Prepare { message, now_ms, began_ms, waits, share, acceptors };
                 let TransactionAnswer::Voted(vote) = delegate.transact(command).await? else {
@@ -206,7 +208,7 @@ impl Participant for Api {
         Ok(Response::new(evidence_to_wire(overview.catalog().evidence(self.transactions().cluster(), id))))
     }
 
-    /// Read linearizably: a member that is behind would take a transaction that it has not seen for one that was aborted.
+    /// The read is linearizable, because a lagging member would report a transaction that it has not seen as aborted.
     async fn fate(&self, request: Request<pb::FateRequest>) -> Result<Response<pb::FateResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let pb::FateRequest { id: text, participant } = request.into_inner();
@@ -214,7 +216,7 @@ impl Participant for Api {
         self.transactions().heard_from_another_cluster();
         let own = self.transactions().own();
         if id.coordinator.cluster != own.cluster {
-            // Not that it is unknowable: whoever asks has a wrong address, and the right cluster may know.
+            // Not `Unknowable`: the caller has a wrong address, and the real coordinator may know the outcome.
             return Err(Status::not_found(format!(
                 "this is cluster {:x}, and cluster {:x} coordinates transaction {id}",
                 own.cluster, id.coordinator.cluster

@@ -1,15 +1,8 @@
-//! Permissions in cross-cluster transactions.
-//!
-//! The coordinator checks its caller against every share and sends the caller's role names with each `Prepare`. A participant
-//! gives these names no meaning of its own: it applies its roles `ROLE@CLUSTER`. Nothing after the vote depends on permissions.
+//! Permission checks of the transaction services. The rules are in [`quorate_state::request::delegation`].
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
 use prost::Message;
-use quorate_patterns::participant::ParticipantState;
 use quorate_proto::quorate::v1 as pb;
-use quorate_state::auth::ROOT;
+use quorate_state::request::delegation::{self, DecisionAdmission};
 use quorate_state::{AuthError, Caller, Overview};
 use tonic::{Request, Status};
 
@@ -18,12 +11,6 @@ use crate::api::Api;
 use crate::api::middleware::authentication::{calling_cluster, unknown_cluster};
 use crate::api::request::status;
 use crate::features::transactions::wire::ShareCaller;
-
-/// The local roles of a caller that has `roles` in `cluster`. Remote names with an `@` could pass for those of another cluster.
-fn local_roles(cluster: &str, roles: &[Bytes]) -> BTreeSet<Bytes> {
-    let names = roles.iter().map(|role| &role[..]).filter(|role| !role.contains(&b'@')).chain([&b"*"[..]]);
-    names.map(|role| [role, b"@", cluster.as_bytes()].concat().into()).collect()
-}
 
 impl Api {
     /// Shares for other clusters are checked too. Otherwise every user could reach a participant that has no authentication.
@@ -36,16 +23,7 @@ impl Api {
         for one in shares {
             rights.txn(&share(one.clone())?).map_err(status::of_auth)?;
         }
-        let store = overview.catalog().auth();
-        let roles = match self.caller() {
-            _ if !store.is_enabled() => Vec::new(),
-            Caller::Token { user, .. } | Caller::Certificate { user } => {
-                store.user(user).into_iter().flat_map(|user| user.roles.iter().cloned()).collect()
-            }
-            Caller::System => vec![Bytes::from_static(ROOT)],
-            Caller::Anonymous | Caller::InvalidToken | Caller::Delegated { .. } => Vec::new(),
-        };
-        Ok(ShareCaller { roles })
+        Ok(ShareCaller { roles: delegation::exported_roles(self.caller(), &overview) })
     }
 
     /// On whose behalf a share is prepared.
@@ -60,7 +38,7 @@ impl Api {
         let (request, own) = (request.get_ref(), self.transactions().cluster());
         let id = id(&request.id)?;
         if id.coordinator.cluster != own || !overview.catalog().auth().is_in_use() {
-            return Ok(Caller::Delegated { roles: local_roles(&cluster, &request.caller_roles) });
+            return Ok(delegation::delegated_caller(&cluster, &request.caller_roles));
         }
         // Any participant could name this cluster as the coordinator, so the roles come from the record of the same share.
         let record = self.latest_overview().await?.catalog().transaction_by_id(own, id);
@@ -72,8 +50,7 @@ impl Api {
         Ok(Caller::Delegated { roles })
     }
 
-    /// Returns whether the decision is to be applied. An unrecognized coordinator is answered once its decision changes nothing,
-    /// so that it can finish after this cluster has fetched the outcome itself.
+    /// Returns whether the decision is to be proposed.
     pub(super) async fn authorize_decision(&self, request: &Request<pb::DecideRequest>) -> Result<bool, Status> {
         let is_recognized = |overview: &Overview| {
             calling_cluster(overview, request.metadata().as_ref(), request.extensions()).is_some()
@@ -83,11 +60,10 @@ impl Api {
             return Ok(true);
         }
         let (overview, id) = (self.latest_overview().await?, id(&request.get_ref().id)?);
-        match (overview.catalog().participation(id).map(|share| share.state), request.get_ref().commit) {
-            _ if !overview.catalog().auth().is_enabled() => Ok(true),
-            (Some(ParticipantState::Committed), true) => Ok(true),
-            (Some(ParticipantState::Aborted) | None, false) => Ok(false),
-            _ => Err(unknown_cluster()),
+        match delegation::admit_unrecognized_decision(&overview, id, request.get_ref().commit) {
+            DecisionAdmission::Propose => Ok(true),
+            DecisionAdmission::Acknowledge => Ok(false),
+            DecisionAdmission::Deny => Err(unknown_cluster()),
         }
     }
 

@@ -177,6 +177,13 @@ impl KeyRange {
     }
 }
 
+impl Range {
+    /// The keys whose current values it reads. `None` at a fixed revision, which no later write can change.
+    pub(crate) fn current_keys(&self) -> Option<&KeyRange> {
+        (self.revision <= 0).then_some(&self.range)
+    }
+}
+
 impl Put {
     pub(crate) fn is_brief(&self) -> bool {
         self.value.len() <= BRIEF_BYTES_MAX
@@ -189,6 +196,18 @@ impl Put {
 }
 
 impl Txn {
+    /// Visits the keys whose current values it compares or reads, in both branches and at every depth.
+    pub(crate) fn visit_current_keys(&self, visit: &mut impl FnMut(&KeyRange)) {
+        self.compares.iter().for_each(|compare| visit(&compare.range));
+        for op in self.success.iter().chain(&self.failure) {
+            match op {
+                TxnOp::Range(range) => range.current_keys().into_iter().for_each(&mut *visit),
+                TxnOp::Txn(nested) => nested.visit_current_keys(visit),
+                TxnOp::Put(_) | TxnOp::DeleteRange(_) => {}
+            }
+        }
+    }
+
     /// Of the branch that grows the state more.
     pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         let of = |ops: &[TxnOp]| -> u64 {

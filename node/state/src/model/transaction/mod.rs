@@ -1,7 +1,7 @@
-//! Transactions across clusters: what this cluster's log notes as their coordinator and as a participant.
+//! The commands with which a cluster coordinates transactions across clusters and takes part in them.
 //!
-//! The rules are those of [`quorate_patterns`]; this module gives them tables, and keys to lock. What a participant has prepared is in
-//! the catalog only, so no reader and no watcher sees it before it is committed. Then all of it is one revision.
+//! The rules are in [`quorate_patterns`]. A prepared share is stored only in the catalog, so readers and watchers cannot see
+//! it. Its commit creates one revision.
 
 pub(crate) mod codec;
 
@@ -21,9 +21,9 @@ use super::kv::validate::Limits;
 use super::kv::{KeyRange, Txn, TxnOp};
 use super::version::KeyValue;
 
-/// Transactions under way that this cluster coordinates, and those that it has prepared, each.
+/// The limit on open transactions that this cluster coordinates, and separately on those that it has prepared.
 pub const TRANSACTIONS_MAX: u64 = 4_096;
-/// Bytes of their operations, for each of the two.
+/// The limit on the bytes of their operations, also separately for both.
 pub const TRANSACTION_BYTES_MAX: u64 = 32 << 20;
 /// Participants of one transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
@@ -64,9 +64,9 @@ pub enum TransactionCommand {
     },
     Commit(Addressed),
     Abort(Addressed),
-    /// This cluster will decide with the other participants, as the coordinator is silent.
+    /// Starts a takeover, because the coordinator is unreachable.
     TakeOver(Addressed),
-    /// Somebody takes over, and asks this cluster to take nothing under a lower ballot.
+    /// Asks this cluster to accept nothing under a lower ballot.
     Promise {
         message: Addressed,
         ballot: Ballot,
@@ -81,10 +81,10 @@ pub enum TransactionCommand {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeginTransaction {
-    /// By which the client may ask again. Its upper 48 bits are the time when it was made, in milliseconds: what is older than
-    /// the ids forgotten is refused, so none is executed twice.
+    /// The idempotency key. Its upper 48 bits are its creation time in milliseconds. An unknown ID that is older than the
+    /// deleted ones is refused, so no ID is executed twice.
     pub client_id: Option<u128>,
-    /// Of what the client asked for: an id stands for one request.
+    /// Detects the reuse of an ID for a different request.
     pub request_hash: u64,
     pub now_ms: u64,
     pub lock_wait_ms: u64,
@@ -92,10 +92,10 @@ pub struct BeginTransaction {
     pub participants: Vec<Enlisted>,
 }
 
-/// What becomes of a command about a transaction.
+/// The result of a [`TransactionCommand`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TransactionAnswer {
-    /// It has this number, since now or since the client asked first.
+    /// The transaction's number. A retry gets the original one.
     Begun {
         number: u64,
     },
@@ -105,7 +105,7 @@ pub enum TransactionAnswer {
     Voted(Result<Vec<Arc<KeyValue>>, NoVote>),
     /// Done, at this revision if it was a commit.
     Ended(Result<i64, Unresolvable>),
-    /// Under which ballot. None: there is nothing to take over.
+    /// The takeover's ballot. `None` if there is nothing to take over.
     TakenOver(Option<Ballot>),
     Acceptor(Result<AcceptorAnswer, Unresolvable>),
 }
@@ -169,7 +169,7 @@ impl TransactionCommand {
         }
     }
 
-    /// Only what has not been promised may be refused for want of room.
+    /// Only new work may be refused for lack of space. A prepared transaction must be able to finish.
     pub(crate) fn grows(&self) -> bool {
         match self {
             TransactionCommand::Begin(_)
@@ -203,9 +203,18 @@ impl TransactionCommand {
     }
 }
 
-/// When the client made the id, as the id itself says.
+/// The creation time that a client ID contains.
 pub fn made_ms(client_id: u128) -> u64 {
     u64::try_from(client_id >> 80).expect("48 bits are left")
+}
+
+/// The keys that a share puts or deletes.
+pub(crate) fn written_keys(share: &Txn) -> impl Iterator<Item = &Bytes> {
+    share.success.iter().filter_map(|op| match op {
+        TxnOp::Put(put) => Some(&put.key),
+        TxnOp::DeleteRange(delete) => Some(&delete.range.key),
+        TxnOp::Range(_) | TxnOp::Txn(_) => None,
+    })
 }
 
 /// The keys that a participant locks for its share.

@@ -4,7 +4,7 @@
 //! of the newest deleted client ID is kept permanently, and unknown IDs up to that time are refused.
 
 use bytes::Bytes;
-use quorate_patterns::{CoordinatorStep, TransactionRecord, TransactionState};
+use quorate_patterns::{CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
 
 use crate::model::cluster_version::Feature;
 use crate::model::codec::put_u64;
@@ -18,15 +18,15 @@ use crate::storage::catalog::transaction::{put_usage, table_key};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// A client that asks again within this time hears what became of its transaction, however many came after it.
+/// A client that retries within this time gets the outcome, however many transactions followed.
 const OVER_KEPT_MS: u64 = 10 * 60 * 1000;
-/// So many that are over are kept for longer, for a person who looks back.
+/// This many finished records are kept for longer, for inspection.
 const OVER_KEPT: u64 = 4_096;
-/// There is room for this much of them: some 50,000 that have read nothing.
+/// Enough for about 50,000 write-only transactions.
 const OVER_BYTES_MAX: u64 = 8 << 20;
-/// Forgotten at most with each one that begins: a backlog shrinks, and no entry takes long.
+/// The most records deleted when a transaction begins. A backlog shrinks, and no entry takes long.
 const FORGOTTEN_AT_ONCE: usize = 4;
-/// Forgotten at most for the room of one that ends. It may have read much, and the oldest little.
+/// The most records deleted to make space for one that finishes, which may be much larger than the oldest ones.
 const FORGOTTEN_FOR_ROOM: usize = 1_000;
 
 impl<S: Store> State<S> {
@@ -72,9 +72,12 @@ impl<S: Store> State<S> {
     /// Turns the last vote into an abort if the fence no longer holds. Every key is locked at this point, so the next
     /// holder of the lock cannot read or write ahead of a transaction that passes.
     fn fenced(&self, number: u64, step: &CoordinatorStep) -> CoordinatorStep {
+        let is_own = |id: TransactionId| {
+            id.number == number && self.catalog.prepared(id).is_some_and(|share| share.history == id.coordinator)
+        };
         if matches!(step, CoordinatorStep::Decide { .. })
             && let Some(fence) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
-            && let Err(lost) = self.check_fence(&read(fence, get_fence))
+            && let Err(lost) = self.check_fence_ignoring(&read(fence, get_fence), is_own)
         {
             return CoordinatorStep::Abort { why: lost.to_string() };
         }
@@ -124,7 +127,7 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Transactions, &table_key(USAGE, [u64::from(kind)]), Some(usage));
     }
 
-    /// Forgets what is past its time.
+    /// Deletes expired records.
     fn forget_old(&mut self, now_ms: u64) {
         self.forget_client_ids(now_ms);
         for _ in 0..FORGOTTEN_AT_ONCE {
@@ -139,7 +142,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Forgets what there is no room for.
+    /// Deletes the oldest records while the size limit is exceeded.
     fn make_room(&mut self, now_ms: u64) {
         for _ in 0..FORGOTTEN_FOR_ROOM {
             let usage = self.catalog.coordinated(OVER);
@@ -158,8 +161,8 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// All ids that are no younger are refused from now on. So one that a fast clock made is kept until its time has come: it must not shut
-    /// out clients whose clocks are right.
+    /// Deleting an ID refuses all unknown IDs up to its time. An ID from a fast clock is therefore kept until that time, so
+    /// that it does not lock out clients with correct clocks.
     fn forget_client_id(&mut self, id: u128, now_ms: u64) {
         if made_ms(id) <= now_ms {
             self.set_entry(Table::Transactions, &client_key(id), None);
@@ -174,7 +177,7 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Transactions, &[FORGOTTEN], Some(write(|out| put_u64(out, forgotten))));
     }
 
-    /// Those that were kept beyond their transactions. They are in the order of their times.
+    /// Deletes IDs that outlived their records, oldest first.
     fn forget_client_ids(&mut self, now_ms: u64) {
         let oldest = self.catalog.client_ids().take(FORGOTTEN_AT_ONCE);
         let left: Vec<u128> =

@@ -12,6 +12,7 @@ use crate::model::codec::TXN_DEPTH_MAX;
 use crate::model::kv::codec::get_txn;
 use crate::model::kv::{KeyRange, Range, Txn, TxnOp};
 use crate::model::transaction::codec::{get_holder, read};
+use crate::model::transaction::written_keys;
 use crate::storage::catalog::{Catalog, Table};
 
 /// Collects the prepared transactions that write to the keys of a request.
@@ -32,47 +33,33 @@ impl PreparedWriters<'_> {
             }
         }
     }
-
-    fn range(&mut self, range: &Range) {
-        // A commit cannot change a past revision.
-        if range.revision <= 0 {
-            self.keys(&range.range);
-        }
-    }
-
-    fn txn(&mut self, txn: &Txn) {
-        txn.compares.iter().for_each(|compare| self.keys(&compare.range));
-        for op in txn.success.iter().chain(&txn.failure) {
-            match op {
-                TxnOp::Range(range) => self.range(range),
-                TxnOp::Txn(nested) => self.txn(nested),
-                TxnOp::Put(_) | TxnOp::DeleteRange(_) => {}
-            }
-        }
-    }
 }
 
 impl Catalog {
+    fn prepared_share(&self, id: TransactionId) -> Option<Txn> {
+        Some(read(&self.prepared(id)?.operations, |input| get_txn(input, TXN_DEPTH_MAX)))
+    }
+
     /// The keys that a prepared share puts or deletes. Empty if the share is not prepared.
     pub fn prepared_writes(&self, id: TransactionId) -> BTreeSet<Bytes> {
-        let Some(prepared) = self.prepared(id) else { return BTreeSet::new() };
-        let share = read(&prepared.operations, |input| get_txn(input, TXN_DEPTH_MAX));
-        let written = share.success.into_iter().filter_map(|op| match op {
-            TxnOp::Put(put) => Some(put.key),
-            TxnOp::DeleteRange(delete) => Some(delete.range.key),
-            TxnOp::Range(_) | TxnOp::Txn(_) => None,
-        });
-        written.collect()
+        self.prepared_share(id).iter().flat_map(written_keys).cloned().collect()
+    }
+
+    /// The prepared transaction that deletes `key`.
+    pub(crate) fn prepared_deleter(&self, key: &[u8]) -> Option<TransactionId> {
+        let id = read(self.get(Table::TransactionLocks, key)?, get_holder);
+        let deletes = |op: &TxnOp| matches!(op, TxnOp::DeleteRange(delete) if delete.range.key == key);
+        self.prepared_share(id)?.success.iter().any(deletes).then_some(id)
     }
 
     /// The prepared transactions whose commit would change the result of `range`.
     pub fn writers_of_range(&self, range: &Range) -> BTreeSet<TransactionId> {
-        self.writers(|writers| writers.range(range))
+        self.writers(|writers| range.current_keys().into_iter().for_each(|keys| writers.keys(keys)))
     }
 
     /// The prepared transactions that write a key which `txn` compares or reads, in either branch.
     pub fn writers_of_txn(&self, txn: &Txn) -> BTreeSet<TransactionId> {
-        self.writers(|writers| writers.txn(txn))
+        self.writers(|writers| txn.visit_current_keys(&mut |keys| writers.keys(keys)))
     }
 
     fn writers(&self, visit: impl FnOnce(&mut PreparedWriters<'_>)) -> BTreeSet<TransactionId> {

@@ -1,0 +1,180 @@
+//! Admits calls while authentication may be enabled.
+//!
+//! A member's state can lag behind a login or a grant that the caller has just made. A call may therefore be admitted on the
+//! local state, but it is refused only on the latest one. Calls that are not checked again later need a fresh state either way.
+
+use bytes::Bytes;
+
+use crate::model::auth::Caller;
+use crate::model::command::Command;
+use crate::model::error::{AuthError, StateError};
+use crate::model::response::Response;
+use crate::view::Overview;
+
+/// Who may call an RPC while authentication is enabled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AccessRule {
+    Open,
+    /// A valid token, or a verified certificate even if its name is not a user.
+    Identified,
+    /// An existing user. The handler checks the permissions that the request needs.
+    User,
+    /// Checked on a state that a quorum has confirmed, because most of these calls are not checked again.
+    Root,
+    /// Root according to the local state if there is no quorum. A handler that returns keys must check again.
+    LocalRoot,
+    /// A cluster that the settings name as a participant.
+    Participant,
+    /// The handler checks everything, because it answers some requests without valid credentials.
+    InHandler,
+    AdminPort,
+}
+
+/// How recent a state is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Freshness {
+    /// Whatever this member has applied.
+    Local,
+    /// At most a few seconds old.
+    Recent,
+    /// Linearizable.
+    Latest,
+    /// `Recent` if there is a quorum, and otherwise `Local`.
+    RecentOrLocal,
+    /// `Latest` if there is a quorum, and otherwise `Local`.
+    LatestOrLocal,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TokenRefusal {
+    Invalid,
+    /// The token refers to a state that this member has not reached.
+    Ahead,
+}
+
+/// The caller behind a token whose signature and expiry are valid. Its user and password are checked with each permission.
+///
+/// # Errors
+/// [`TokenRefusal::Ahead`].
+pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Caller, TokenRefusal> {
+    if revision > state.catalog().auth().revision() {
+        return Err(TokenRefusal::Ahead);
+    }
+    Ok(Caller::Token { user, revision })
+}
+
+/// What a request presents. Both methods are called only if the decision needs them, because they may use cryptography.
+pub trait PresentedCredentials {
+    /// # Errors
+    /// The request has a token that `state` does not accept.
+    fn caller(&self, state: &Overview) -> Result<Caller, TokenRefusal>;
+    /// Whether the request comes from a cluster that the settings in `state` name.
+    fn is_participant(&self, state: &Overview) -> bool;
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CallAdmission {
+    Admit(Caller),
+    /// Decide again on such a state.
+    Refresh(Freshness),
+    Deny(AuthError),
+    UnknownCluster,
+}
+
+impl AccessRule {
+    /// Start with [`Freshness::Local`]. `has_outdated_users`: the member has restarted and has not yet applied a change of users
+    /// that is in its log.
+    pub fn admit(
+        self,
+        credentials: &impl PresentedCredentials,
+        state: &Overview,
+        freshness: Freshness,
+        has_outdated_users: bool,
+    ) -> CallAdmission {
+        if self == AccessRule::Open {
+            return CallAdmission::Admit(Caller::Anonymous);
+        }
+        if let Some(needed) = self.needed_freshness(state, freshness, has_outdated_users) {
+            return CallAdmission::Refresh(needed);
+        }
+        let decided = match credentials.caller(state) {
+            Ok(caller) => Some(self.enforce(caller, credentials, state)),
+            Err(TokenRefusal::Ahead) if freshness != Freshness::Latest => None,
+            Err(_) => Some(self.enforce(Caller::InvalidToken, credentials, state)),
+        };
+        match (decided, freshness) {
+            (Some(decided @ CallAdmission::Admit(_)), _) | (Some(decided), Freshness::Latest) => decided,
+            (_, Freshness::Local) => CallAdmission::Refresh(Freshness::RecentOrLocal),
+            _ => CallAdmission::Refresh(Freshness::Latest),
+        }
+    }
+
+    /// `None` if `state` is recent enough to admit a call.
+    fn needed_freshness(self, state: &Overview, freshness: Freshness, has_outdated_users: bool) -> Option<Freshness> {
+        let is_in_use = state.catalog().auth().is_in_use();
+        match (self, freshness) {
+            (AccessRule::Root | AccessRule::Participant, Freshness::Local) => Some(Freshness::Recent),
+            (AccessRule::Root, Freshness::Recent) if is_in_use => Some(Freshness::Latest),
+            (AccessRule::User | AccessRule::InHandler, Freshness::Local) if has_outdated_users => {
+                Some(Freshness::Recent)
+            }
+            (AccessRule::LocalRoot, Freshness::Local) if is_in_use => Some(Freshness::LatestOrLocal),
+            (AccessRule::LocalRoot, Freshness::Local) => Some(Freshness::RecentOrLocal),
+            _ => None,
+        }
+    }
+
+    fn enforce(self, caller: Caller, credentials: &impl PresentedCredentials, state: &Overview) -> CallAdmission {
+        let checked = match self {
+            _ if !state.catalog().auth().is_enabled() => Ok(()),
+            AccessRule::Open | AccessRule::InHandler => Ok(()),
+            AccessRule::Identified if matches!(caller, Caller::Certificate { .. }) => Ok(()),
+            AccessRule::Identified | AccessRule::User => state.rights(&caller).map(drop),
+            AccessRule::Root | AccessRule::LocalRoot => state.rights(&caller).and_then(|rights| rights.root()),
+            AccessRule::Participant if credentials.is_participant(state) => Ok(()),
+            AccessRule::Participant => return CallAdmission::UnknownCluster,
+            AccessRule::AdminPort => Err(AuthError::PermissionDenied),
+        };
+        checked.map_or_else(CallAdmission::Deny, |()| CallAdmission::Admit(caller))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum WriteAdmission {
+    /// Propose the command as it is.
+    Propose,
+    /// Propose this command, which carries the caller.
+    ProposeAs(Box<Command>),
+    /// Decide again on the latest state.
+    Refresh,
+    Deny(AuthError),
+}
+
+/// Keeps commands that would be denied out of the log. Applying a command checks it again.
+pub fn admit_write(command: &Command, caller: &Caller, state: &Overview, is_latest: bool) -> WriteAdmission {
+    match state.authorize(caller, command) {
+        Err(denied) if is_latest => WriteAdmission::Deny(denied),
+        Err(_) => WriteAdmission::Refresh,
+        Ok(()) if needs_caller(caller, state) => {
+            WriteAdmission::ProposeAs(Box::new(command.clone().on_behalf_of(caller.clone())))
+        }
+        Ok(()) => WriteAdmission::Propose,
+    }
+}
+
+/// Whether a command was refused only because it was proposed before this member learned of authentication. It can be repeated.
+pub fn lacked_caller(
+    proposed: &Command,
+    outcome: &Result<Response, StateError>,
+    caller: &Caller,
+    state: &Overview,
+) -> bool {
+    matches!(outcome, Err(StateError::Auth(AuthError::UserEmpty)))
+        && !matches!(proposed, Command::As { .. })
+        && needs_caller(caller, state)
+}
+
+/// Members of earlier releases cannot decode a caller, and they can be present until the first user or role is added.
+fn needs_caller(caller: &Caller, state: &Overview) -> bool {
+    state.catalog().auth().is_in_use() && *caller != Caller::Anonymous
+}

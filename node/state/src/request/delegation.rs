@@ -1,0 +1,49 @@
+//! Permissions in transactions across clusters.
+//!
+//! The coordinator checks its caller against every share and sends the caller's role names with each `Prepare`. A participant
+//! gives these names no meaning of its own: it applies its roles `ROLE@CLUSTER`. Nothing after the vote depends on permissions.
+
+use bytes::Bytes;
+use quorate_patterns::{ParticipantState, TransactionId};
+
+use crate::model::auth::{Caller, ROOT};
+use crate::view::Overview;
+
+/// The role names that a coordinator sends for its caller.
+pub fn exported_roles(caller: &Caller, state: &Overview) -> Vec<Bytes> {
+    let store = state.catalog().auth();
+    match caller {
+        _ if !store.is_enabled() => Vec::new(),
+        Caller::Token { user, .. } | Caller::Certificate { user } => {
+            store.user(user).into_iter().flat_map(|user| user.roles.iter().cloned()).collect()
+        }
+        Caller::System => vec![Bytes::from_static(ROOT)],
+        Caller::Anonymous | Caller::InvalidToken | Caller::Delegated { .. } => Vec::new(),
+    }
+}
+
+/// The local caller for one that has `roles` in `cluster`. Remote names with an `@` could pass for those of another cluster.
+pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
+    let names = roles.iter().map(|role| &role[..]).filter(|role| !role.contains(&b'@')).chain([&b"*"[..]]);
+    Caller::Delegated { roles: names.map(|role| [role, b"@", cluster.as_bytes()].concat().into()).collect() }
+}
+
+/// What to do with a decision from a cluster that this one does not recognize.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DecisionAdmission {
+    Propose,
+    /// Respond without a log entry.
+    Acknowledge,
+    Deny,
+}
+
+/// An unrecognized coordinator is answered once its decision changes nothing, so that it can finish after this cluster has
+/// fetched the outcome itself. `latest` must be linearizable.
+pub fn admit_unrecognized_decision(latest: &Overview, id: TransactionId, commits: bool) -> DecisionAdmission {
+    match (latest.catalog().participation(id).map(|share| share.state), commits) {
+        _ if !latest.catalog().auth().is_enabled() => DecisionAdmission::Propose,
+        (Some(ParticipantState::Committed), true) => DecisionAdmission::Propose,
+        (Some(ParticipantState::Aborted) | None, false) => DecisionAdmission::Acknowledge,
+        _ => DecisionAdmission::Deny,
+    }
+}

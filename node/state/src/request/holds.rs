@@ -1,0 +1,78 @@
+//! Delays votes on keys that a read cannot otherwise [validate](super::validation).
+//!
+//! No transaction commits without this cluster's vote, so the writers of a held range drain. A vote waits only for the holds
+//! that existed when it was requested, so readers cannot starve it. Every member keeps its own table in memory, because a
+//! coordinator may ask any member to vote. Losing a hold costs the read another round and never affects its result.
+
+use std::collections::BTreeMap;
+
+use quorate_patterns::TransactionId;
+
+use crate::model::kv::{KeyRange, Txn};
+use crate::model::transaction::written_keys;
+use crate::storage::catalog::Catalog;
+
+/// A hold expires this long after its last renewal, in case its read is blocked or its release is lost.
+pub const HOLD_TTL_MS: u64 = 2_000;
+/// The longest delay of one vote. It is well below the time after which a coordinator aborts.
+pub const VOTE_DELAY_MAX_MS: u64 = 3_000;
+/// Holds that would exceed this are ignored.
+const TABLE_BYTES_MAX: usize = 4 << 20;
+const RANGE_OVERHEAD_BYTES: usize = 256;
+
+/// Places, renews or releases the hold of one read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HoldUpdate {
+    /// Chosen at random by the member that serves the read.
+    pub read: u64,
+    /// Empty to release.
+    pub ranges: Vec<KeyRange>,
+}
+
+impl HoldUpdate {
+    pub fn size_bytes(&self) -> usize {
+        self.ranges.iter().map(|range| RANGE_OVERHEAD_BYTES + range.key.len() + range.range_end.len()).sum()
+    }
+}
+
+/// The holds that one member knows. All times are from one monotonic clock.
+#[derive(Default, Debug)]
+pub struct VoteHolds {
+    /// Each with its expiry.
+    by_read: BTreeMap<u64, (HoldUpdate, u64)>,
+}
+
+/// A vote, and the reads that came before it.
+#[derive(Debug)]
+pub struct DelayedVote {
+    reads: Vec<u64>,
+    deadline_ms: u64,
+}
+
+impl VoteHolds {
+    pub fn update(&mut self, update: HoldUpdate, now_ms: u64) {
+        self.by_read.retain(|read, (_, expires_ms)| *read != update.read && *expires_ms > now_ms);
+        let used: usize = self.by_read.values().map(|(hold, _)| hold.size_bytes()).sum();
+        if !update.ranges.is_empty() && used + update.size_bytes() <= TABLE_BYTES_MAX {
+            self.by_read.insert(update.read, (update, now_ms + HOLD_TTL_MS));
+        }
+    }
+
+    /// Call once, when a request to prepare `share` arrives. A repeated vote is not delayed, because reads wait for its outcome.
+    pub fn enqueue(&self, catalog: &Catalog, id: TransactionId, share: &Txn, now_ms: u64) -> DelayedVote {
+        let covers_write =
+            |hold: &HoldUpdate| written_keys(share).any(|key| hold.ranges.iter().any(|range| range.contains(key)));
+        let holds = self.by_read.values().filter(|(hold, expires_ms)| *expires_ms > now_ms && covers_write(hold));
+        let mut reads: Vec<u64> = holds.map(|(hold, _)| hold.read).collect();
+        if !reads.is_empty() && catalog.prepared(id).is_some() {
+            reads.clear();
+        }
+        DelayedVote { reads, deadline_ms: now_ms + VOTE_DELAY_MAX_MS }
+    }
+
+    /// How much longer the vote waits unless the table changes. At 0 it may be proposed.
+    pub fn remaining_ms(&self, vote: &DelayedVote, now_ms: u64) -> u64 {
+        let expiries = vote.reads.iter().filter_map(|read| Some(self.by_read.get(read)?.1));
+        expiries.max().unwrap_or(0).min(vote.deadline_ms).saturating_sub(now_ms)
+    }
+}

@@ -1,0 +1,212 @@
+//! Finds a view that a read can be answered from while transactions across clusters write to its keys.
+//!
+//! A view is *valid* if none of its prepared writers had been committed when the view was current. Each round takes a view and
+//! only then asks about its writers. If all are uncommitted, the read is answered from that view, not from a later one: a later
+//! view could show a write that depends on one of those transactions. If one has committed, another round follows.
+//!
+//! Validation alone is linearizable, but busy keys can fail every round. From the second round on, the read therefore
+//! [holds back new votes](super::holds). It never waits for a transaction that lacks a vote, so holds cannot deadlock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_patterns::visibility::{WriterInquiry, WriterReport, WriterStatus};
+use quorate_patterns::{ClusterHistory, ParticipantState, TransactionId};
+
+use super::query::ReadQuery;
+use crate::live::StateReader;
+use crate::model::auth::Caller;
+use crate::model::cluster_version::Feature;
+use crate::model::error::AuthError;
+use crate::model::kv::KeyRange;
+use crate::view::{Overview, View};
+
+/// Most transactions end within this time. A read waits this long before its first request, and before it applies a decision.
+const GRACE_MS: u64 = 50;
+const RETRY_MS: u64 = 500;
+/// The local state is polled at an eighth of the round's age, within these bounds.
+const POLL_MS: (u64, u64) = (1, 50);
+
+/// What to do with the first view of a read.
+#[derive(Debug)]
+pub enum ReadStart {
+    Answer(Arc<View>),
+    Deny(AuthError),
+    /// Start again with a linearizable view.
+    Escalate,
+    Validate(Box<ReadValidation>),
+}
+
+/// Identifies the request that a [`WriterReport`] answers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WriterTicket {
+    pub id: TransactionId,
+    round: u32,
+}
+
+/// Any of these may fail or be lost. The read repeats what it still needs.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReadEffect {
+    /// Ask for the outcome of the transaction that `participant`, a history of this cluster, has prepared.
+    AskCoordinator {
+        ticket: WriterTicket,
+        participant: ClusterHistory,
+    },
+    AskAcceptor {
+        ticket: WriterTicket,
+        acceptor: ClusterHistory,
+    },
+    /// Propose the decision in this cluster.
+    ApplyDecision {
+        id: TransactionId,
+        participant: ClusterHistory,
+        commits: bool,
+    },
+    /// Place or renew this read's hold on every member. Release it when the read ends.
+    HoldVotes(Vec<KeyRange>),
+}
+
+#[derive(Debug)]
+pub enum ReadProgress {
+    Answer(Arc<View>),
+    Deny(AuthError),
+    /// Poll again after the next report, or after this time.
+    Wait {
+        pause_ms: u64,
+    },
+}
+
+#[derive(Debug)]
+struct AwaitedWriter {
+    participant: ClusterHistory,
+    inquiry: WriterInquiry,
+    /// When the next requests are sent.
+    due_ms: u64,
+}
+
+/// One read that has found prepared writers. All times are from one monotonic clock.
+#[derive(Debug)]
+pub struct ReadValidation {
+    /// `None` once one of its writers may have committed.
+    view: Option<Arc<View>>,
+    writers: BTreeMap<TransactionId, AwaitedWriter>,
+    round: u32,
+    round_began_ms: u64,
+}
+
+impl ReadValidation {
+    /// `writers` are [`ReadQuery::writers`] of `view`.
+    pub fn new(view: Arc<View>, writers: BTreeSet<TransactionId>, now_ms: u64) -> ReadValidation {
+        let writers = awaited_writers(&view, writers, now_ms + GRACE_MS);
+        ReadValidation { view: Some(view), writers, round: 1, round_began_ms: now_ms }
+    }
+
+    /// A transaction that the read is waiting for.
+    pub fn blocker(&self) -> Option<TransactionId> {
+        self.writers.keys().next().copied()
+    }
+
+    pub fn record(&mut self, ticket: WriterTicket, report: WriterReport, now_ms: u64) {
+        // A request of an earlier round was sent before this view was taken.
+        let Some(writer) = self.writers.get_mut(&ticket.id).filter(|_| ticket.round == self.round) else { return };
+        let before = writer.inquiry.status();
+        writer.inquiry.record(report);
+        if writer.inquiry.status() != before {
+            writer.due_ms = now_ms + GRACE_MS;
+        }
+    }
+
+    /// `query` and `caller` must be the same in every call.
+    pub fn poll(
+        &mut self,
+        query: ReadQuery<'_>,
+        caller: &Caller,
+        state: &StateReader,
+        now_ms: u64,
+        out: &mut Vec<ReadEffect>,
+    ) -> ReadProgress {
+        let latest = state.overview();
+        if let Err(denied) = query.authorize(&latest, caller) {
+            return ReadProgress::Deny(denied);
+        }
+        self.forget_settled(&latest);
+        if self.writers.is_empty() {
+            if let Some(valid) = self.view.take() {
+                return ReadProgress::Answer(valid);
+            }
+            if let Some(end) = self.next_round(query, caller, state.view(), now_ms, out) {
+                return end;
+            }
+        }
+        self.send_requests(now_ms, out);
+        let age_ms = now_ms.saturating_sub(self.round_began_ms);
+        ReadProgress::Wait { pause_ms: (age_ms / 8).clamp(POLL_MS.0, POLL_MS.1) }
+    }
+
+    /// A failed round still waits for all its writers. A read that an unreachable coordinator blocks thus holds no votes.
+    fn forget_settled(&mut self, latest: &Overview) {
+        let catalog = latest.catalog();
+        let mut is_valid = self.view.as_ref().is_some_and(|view| view.catalog().incarnation() == catalog.incarnation());
+        self.writers.retain(|id, writer| {
+            if writer.inquiry.status() == WriterStatus::Uncommitted {
+                return false;
+            }
+            let state = catalog.participation(*id).map(|share| share.state);
+            is_valid &= matches!(state, Some(ParticipantState::Prepared | ParticipantState::Aborted));
+            state == Some(ParticipantState::Prepared)
+        });
+        if !is_valid {
+            self.view = None;
+        }
+    }
+
+    /// Returns `None` if the new view has to be validated.
+    fn next_round(
+        &mut self,
+        query: ReadQuery<'_>,
+        caller: &Caller,
+        view: Arc<View>,
+        now_ms: u64,
+        out: &mut Vec<ReadEffect>,
+    ) -> Option<ReadProgress> {
+        if let Err(denied) = query.authorize(&view, caller) {
+            return Some(ReadProgress::Deny(denied));
+        }
+        let (ranges, writers) = (query.ranges(), query.writers(view.catalog()));
+        // The key's lock was released during this read, so its value was written or still current during this read.
+        let is_one_key = matches!(&ranges[..], [range] if range.is_one());
+        if is_one_key || writers.is_empty() {
+            return Some(ReadProgress::Answer(view));
+        }
+        if view.require(Feature::VoteHolds).is_ok() {
+            out.push(ReadEffect::HoldVotes(ranges));
+        }
+        self.writers = awaited_writers(&view, writers, now_ms);
+        (self.view, self.round, self.round_began_ms) = (Some(view), self.round + 1, now_ms);
+        None
+    }
+
+    fn send_requests(&mut self, now_ms: u64, out: &mut Vec<ReadEffect>) {
+        for (id, writer) in self.writers.iter_mut().filter(|(_, writer)| writer.due_ms <= now_ms) {
+            writer.due_ms = now_ms + RETRY_MS;
+            let (ticket, participant) = (WriterTicket { id: *id, round: self.round }, writer.participant);
+            if let WriterStatus::Decided { commits } = writer.inquiry.status() {
+                out.push(ReadEffect::ApplyDecision { id: *id, participant, commits });
+                continue;
+            }
+            out.push(ReadEffect::AskCoordinator { ticket, participant });
+            let others = writer.inquiry.pending_acceptors().filter(|acceptor| *acceptor != participant);
+            out.extend(others.map(|acceptor| ReadEffect::AskAcceptor { ticket, acceptor }));
+        }
+    }
+}
+
+fn awaited_writers(view: &View, ids: BTreeSet<TransactionId>, due_ms: u64) -> BTreeMap<TransactionId, AwaitedWriter> {
+    let catalog = view.catalog();
+    let awaited = |id| {
+        let prepared = catalog.prepared(id)?;
+        let inquiry = WriterInquiry::new(&prepared, catalog.evidence(prepared.history.cluster, id));
+        Some((id, AwaitedWriter { participant: prepared.history, inquiry, due_ms }))
+    };
+    ids.into_iter().filter_map(awaited).collect()
+}

@@ -1,0 +1,161 @@
+//! Admission of calls by a member whose state may lag behind the cluster's.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_state::auth::AuthError;
+use quorate_state::request::access::{
+    AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal, WriteAdmission, admit_write,
+    lacked_caller, token_caller,
+};
+use quorate_state::request::delegation::{delegated_caller, exported_roles};
+use quorate_state::{AuthCommand, Caller, ClusterVersion, Command, Machine, Overview, Put};
+
+fn add_user(user: &'static str) -> AuthCommand {
+    AuthCommand::AddUser { user: user.into(), password: None }
+}
+
+fn make_root(user: &'static str) -> AuthCommand {
+    AuthCommand::GrantRole { user: user.into(), role: "root".into() }
+}
+
+fn machine(commands: impl IntoIterator<Item = AuthCommand>) -> Machine {
+    let mut machine = Machine::new();
+    let commands = commands.into_iter().map(|command| Command::Auth(command).on_behalf_of(Caller::System));
+    for command in [Command::ClusterVersion(ClusterVersion::V0_4)].into_iter().chain(commands) {
+        machine.apply(machine.applied_index() + 1, 1, Some(&command)).outcome.unwrap();
+    }
+    machine
+}
+
+fn enabled(more: impl IntoIterator<Item = AuthCommand>) -> Machine {
+    machine([add_user("root"), make_root("root"), add_user("ann"), AuthCommand::Enable].into_iter().chain(more))
+}
+
+fn certificate(user: &'static str) -> Caller {
+    Caller::Certificate { user: user.into() }
+}
+
+struct Presented {
+    caller: Caller,
+    is_participant: bool,
+}
+
+impl PresentedCredentials for Presented {
+    fn caller(&self, state: &Overview) -> Result<Caller, TokenRefusal> {
+        match self.caller.clone() {
+            Caller::Token { user, revision } => token_caller(state, user, revision),
+            Caller::InvalidToken => Err(TokenRefusal::Invalid),
+            caller => Ok(caller),
+        }
+    }
+
+    fn is_participant(&self, _: &Overview) -> bool {
+        self.is_participant
+    }
+}
+
+/// The decision, and the states that it took, of a member that stays at `local` until it makes a linearizable read.
+fn admit(rule: AccessRule, caller: &Caller, local: &Machine, latest: &Machine) -> (CallAdmission, Vec<Freshness>) {
+    let (credentials, mut taken) = (Presented { caller: caller.clone(), is_participant: false }, Vec::new());
+    loop {
+        let freshness = taken.last().copied().unwrap_or(Freshness::Local);
+        let state = if freshness == Freshness::Latest { latest } else { local };
+        match rule.admit(&credentials, &state.overview(), freshness, false) {
+            CallAdmission::Refresh(needed) if taken.len() < 3 => taken.push(needed),
+            decided => return (decided, taken),
+        }
+    }
+}
+
+#[test]
+fn each_rule_admits_its_callers() {
+    let state = enabled([]);
+    let callers =
+        [Caller::Anonymous, Caller::InvalidToken, certificate("eve"), certificate("ann"), certificate("root")];
+    for (rule, expected) in [
+        (AccessRule::Open, "yyyyy"),
+        (AccessRule::InHandler, "yyyyy"),
+        (AccessRule::Identified, "--yyy"),
+        (AccessRule::User, "---yy"),
+        (AccessRule::Root, "----y"),
+        (AccessRule::LocalRoot, "----y"),
+        (AccessRule::Participant, "-----"),
+        (AccessRule::AdminPort, "-----"),
+    ] {
+        let admits = |caller, state| matches!(admit(rule, caller, state, state).0, CallAdmission::Admit(_));
+        let admitted: String = callers.iter().map(|caller| if admits(caller, &state) { 'y' } else { '-' }).collect();
+        assert_eq!(admitted, expected, "{rule:?}");
+        assert!(admits(&Caller::InvalidToken, &machine([])), "{rule:?} without authentication");
+    }
+    let cluster = Presented { caller: Caller::Anonymous, is_participant: true };
+    let admitted = AccessRule::Participant.admit(&cluster, &state.overview(), Freshness::Recent, false);
+    assert_eq!(admitted, CallAdmission::Admit(Caller::Anonymous));
+}
+
+#[test]
+fn a_lagging_member_refuses_only_on_the_latest_state() {
+    let (local, latest) = (enabled([]), enabled([add_user("bob")]));
+    let token =
+        |ahead| Caller::Token { user: "bob".into(), revision: local.overview().catalog().auth().revision() + ahead };
+    let confirmed = vec![Freshness::RecentOrLocal, Freshness::Latest];
+    for caller in [certificate("bob"), token(1)] {
+        let expected = (CallAdmission::Admit(caller.clone()), confirmed.clone());
+        assert_eq!(admit(AccessRule::User, &caller, &local, &latest), expected);
+    }
+    assert_eq!(admit(AccessRule::InHandler, &token(1), &local, &latest).0, CallAdmission::Admit(token(1)));
+    let refused = (CallAdmission::Deny(AuthError::InvalidToken), confirmed);
+    assert_eq!(admit(AccessRule::User, &token(2), &local, &latest), refused);
+}
+
+#[test]
+fn calls_that_are_not_checked_again_need_a_fresh_state() {
+    use Freshness::{Latest, LatestOrLocal, Recent, RecentOrLocal};
+    let (unused, local, ann) = (machine([]), enabled([make_root("ann")]), certificate("ann"));
+    let revoked = (CallAdmission::Deny(AuthError::PermissionDenied), vec![Recent, Latest]);
+    assert_eq!(admit(AccessRule::Root, &ann, &local, &enabled([])), revoked);
+    for (rule, state, expected) in [
+        (AccessRule::User, &local, vec![]),
+        (AccessRule::Root, &unused, vec![Recent]),
+        (AccessRule::Participant, &unused, vec![Recent]),
+        (AccessRule::LocalRoot, &local, vec![LatestOrLocal]),
+        (AccessRule::LocalRoot, &unused, vec![RecentOrLocal]),
+    ] {
+        assert_eq!(admit(rule, &ann, state, state).1, expected, "{rule:?}");
+    }
+    let credentials = Presented { caller: ann, is_participant: false };
+    for rule in [AccessRule::User, AccessRule::InHandler] {
+        let after_restart = rule.admit(&credentials, &unused.overview(), Freshness::Local, true);
+        assert_eq!(after_restart, CallAdmission::Refresh(Recent));
+    }
+}
+
+#[test]
+fn a_write_carries_its_caller_once_the_member_knows_of_users() {
+    let (unused, mut state, root) = (machine([]).overview(), enabled([]), certificate("root"));
+    let bare = Command::Put(Put { key: "k".into(), ..Put::default() });
+    let carrying = bare.clone().on_behalf_of(root.clone());
+    assert_eq!(admit_write(&bare, &root, &unused, false), WriteAdmission::Propose);
+    assert_eq!(admit_write(&bare, &root, &state.overview(), false), WriteAdmission::ProposeAs(carrying.clone().into()));
+    assert_eq!(
+        [false, true].map(|is_latest| admit_write(&bare, &certificate("ann"), &state.overview(), is_latest)),
+        [WriteAdmission::Refresh, WriteAdmission::Deny(AuthError::PermissionDenied)]
+    );
+    let [refused, executed] =
+        [&bare, &carrying].map(|command| state.apply(state.applied_index() + 1, 1, Some(command)).outcome);
+    let state = state.overview();
+    assert!(lacked_caller(&bare, &refused, &root, &state));
+    assert!(!lacked_caller(&bare, &executed, &root, &state));
+    assert!(!lacked_caller(&carrying, &refused, &root, &state));
+    assert!(!lacked_caller(&bare, &refused, &Caller::Anonymous, &state));
+}
+
+#[test]
+fn remote_roles_are_qualified_by_their_cluster() {
+    let names = |names: &[&'static str]| names.iter().copied().map(Bytes::from).collect::<Vec<_>>();
+    assert_eq!(exported_roles(&certificate("root"), &enabled([]).overview()), names(&["root"]));
+    assert_eq!(exported_roles(&Caller::System, &enabled([]).overview()), names(&["root"]));
+    assert_eq!(exported_roles(&Caller::System, &machine([]).overview()), names(&[]));
+    let roles = BTreeSet::from_iter(names(&["root@b", "*@b"]));
+    assert_eq!(delegated_caller("b", &names(&["root", "admin@c"])), Caller::Delegated { roles });
+}
