@@ -9,7 +9,7 @@ use quorate_audit::history::{KeyCompare, Relation, Target};
 use quorate_audit::{Answer, Call, Operation, Outcome};
 use quorate_member::{CallError, MemberInput, ReadLevel, encode_proposal};
 use quorate_raft::types::{Index, MemberId, Token};
-use quorate_state::{Command, Guard, RequestId, StateError};
+use quorate_state::{Caller, Command, Guard, RequestId, StateError};
 
 use crate::locks::LOCKERS;
 use crate::machine::{self, AppliedCommand};
@@ -81,6 +81,8 @@ pub struct Calls {
     open: BTreeMap<Ticket, OpenCall>,
     /// When writes were acknowledged, with the highest revision by then.
     acknowledged: Vec<(u64, i64)>,
+    /// Authentication may be enabled during this run. See [`World::as_system`].
+    pub(crate) has_users: bool,
 }
 
 impl Calls {
@@ -136,6 +138,11 @@ fn session_of(client: u64) -> i64 {
 }
 
 impl World {
+    /// Lets the command of a client that is not a user pass the permission checks.
+    pub(crate) fn as_system(&self, command: Command) -> Command {
+        if self.calls.has_users { command.on_behalf_of(Caller::System) } else { command }
+    }
+
     pub(crate) fn client_mut(&mut self, client: u64) -> Option<&mut Client> {
         self.clients.get_mut(usize::try_from(client).ok()?)
     }
@@ -254,7 +261,7 @@ impl World {
     fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), BrokenPromise> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));
-        let grant = Command::LeaseGrant { id: session_of(client), ttl: SESSION_TTL };
+        let grant = self.as_system(Command::LeaseGrant { id: session_of(client), ttl: SESSION_TTL });
         let payload = encode_proposal(target, token, &grant);
         self.request(target, MemberInput::Write { token, payload })
     }
@@ -265,7 +272,7 @@ impl World {
             self.values += 1;
             let call = Call::Put { key: format!("k{}", self.rng.below(KEYS)), value: format!("v{}", self.values) };
             let token = self.token();
-            let payload = encode_proposal(target, token, &machine::command(&call));
+            let payload = encode_proposal(target, token, &self.as_system(machine::command(&call)));
             self.calls.invoke(Ticket(token.0), NOBODY, call);
             self.ask(target, token, TokenPurpose::Write(Ticket(token.0)));
             self.input(target, MemberInput::Write { token, payload })?;
@@ -330,7 +337,7 @@ impl World {
                 return Ok(());
             }
             Some((_, TokenPurpose::Transaction(call))) => {
-                self.answered_calls.push((call, FederationAnswer::Applied(applied.into_transaction())));
+                self.answered_calls.push((call, FederationAnswer::Applied(Box::new(applied.into_outcome()))));
                 return Ok(());
             }
             Some((_, TokenPurpose::Remainders)) => {

@@ -8,8 +8,8 @@ use quorate_member::{Proposal, decode_proposal};
 use quorate_raft::types::{Entry, Index, MemberId, Payload, Token};
 use quorate_state::{
     Applied, ClusterVersion, Command, Compare, CompareResult, CompareTarget, DeleteRange, Event, EventKind, Guard,
-    KeyRange, KeyValue, Machine, Put, Range, Response, SortTarget, StateError, StateReader, StateWriter,
-    TransactionAnswer, Txn, TxnOp, View,
+    KeyRange, KeyValue, Machine, Put, Range, Response, SortTarget, StateError, StateReader, StateWriter, Txn, TxnOp,
+    View,
 };
 
 /// An applied command. What it did is told in the words of a history only where somebody asks.
@@ -40,9 +40,10 @@ impl AppliedCommand {
         self.outcome.is_ok()
     }
 
-    /// What it says about a transaction across clusters.
-    pub fn into_transaction(self) -> Option<TransactionAnswer> {
-        if let Ok(Response::Transaction { answer, .. }) = self.outcome { Some(answer) } else { None }
+    /// # Errors
+    /// The store refused the command.
+    pub fn into_outcome(self) -> Result<Response, StateError> {
+        self.outcome
     }
 
     /// # Errors

@@ -2,7 +2,7 @@
 //! compares; people read the name.
 
 /// Short form, name, and what is promised.
-pub const PROMISES: [(&str, &str, &str); 15] = [
+pub const PROMISES: [(&str, &str, &str); 17] = [
     (
         "I1",
         "AcknowledgedWritesSurvive",
@@ -29,6 +29,16 @@ pub const PROMISES: [(&str, &str, &str); 15] = [
     ("I14", "OnlyTheMemberItselfSpeaks", "no old copy, duplicate or emptied disk counts as the member"),
     ("I17", "ResourcesAreBounded", "memory, disk, messages and terms stay within their limits"),
     ("I19", "TransactionsAreWhole", "a transaction is committed in all of its clusters or in none, and ends"),
+    (
+        "I20",
+        "StrictSerializability",
+        "transactions, writes and reads in all clusters have one order that respects real time",
+    ),
+    (
+        "I21",
+        "PermissionsHold",
+        "a call is permitted or denied according to the permissions at some instant during the call",
+    ),
     ("I18", "HealthyClustersServe", "when nothing is wrong, requests are answered and members catch up"),
 ];
 

@@ -1,4 +1,4 @@
-//! Clients that ask for more than a commit, and what must be true of what they are told.
+//! Writes under a replication policy, and checks of what their clients are told.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use crate::oracle::{BrokenPromise, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
 
-/// One in so many writes waits for its replicas before it is executed.
+/// One write in this many is pending until its replicas have it.
 const PENDING_EVERY: u64 = 5;
-/// And one in so many others asks afterwards who holds it.
+/// For one entry in this many, the member asks afterwards which replicas have it.
 const ASKED_EVERY: u64 = 4;
-/// How long replicas are waited for: for some of the time that faults take.
+/// The replication timeout. Many faults last longer.
 const WITHIN_US: u64 = 400_000;
 /// How long a member waits for the decision on a write. Its client gives up long before.
 const DECIDED_US: u64 = 8_000_000;
 
-/// What the question with this number wants.
+/// The policy of the request with this number.
 fn demand(number: u64) -> ReplicationDemand {
     let policy = ["ALL", "ANY 2 (*)", "FIRST 2 (m1, m2, *)"][usize::try_from(number / 2 % 3).expect("small")];
     ReplicationDemand {
@@ -34,7 +34,7 @@ fn demand(number: u64) -> ReplicationDemand {
 }
 
 impl SimMember {
-    /// Whether its disk surely holds this entry, as far as nobody has taken the disk away.
+    /// Whether this entry was durable on the member's disk, even if the disk was lost since.
     pub(crate) fn holds(&self, index: Index, term: u64) -> bool {
         let forgotten = self.forgot.as_ref().map(|forgot| &forgot.durable);
         let durable = self.lost.as_ref().or(forgotten).unwrap_or(&self.durable);
@@ -43,12 +43,13 @@ impl SimMember {
 }
 
 impl World {
-    /// A client's write, in one of the two ways. Until all members can keep writes there is only one.
+    /// Proposes a client's write, as a pending write for some tokens once the cluster version allows it.
     pub(crate) fn write(&mut self, target: MemberId, token: Token, command: Command) -> Result<(), BrokenPromise> {
         let can_keep = self.process(target).is_some_and(|process| process.machine.version() >= ClusterVersion::SPOKEN);
-        // Leases begin and end at once.
+        // Lease commands are never pending.
         let is_kept =
             matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) | Command::Guarded { .. });
+        let command = self.as_system(command);
         if can_keep && is_kept && token.0.is_multiple_of(PENDING_EVERY) {
             return self.write_pending(target, token, command);
         }
@@ -74,7 +75,7 @@ impl World {
         self.request(target, MemberInput::Write { token: kept, payload })
     }
 
-    /// The command that brings a write into the log failed: there will be no decision to wait for.
+    /// The pending write did not reach the log, so no decision will follow.
     pub(crate) fn not_kept(&mut self, id: MemberId, token: Token, error: &CallError) {
         let asked = self.process(id).and_then(|process| process.asked.remove(&token));
         if let Some((_, TokenPurpose::Write(ticket))) = asked {
@@ -82,7 +83,7 @@ impl World {
         }
     }
 
-    /// Somebody wants to know who holds some of the entries that were applied just now.
+    /// Asks for the replicas of some of the entries that were just applied.
     pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), BrokenPromise> {
         for index in entries.into_iter().filter(|index| index.is_multiple_of(ASKED_EVERY)) {
             let token = self.token();
@@ -93,8 +94,7 @@ impl World {
         Ok(())
     }
 
-    /// I10: whoever is said to have acknowledged a write holds it, whatever becomes of the others, and whoever was asked for and
-    /// is not named has it or is missed.
+    /// I10: every replica that a report names has the entry, and a report that meets `ALL` names every voter.
     pub(crate) fn replicated(
         &mut self,
         id: MemberId,

@@ -6,7 +6,7 @@ use crate::faults::{self, Faults, Profile};
 use crate::oracle::BrokenPromise;
 use crate::registers::SimRegisters;
 use crate::rng::Rng;
-use crate::transactions::{Federation, FederationReport};
+use crate::transactions::{Federation, FederationReport, FederationWorkload};
 use crate::world::World;
 
 /// Simulated length of the part with faults.
@@ -37,6 +37,8 @@ pub struct RunOutcome {
     pub trace_hash: u64,
     /// Most terms that began within ten seconds.
     pub most_terms: u64,
+    /// With several clusters: the longest read beside their transactions, including reads that timed out.
+    pub slowest_read_us: u64,
     /// When it ended.
     pub lasted_us: u64,
     /// What was caused: number, instant, kind.
@@ -68,18 +70,27 @@ const REGISTERS_EVERY: u64 = 10;
 const REGISTERS_AT: u64 = 3;
 const FEDERATED_US: (u64, u64) = (8_000_000, 25_000_000);
 
-/// Runs several clusters from start to end.
+/// Runs clusters without faults, in which clients read one range while 200 transactions per second write to it.
+pub fn run_contended(seed: u64, link_delay_us: u64, duration_us: u64) -> RunOutcome {
+    run_federation(seed, Rng::new(seed), FederationWorkload::contended(link_delay_us), duration_us, false)
+}
+
 fn run_transactions(seed: u64, options: &Options) -> RunOutcome {
     let mut rng = Rng::new(seed);
     let faulty_us = rng.between(FEDERATED_US.0, FEDERATED_US.1).min(options.faults_until_us.unwrap_or(u64::MAX));
+    let workload = FederationWorkload::draw(&mut rng);
+    run_federation(seed, rng, workload, faulty_us, options.trace)
+}
+
+fn run_federation(seed: u64, mut rng: Rng, workload: FederationWorkload, duration_us: u64, trace: bool) -> RunOutcome {
     let mut report = FederationReport::default();
-    let mut run = |report: &mut FederationReport| {
-        let mut federation = Federation::new(&mut rng);
-        federation.trace(options.trace);
-        federation.run(faulty_us, report)
-    };
-    let violation = guarded(|| run(&mut report)).err().map(|v| v.0);
-    let FederationReport { begun, simulated_us, trace_hash, counts } = report;
+    let ran = guarded(|| {
+        let mut federation = Federation::new(&mut rng, workload);
+        federation.trace(trace);
+        federation.run(duration_us, &mut report)
+    });
+    let violation = ran.err().map(|v| v.0);
+    let FederationReport { begun, simulated_us, trace_hash, slowest_read_us, counts } = report;
     RunOutcome {
         seed,
         profile: "transactions",
@@ -89,6 +100,7 @@ fn run_transactions(seed: u64, options: &Options) -> RunOutcome {
         counts,
         trace_hash,
         lasted_us: simulated_us,
+        slowest_read_us,
         violation,
         ..RunOutcome::default()
     }
@@ -143,6 +155,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
         trace_hash: world.trace_hash(),
         most_terms: world.most_terms,
         lasted_us: world.now - started,
+        slowest_read_us: 0,
         faults: faults.caused.into_iter().map(|(number, at, kind)| (number, at - started, kind)).collect(),
         violation,
     }

@@ -1,27 +1,36 @@
-//! Several clusters that have transactions with each other: money moves between them while their members die and clusters do not reach
-//! each other.
+//! Several clusters with transactions between them. Money moves, clients read and permissions change, while members crash and the
+//! links between clusters are slow or cut.
 //!
-//! Each cluster is a [`World`] with faults of its own. Its leaders drive transactions and settle doubts by the shipped rules of
-//! `quorate_patterns`, in the order in which the node's `transactions` module does it. What clusters say to each other may be late, lost
-//! or doubled. In the end the total is what it was, nothing is open, and each transaction is in all of its clusters or in none.
+//! Each cluster is a [`World`] with its own faults. Its leaders drive transactions and settle doubts by the shipped rules of
+//! `quorate_patterns`, in the same order as the member's `transactions` module. Messages between clusters may be delayed, lost or
+//! duplicated. At the end the total balance is unchanged, no transaction is open, each one is in all of its clusters or in none,
+//! and the history is strictly serializable.
 
+mod calls;
 mod combined;
+mod history;
+mod users;
+mod votes;
+mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_member::{MemberInput, encode_proposal};
+use quorate_member::{MemberInput, ReadLevel, encode_proposal};
 use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
 use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
+use quorate_patterns::visibility::WriterReport;
 use quorate_patterns::{
     Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, ParticipantState, Protocol, Question,
     Takeover, TakeoverMove, TransactionId, TransactionRecord, Vote, WaitGraph,
 };
-use quorate_raft::types::{MemberId, Term};
+use quorate_raft::types::{MemberId, Term, Token};
+use quorate_state::request::holds::HoldUpdate;
+use quorate_state::request::validation::WriterTicket;
 use quorate_state::{
-    BeginTransaction, Command, Compare, CompareResult, CompareTarget, KeyRange, Put, TransactionAnswer,
-    TransactionCommand, Txn, TxnOp, View,
+    BeginTransaction, Command, Compare, CompareResult, CompareTarget, KeyRange, Put, Response, StateError, StateReader,
+    TransactionAnswer, TransactionCommand, Txn, TxnOp, View,
 };
 
 use crate::faults::{self, Faults, Profile};
@@ -31,40 +40,48 @@ use crate::process::TokenPurpose;
 use crate::rng::Rng;
 use crate::run::{converge, heal};
 use crate::world::World;
+use history::{FederationHistory, HistoryCall};
+pub(crate) use workload::FederationWorkload;
 
 const CLUSTERS: usize = 3;
+const ACCOUNT_PREFIX: &str = "account/";
 const ACCOUNTS: u64 = 12;
 const OPENING_BALANCE: i64 = 100;
-/// Between two looks of the leaders.
+/// The length of a tick.
 const LOOK_US: u64 = 5_000;
-/// Who has not answered by then is asked again.
+/// The timeout of a call between clusters.
 const ANSWER_US: u64 = 2_500_000;
-const BETWEEN_TRANSFERS_US: (u64, u64) = (10_000, 200_000);
 const BETWEEN_CUTS_US: (u64, u64) = (500_000, 4_000_000);
 const CUT_US: (u64, u64) = (100_000, 14_000_000);
-/// Once nothing is wrong any more, every transaction ends within this.
+/// After the faults have ended, every transaction ends within this time.
 const SETTLED_US: u64 = 45_000_000;
 const ROUND_MS: u64 = 300;
 const ROUNDS_MAX: u64 = 10;
-/// What members of one cluster may differ by, in milliseconds: more than transactions wait for locks.
+/// Differences between the members' wall clocks. The largest exceeds the time for which transactions wait for locks.
 const SKEWS_MS: [u64; 3] = [0, 500, 90_000];
 const PROFILES: [Profile; 6] =
     [Profile::Calm, Profile::Lossy, Profile::Partition, Profile::CrashStorm, Profile::Churn, Profile::Clock];
 
-/// What a member says to somebody in another cluster.
+/// A member's response to a call.
 #[derive(Debug)]
 pub(crate) enum FederationAnswer {
-    Applied(Option<TransactionAnswer>),
-    /// The state after everything that was committed when it was asked.
+    Applied(Box<Result<Response, StateError>>),
+    /// A view at the requested level.
     Latest(Arc<View>),
 }
 
 impl World {
-    fn transact(&mut self, target: MemberId, call: u64, command: Command) -> Result<(), BrokenPromise> {
+    fn transact(&mut self, target: MemberId, call: u64, command: &Command) -> Result<Token, BrokenPromise> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Transaction(call));
-        let payload = encode_proposal(target, token, &command);
-        self.request(target, MemberInput::Write { token, payload })
+        let payload = encode_proposal(target, token, command);
+        self.request(target, MemberInput::Write { token, payload }).map(|()| token)
+    }
+
+    fn request_view(&mut self, target: MemberId, call: u64, level: ReadLevel) -> Result<(), BrokenPromise> {
+        let token = self.token();
+        self.ask(target, token, TokenPurpose::Leader(LeaderWord::Latest { call }));
+        self.request(target, MemberInput::Read { token, level })
     }
 
     /// Of the member that has applied most.
@@ -76,8 +93,12 @@ impl World {
 
 /// One leadership of one process.
 type Leadership = (MemberId, u64, Term);
+/// The sender of a request that no leader waits for.
+const NO_LEADERSHIP: Leadership = (MemberId(0), 0, 0);
+/// A cluster, a member, and one start of that member.
+type ProcessId = (usize, MemberId, u64);
 
-/// What a leader remembers beside its log. It is lost with the leadership.
+/// A leader's volatile state, which is lost with the leadership.
 #[derive(Debug, Default)]
 struct LeaderMemory {
     drives: BTreeMap<u64, Driven>,
@@ -94,7 +115,7 @@ struct Driven {
     is_stepping: bool,
 }
 
-/// A participant decides with the others.
+/// A takeover in progress.
 #[derive(Debug)]
 struct Deciding {
     takeover: Takeover,
@@ -108,13 +129,15 @@ struct Federated {
     world: World,
     faults: Faults,
     leaders: BTreeMap<Leadership, LeaderMemory>,
+    users: users::SimUsers,
 }
 
 #[derive(Clone, Debug)]
 enum FederationRequest {
     Write(Box<Command>),
-    /// What became of a transaction that `asker` has prepared?
+    /// The outcome of a transaction that this history of a participant has prepared.
     Fate(TransactionId, ClusterHistory),
+    Inspect(TransactionId),
 }
 
 /// What an answer is for.
@@ -135,6 +158,11 @@ enum Errand {
     },
     /// A participant is told what was decided.
     Decision,
+    /// The validation of the client call with this number.
+    Read {
+        number: u64,
+        ticket: WriterTicket,
+    },
     Nothing,
 }
 
@@ -151,16 +179,17 @@ struct FederationCall {
 #[derive(Clone, Debug)]
 enum FederationReply {
     Transaction(Option<TransactionAnswer>),
-    Fate(Fate),
+    Report(WriterReport),
 }
 
 #[derive(Clone, Debug)]
 enum Letter {
     Request { call: u64, to: usize, target: Option<MemberId>, request: FederationRequest },
     Reply(u64, FederationReply),
+    Hold(ProcessId, HoldUpdate),
 }
 
-/// Clusters, and what is between them.
+/// The clusters and the network between them.
 #[derive(Debug)]
 pub(crate) struct Federation {
     now: u64,
@@ -169,15 +198,19 @@ pub(crate) struct Federation {
     post: BTreeMap<(u64, u64), Letter>,
     sequence: u64,
     calls: BTreeMap<u64, FederationCall>,
-    /// Until when what the first says does not reach the second.
+    /// Until when messages from the first cluster to the second are dropped.
     cuts: BTreeMap<(usize, usize), u64>,
-    shares: Vec<Txn>,
+    /// Each with the time in the history at which its transaction was invoked.
+    shares: Vec<(Txn, u64)>,
     skew_ms: u64,
-    next_transfer: u64,
     next_cut: u64,
-    is_healed: bool,
+    has_faults: bool,
     begun: u64,
     fenced: combined::FencedTransfers,
+    workload: FederationWorkload,
+    clients: calls::ClientCalls,
+    votes: votes::PendingVotes,
+    history: FederationHistory,
 }
 
 fn history(cluster: usize) -> ClusterHistory {
@@ -189,7 +222,7 @@ fn place(history: ClusterHistory) -> usize {
 }
 
 fn account(number: u64) -> Bytes {
-    format!("account/{number}").into()
+    format!("{ACCOUNT_PREFIX}{number}").into()
 }
 
 fn balance(view: &View, number: u64) -> Option<i64> {
@@ -203,18 +236,25 @@ pub(crate) struct FederationReport {
     pub begun: u64,
     pub simulated_us: u64,
     pub trace_hash: u64,
+    pub slowest_read_us: u64,
     pub counts: BTreeMap<&'static str, u64>,
 }
 
 impl Federation {
-    pub(crate) fn new(rng: &mut Rng) -> Federation {
+    pub(crate) fn new(rng: &mut Rng, workload: FederationWorkload) -> Federation {
         let cluster = |_| {
-            let profile = *rng.pick(&PROFILES).expect("there are some");
+            let profile = *rng.pick(&PROFILES).filter(|_| !workload.is_contended).unwrap_or(&Profile::Calm);
             let mut shape = faults::shape(rng, profile);
             (shape.clients, shape.watchers, shape.voters) = (1, 0, 3);
-            let world = World::new(rng.next_u64(), shape);
+            if workload.is_contended {
+                // Small limits would make the cluster itself the bottleneck.
+                (shape.max_append_bytes, shape.inflight_bytes_max, shape.wire) = (1 << 20, 1 << 20, None);
+                (shape.keep_entries, shape.persist_every) = (2_000, 500);
+            }
+            let mut world = World::new(rng.next_u64(), shape);
+            world.calls.has_users = workload.has_users;
             let faults = Faults::new(rng.fork(), profile, u64::MAX, BTreeSet::new());
-            Federated { world, faults, leaders: BTreeMap::new() }
+            Federated { world, faults, leaders: BTreeMap::new(), users: users::SimUsers::new() }
         };
         let clusters: Vec<Federated> = (0..CLUSTERS).map(cluster).collect();
         let now = clusters[0].world.now;
@@ -228,11 +268,14 @@ impl Federation {
             cuts: BTreeMap::new(),
             shares: Vec::new(),
             skew_ms: *rng.pick(&SKEWS_MS).expect("there are some"),
-            next_transfer: now,
             next_cut: now + BETWEEN_CUTS_US.1,
-            is_healed: false,
+            has_faults: !workload.is_contended,
             begun: 0,
             fenced: combined::FencedTransfers::default(),
+            workload,
+            clients: calls::ClientCalls::default(),
+            votes: votes::PendingVotes::default(),
+            history: FederationHistory::default(),
         }
     }
 
@@ -240,7 +283,7 @@ impl Federation {
         self.clusters.iter_mut().for_each(|cluster| cluster.world.trace = is_told);
     }
 
-    /// Faults for so long, then peace.
+    /// Runs the workload and the faults for this long, and then lets the clusters settle.
     ///
     /// # Errors
     /// The first promise that is broken.
@@ -254,6 +297,7 @@ impl Federation {
             }
         }
         (report.begun, report.simulated_us) = (self.begun, self.now - began);
+        report.slowest_read_us = self.clients.slowest_read_us;
         lived
     }
 
@@ -266,12 +310,14 @@ impl Federation {
         let until = self.now + faulty_us;
         while self.now < until {
             self.tick()?;
+            self.run_clients()?;
         }
-        self.is_healed = true;
-        self.cuts.clear();
-        for cluster in &mut self.clusters {
-            heal(&mut cluster.world, &mut self.rng)?;
-            self.now = cluster.world.now;
+        if std::mem::take(&mut self.has_faults) {
+            self.cuts.clear();
+            for cluster in &mut self.clusters {
+                heal(&mut cluster.world, &mut self.rng)?;
+                self.now = cluster.world.now;
+            }
         }
         let until = self.now + SETTLED_US;
         while !self.is_settled() {
@@ -290,7 +336,18 @@ impl Federation {
             self.views().iter().flatten().flat_map(|view| (0..ACCOUNTS).filter_map(|one| balance(view, one))).sum();
         let expected = OPENING_BALANCE * (CLUSTERS as u64 * ACCOUNTS).cast_signed();
         hold!(total == expected, "I19 the accounts hold {total}, and {expected} were paid in");
-        Ok(())
+        self.check_history()
+    }
+
+    fn check_history(&mut self) -> Result<(), BrokenPromise> {
+        for (at, Federated { world, users, .. }) in self.clusters.iter_mut().enumerate() {
+            history::replay(&world.oracle.committed, |proposal, applied| {
+                self.history.record_entry(at, proposal, applied);
+                users.check_entry(proposal, applied, self.history.proposer(at, proposal))
+            })?;
+            users.check_results()?;
+        }
+        self.history.check()
     }
 
     /// By cluster. None: all of its members are down.
@@ -298,7 +355,7 @@ impl Federation {
         self.clusters.iter().map(|cluster| cluster.world.newest_view()).collect()
     }
 
-    /// Each cluster has its accounts once this is over.
+    /// Returns when every cluster has its accounts.
     fn open_accounts(&mut self) -> Result<(), BrokenPromise> {
         let range = |number| KeyRange::one(account(number));
         let compares =
@@ -313,7 +370,7 @@ impl Federation {
             while world.newest_view().is_none_or(|view| balance(&view, 0).is_none()) {
                 hold!(world.now < self.now + 60_000_000, "I18 no account was opened; {}", world.describe());
                 if let Some(leader) = world.leader() {
-                    world.transact(leader, 0, Command::Txn(opening.clone()))?;
+                    world.transact(leader, 0, &Command::Txn(opening.clone()))?;
                 }
                 let next = world.now + 300_000;
                 world.run(next, &mut |_| Ok(()))?;
@@ -325,29 +382,40 @@ impl Federation {
 
     fn tick(&mut self) -> Result<(), BrokenPromise> {
         self.now += LOOK_US;
+        for Federated { world, faults, .. } in &mut self.clusters {
+            world.run(self.now, &mut |world| if self.has_faults { faults.next(world) } else { Ok(()) })?;
+        }
         for at in 0..self.clusters.len() {
-            let Federated { world, faults, .. } = &mut self.clusters[at];
-            let is_healed = self.is_healed;
-            world.run(self.now, &mut |world| if is_healed { Ok(()) } else { faults.next(world) })?;
-            for (call, answer) in std::mem::take(&mut world.answered_calls) {
-                self.reply(call, answer);
+            for (call, answer) in std::mem::take(&mut self.clusters[at].world.answered_calls) {
+                if self.clients.open.contains_key(&call) {
+                    self.resume_call(call, answer)?;
+                } else {
+                    self.reply(call, answer);
+                }
             }
         }
         while let Some(entry) = self.post.first_entry().filter(|entry| entry.key().0 <= self.now) {
             match entry.remove() {
                 Letter::Request { call, to, target, request } => self.deliver(call, (to, target), request)?,
                 Letter::Reply(call, reply) => self.hear(call, Some(reply))?,
+                Letter::Hold(process, update) => self.update_hold(process, update),
             }
         }
         let late: Vec<u64> = self.calls.iter().filter(|(_, call)| call.until <= self.now).map(|(id, _)| *id).collect();
         late.into_iter().try_for_each(|call| self.hear(call, None))?;
+        self.poll_calls();
+        self.propose_due_votes()?;
         self.note_lost_fences();
         (0..self.clusters.len()).for_each(|at| self.look(at));
-        if !self.is_healed {
+        if self.has_faults {
             self.cut();
-            self.transfer();
         }
         if self.now.is_multiple_of(100 * LOOK_US) { self.check_agreement() } else { Ok(()) }
+    }
+
+    /// `None` if the process has ended.
+    fn local_state(&mut self, (cluster, member, life): ProcessId) -> Option<StateReader> {
+        self.clusters[cluster].world.alive(member, life).map(|process| process.machine.reader())
     }
 
     fn count(&mut self, what: &'static str) {
@@ -363,7 +431,7 @@ impl Federation {
             return;
         }
         self.next_cut = self.now + self.rng.between(BETWEEN_CUTS_US.0, BETWEEN_CUTS_US.1);
-        let [a, b] = [0, 1].map(|_| usize::try_from(self.rng.below(CLUSTERS as u64)).expect("a few"));
+        let (a, b) = (self.any_cluster(), self.any_cluster());
         let until = self.now + self.rng.between(CUT_US.0, CUT_US.1);
         self.cuts.insert((a, b), until);
         if self.rng.chance(600) {
@@ -377,7 +445,7 @@ impl Federation {
         self.now / 1_000 + ahead
     }
 
-    // What travels.
+    // Messages.
 
     fn send(
         &mut self,
@@ -398,14 +466,14 @@ impl Federation {
             return self.post_at(self.now, letter);
         }
         let is_cut = self.cuts.get(&(from, to)).is_some_and(|until| *until > self.now);
-        if is_cut || (!self.is_healed && self.rng.chance(20)) {
+        if is_cut || (self.has_faults && self.rng.chance(20)) {
             return;
         }
-        let copies = if !self.is_healed && self.rng.chance(20) { 2 } else { 1 };
+        let copies = if self.has_faults && self.rng.chance(20) { 2 } else { 1 };
         for _ in 0..copies {
-            let delay =
-                if self.rng.chance(20) { self.rng.between(1_000, 4_000_000) } else { self.rng.between(200, 20_000) };
-            self.post_at(self.now + delay, letter.clone());
+            let is_straggler = !self.workload.is_contended && self.rng.chance(20);
+            let delay = if is_straggler { self.rng.between(1_000, 4_000_000) } else { self.rng.between(200, 20_000) };
+            self.post_at(self.now + self.workload.link_delays_us[from][to] + delay, letter.clone());
         }
     }
 
@@ -414,7 +482,7 @@ impl Federation {
         self.post.insert((when, self.sequence), letter);
     }
 
-    /// A certain member takes the request, or whoever is met. It does so even if the caller waits no longer: nobody can tell it.
+    /// Delivers to `target`, or to any running member. The member executes the request even if its caller has given up.
     fn deliver(
         &mut self,
         call: u64,
@@ -435,8 +503,9 @@ impl Federation {
                     .values_mut()
                     .flat_map(|leader| leader.drives.values_mut())
                     .for_each(|one| one.drive.hear_from_afar());
-                world.ask_leader(target, LeaderWord::Latest { call })
+                world.request_view(target, call, ReadLevel::LINEARIZABLE)
             }
+            FederationRequest::Inspect(_) => world.request_view(target, call, ReadLevel::LINEARIZABLE),
             FederationRequest::Write(mut command) => {
                 if let Command::Transaction(
                     TransactionCommand::Prepare { now_ms, .. }
@@ -446,33 +515,49 @@ impl Federation {
                 {
                     *now_ms = asked_ms;
                 }
-                world.transact(target, call, *command)
+                let process = (to, target, world.members[&target].life);
+                self.propose_after_reads(call, process, *command)
             }
         }
     }
 
     fn reply(&mut self, number: u64, answer: FederationAnswer) {
         let Some(FederationCall { from, to, request, .. }) = self.calls.get(&number) else { return };
-        let (from, to) = (*from, *to);
+        let (from, to, cluster) = (*from, *to, history(*to).cluster);
         let reply = match (answer, request) {
             (FederationAnswer::Latest(view), FederationRequest::Fate(id, asker)) => {
-                FederationReply::Fate(view.fate(history(to).cluster, *id, *asker))
+                FederationReply::Report(WriterReport::Coordinator(view.fate(cluster, *id, *asker)))
             }
-            (FederationAnswer::Applied(answer), _) => FederationReply::Transaction(answer),
+            (FederationAnswer::Latest(view), FederationRequest::Inspect(id)) => {
+                FederationReply::Report(WriterReport::Acceptor(view.catalog().evidence(cluster, *id)))
+            }
+            (FederationAnswer::Applied(outcome), _) => FederationReply::Transaction(match *outcome {
+                Ok(Response::Transaction { answer, .. }) => Some(answer),
+                // The coordinator counts a denial as a vote against.
+                Err(StateError::Auth(denied)) => {
+                    Some(TransactionAnswer::Voted(Err(NoVote::Refused(denied.message().to_owned()))))
+                }
+                Ok(_) | Err(_) => None,
+            }),
             (FederationAnswer::Latest(_), FederationRequest::Write(_)) => return,
         };
         self.carry(to, from, Letter::Reply(number, reply));
     }
 
-    /// The first answer counts; none is silence.
+    /// Only the first reply to a call counts. `None` is a timeout.
     fn hear(&mut self, number: u64, reply: Option<FederationReply>) -> Result<(), BrokenPromise> {
         let Some(FederationCall { from, by, errand, .. }) = self.calls.remove(&number) else { return Ok(()) };
         let answer = match &reply {
             Some(FederationReply::Transaction(answer)) => answer.clone(),
-            Some(FederationReply::Fate(_)) | None => None,
+            Some(FederationReply::Report(_)) | None => None,
         };
         self.say(|| format!("call {number} of cluster {from} ends for {errand:?}: {reply:?}"));
         let (now_ms, random) = (self.now / 1_000, self.rng.next_u64());
+        if let (Errand::Read { number, ticket }, Some(FederationReply::Report(report))) = (errand, &reply)
+            && let Some(read) = self.validation_of(number)
+        {
+            read.record(ticket, report.clone(), now_ms);
+        }
         let wall_ms = self.wall_ms(from, by.0);
         let Some(leader) = self.clusters[from].leaders.get_mut(&by) else { return Ok(()) };
         match errand {
@@ -490,7 +575,10 @@ impl Federation {
                 leader.drives.get_mut(&number).into_iter().for_each(|driven| driven.is_stepping = false);
             }
             Errand::Fate(id) => {
-                let fate = if let Some(FederationReply::Fate(fate)) = reply { Some(fate) } else { None };
+                let fate = match reply {
+                    Some(FederationReply::Report(WriterReport::Coordinator(fate))) => Some(fate),
+                    _ => None,
+                };
                 self.settle((from, by), id, fate, wall_ms);
             }
             Errand::TakeOver(id) => {
@@ -509,7 +597,7 @@ impl Federation {
                 }
             }
             Errand::Decision => drop(word_of(answer)?),
-            Errand::Nothing => {}
+            Errand::Read { .. } | Errand::Nothing => {}
         }
         Ok(())
     }
@@ -557,6 +645,10 @@ impl Federation {
         let numbers: Vec<u64> = leader.drives.keys().copied().collect();
         for number in numbers {
             let record = view.catalog().transaction(number).map(|(record, _)| record);
+            if record.as_ref().is_some_and(|record| record.decision() == Some(true)) {
+                // From now on `Get` reports the commit.
+                self.history.complete(HistoryCall::Transaction(TransactionId { coordinator: history(at), number }));
+            }
             let Some(driven) = leader.drives.get_mut(&number) else { continue };
             let Some(record) = record.filter(|record| !record.state.is_over()) else {
                 driven.drive.end(&mut leader.waits);
@@ -580,12 +672,14 @@ impl Federation {
         }
     }
 
-    fn question(&self, id: TransactionId, record: &TransactionRecord, ask: DueQuestion) -> TransactionCommand {
+    fn question(&mut self, id: TransactionId, record: &TransactionRecord, ask: DueQuestion) -> TransactionCommand {
         let one = &record.participants[ask.at];
         let message = Addressed { id, to: one.history, own: one.history };
         match ask.question {
             Question::Prepare => {
                 let number = one.operations[..].try_into().map_or(0, u64::from_le_bytes);
+                let (share, invoked) = self.shares[usize::try_from(number).unwrap_or_default()].clone();
+                self.history.invoke(HistoryCall::Transaction(id), invoked);
                 let acceptors = match record.protocol {
                     Protocol::TwoPhase => Vec::new(),
                     Protocol::ThreePhase => record.participants.iter().map(|one| one.history).collect(),
@@ -595,7 +689,7 @@ impl Federation {
                     now_ms: 0,
                     began_ms: record.began_ms,
                     waits: ask.waits,
-                    share: self.shares[usize::try_from(number).unwrap_or_default()].clone(),
+                    share,
                     acceptors,
                 }
             }
@@ -639,7 +733,7 @@ impl Federation {
         leader.seen_in_doubt = in_doubt;
     }
 
-    /// One round of a takeover. True: it is over.
+    /// One round of a takeover. Returns whether the takeover has ended.
     fn ask_acceptors(&mut self, from: (usize, Leadership), id: TransactionId, deciding: &Deciding) -> bool {
         let Deciding { takeover, acceptors, .. } = deciding;
         let ballot = takeover.ballot;
@@ -666,7 +760,7 @@ impl Federation {
         false
     }
 
-    /// Far more often than a node does it, as this is about single moments.
+    /// Runs far more often than in a member, because the races that it can cause are short.
     fn forget_waiting(&mut self, at: usize, by: Leadership, view: &View) {
         let own = history(at);
         let wall_ms = self.wall_ms(at, by.0);
@@ -679,7 +773,7 @@ impl Federation {
         }
     }
 
-    /// The coordinator has said what became of a transaction, or nothing.
+    /// Acts on the coordinator's response about a transaction in doubt. `None` is a timeout.
     fn settle(&mut self, (at, by): (usize, Leadership), id: TransactionId, fate: Option<Fate>, wall_ms: u64) {
         let own = history(at);
         let Federated { world, leaders, .. } = &mut self.clusters[at];
@@ -713,71 +807,14 @@ impl Federation {
         }
     }
 
-    // Clients and judges.
-
-    /// Somebody moves money between accounts of two or three clusters, by the balances that some member shows.
-    fn transfer(&mut self) {
-        if self.now < self.next_transfer {
-            return;
-        }
-        self.next_transfer = self.now + self.rng.between(BETWEEN_TRANSFERS_US.0, BETWEEN_TRANSFERS_US.1);
-        let Some(views) = self.views().into_iter().collect::<Option<Vec<_>>>() else { return };
-        let mut whom: Vec<usize> = (0..CLUSTERS).collect();
-        let is_three_phase = self.rng.chance(400);
-        if !is_three_phase {
-            whom.remove(usize::try_from(self.rng.below(CLUSTERS as u64)).expect("a few"));
-        }
-        let mut left = 0;
-        let mut participants = Vec::new();
-        for (place, cluster) in whom.iter().enumerate() {
-            let number = self.rng.below(ACCOUNTS);
-            let Some(before) = balance(&views[*cluster], number) else { return };
-            let amount = if place + 1 == whom.len() { -left } else { self.rng.between(1, 9).cast_signed() };
-            left += amount;
-            let range = KeyRange::one(account(number));
-            let target = CompareTarget::Value(before.to_string().into());
-            let value = (before + amount).to_string().into();
-            self.shares.push(Txn {
-                compares: vec![Compare { range, result: CompareResult::Equal, target }],
-                success: vec![TxnOp::Put(Put { key: account(number), value, ..Put::default() })],
-                failure: Vec::new(),
-            });
-            participants.push(Enlisted {
-                name: cluster.to_string(),
-                history: history(*cluster),
-                operations: Bytes::copy_from_slice(&(self.shares.len() as u64 - 1).to_le_bytes()),
-                ..Enlisted::default()
-            });
-        }
-        let begin = BeginTransaction {
-            client_id: None,
-            request_hash: 0,
-            now_ms: 0,
-            lock_wait_ms: if self.rng.chance(500) { 2_000 } else { 0 },
-            protocol: if is_three_phase { Protocol::ThreePhase } else { Protocol::TwoPhase },
-            participants,
-        };
-        self.begun += 1;
-        let coordinator = usize::try_from(self.rng.below(CLUSTERS as u64)).expect("a few");
-        let nobody = (MemberId(0), 0, 0);
-        let begin = self.maybe_fenced(begin, &views[coordinator]);
-        self.write((coordinator, nobody), (coordinator, None), Errand::Nothing, begin);
-        if let Some(local) = self.maybe_local_transfer(&views[coordinator]) {
-            self.send(
-                (coordinator, nobody),
-                (coordinator, None),
-                Errand::Nothing,
-                FederationRequest::Write(Box::new(local)),
-            );
-        }
-    }
+    // Checks.
 
     fn is_settled(&self) -> bool {
         let is_idle = |view: &Arc<View>| {
             let catalog = view.catalog();
             catalog.in_doubt_count() + catalog.open_transaction_count() == 0
         };
-        self.views().iter().all(|view| view.as_ref().is_some_and(is_idle))
+        self.clients.open.is_empty() && self.views().iter().all(|view| view.as_ref().is_some_and(is_idle))
     }
 
     fn describe(&self) -> String {
@@ -802,7 +839,6 @@ impl Federation {
                     let decision = record.decision();
                     if decision == Some(true) {
                         self.fenced.check_commit(id)?;
-                        combined::check_visible(id, view, &views)?;
                     }
                     *if decision == Some(true) { &mut committed } else { &mut aborted } += 1;
                     let state = |one: &Enlisted| {
@@ -831,7 +867,7 @@ impl Federation {
     }
 }
 
-/// As the coordinator understands an answer.
+/// A participant's response as the coordinator interprets it.
 fn word_of(answer: Option<TransactionAnswer>) -> Result<ParticipantWord, BrokenPromise> {
     Ok(match answer {
         Some(TransactionAnswer::Voted(Ok(_))) => ParticipantWord::Voted(Vote::Yes(Bytes::new())),

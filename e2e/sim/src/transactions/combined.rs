@@ -1,10 +1,8 @@
 //! Transactions across clusters combined at random with fences and with ordinary writes to the same keys.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use quorate_patterns::TransactionId;
-use quorate_patterns::doubt::may_read_past;
 use quorate_state::{
     BeginTransaction, Command, Compare, CompareResult, CompareTarget, Feature, Fence, Guard, KeyRange, Put, Range,
     TransactionCommand, Txn, TxnOp, View,
@@ -40,22 +38,6 @@ fn holder(view: &View) -> Option<Fence> {
     let queue = view.range(&Range { range: KeyRange::prefix(LINE), ..Range::default() }).ok()?.kvs;
     let first = queue.iter().min_by_key(|kv| kv.create_revision)?;
     Some(Fence { lock_key: first.key.clone(), token: first.create_revision })
-}
-
-/// I2: no participant would serve the balances from before a transaction that its coordinator reports as committed.
-pub(super) fn check_visible(
-    id: TransactionId,
-    coordinator: &View,
-    views: &[Option<Arc<View>>],
-) -> Result<(), BrokenPromise> {
-    for view in views.iter().flatten() {
-        let Some(prepared) = view.catalog().prepared(id) else { continue };
-        let accounts = Range { range: KeyRange::prefix("account/"), ..Range::default() };
-        let fate = coordinator.fate(id.coordinator.cluster, id, prepared.history);
-        let waits = view.catalog().writers_of_range(&accounts).contains(&id) && !may_read_past(&prepared, fate);
-        hold!(waits, "I2 a read in cluster {} would miss the committed transaction {id}", prepared.history);
-    }
-    Ok(())
 }
 
 impl Federation {

@@ -1,0 +1,214 @@
+//! Checks that transactions, ordinary writes and reads in all clusters are strictly serializable.
+//!
+//! The committed logs give the order of each key's versions. A read follows the version that it saw and precedes the next one,
+//! and a call follows every call that returned before it began. The history is strictly serializable if this graph has no cycle.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_member::{Proposal, decode_proposal};
+use quorate_patterns::TransactionId;
+use quorate_raft::types::{Entry, Index, MemberId, Payload, Token};
+use quorate_state::{Applied, Command, KeyRange, Machine, Response, TransactionCommand, Txn, TxnOp};
+
+use super::ACCOUNT_PREFIX;
+use crate::oracle::BrokenPromise;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum HistoryCall {
+    Transaction(TransactionId),
+    /// By the number of the client's call.
+    Client(u64),
+    /// A write that no recorded call made, by cluster and log index.
+    Entry(usize, Index),
+    /// A point in real time.
+    Instant(u64),
+}
+
+/// A call saw these keys as they were at a log index.
+#[derive(Debug)]
+struct ObservedKeys {
+    call: HistoryCall,
+    cluster: usize,
+    index: Index,
+    ranges: Vec<KeyRange>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FederationHistory {
+    clock: u64,
+    invoked: BTreeMap<HistoryCall, u64>,
+    returned: BTreeMap<HistoryCall, u64>,
+    proposals: BTreeMap<(usize, MemberId, Token), u64>,
+    reads: Vec<ObservedKeys>,
+    /// The writers of each key, in log order.
+    versions: BTreeMap<(usize, Bytes), Vec<(Index, HistoryCall)>>,
+}
+
+/// Applies a committed log to a new machine, and visits each command with its result.
+pub(super) fn replay(
+    log: &[Entry],
+    mut visit: impl FnMut(&Proposal, &Applied) -> Result<(), BrokenPromise>,
+) -> Result<(), BrokenPromise> {
+    let mut machine = Machine::new();
+    for entry in log {
+        let proposal = if let Payload::Data(data) = &entry.payload { decode_proposal(data.clone()) } else { None };
+        let applied = machine.apply(entry.index, entry.term, proposal.as_ref().map(|proposal| &proposal.command));
+        proposal.map_or(Ok(()), |proposal| visit(&proposal, &applied))?;
+    }
+    Ok(())
+}
+
+/// The keys that the compares and the chosen branch read. The simulated clients do not nest transactions.
+pub(super) fn ranges_read(txn: &Txn, succeeded: bool) -> Vec<KeyRange> {
+    let branch = if succeeded { &txn.success } else { &txn.failure };
+    let ranges = branch.iter().filter_map(|op| if let TxnOp::Range(range) = op { Some(&range.range) } else { None });
+    txn.compares.iter().map(|compare| &compare.range).chain(ranges).cloned().collect()
+}
+
+impl FederationHistory {
+    pub(super) fn now(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    pub(super) fn invoke(&mut self, call: HistoryCall, at: u64) {
+        self.invoked.entry(call).or_insert(at);
+    }
+
+    pub(super) fn complete(&mut self, call: HistoryCall) {
+        let now = self.now();
+        self.returned.entry(call).or_insert(now);
+    }
+
+    pub(super) fn propose(&mut self, call: u64, cluster: usize, member: MemberId, token: Token) {
+        self.proposals.insert((cluster, member, token), call);
+    }
+
+    /// The client call that proposed an entry.
+    pub(super) fn proposer(&self, cluster: usize, proposal: &Proposal) -> Option<u64> {
+        self.proposals.get(&(cluster, proposal.origin, proposal.token)).copied()
+    }
+
+    pub(super) fn read(&mut self, call: HistoryCall, cluster: usize, index: Index, ranges: Vec<KeyRange>) {
+        self.reads.push(ObservedKeys { call, cluster, index, ranges });
+    }
+
+    /// Call for each cluster's commands in log order.
+    pub(super) fn record_entry(&mut self, cluster: usize, proposal: &Proposal, applied: &Applied) {
+        let command = match proposal.command.without_caller() {
+            Command::Guarded { write, .. } => &**write,
+            command => command,
+        };
+        let call = match (command, self.proposer(cluster, proposal)) {
+            (Command::Transaction(TransactionCommand::Commit(message)), _) => HistoryCall::Transaction(message.id),
+            (_, Some(call)) => HistoryCall::Client(call),
+            (_, None) => HistoryCall::Entry(cluster, applied.index),
+        };
+        if let (HistoryCall::Client(_), Command::Txn(txn), Ok(Response::Txn(result))) =
+            (call, command, &applied.outcome)
+        {
+            self.read(call, cluster, applied.index - 1, ranges_read(txn, result.succeeded));
+        }
+        for event in applied.events.iter().filter(|event| event.kv.key.starts_with(ACCOUNT_PREFIX.as_bytes())) {
+            self.versions.entry((cluster, event.kv.key.clone())).or_default().push((applied.index, call));
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), BrokenPromise> {
+        let mut graph = PrecedenceGraph::default();
+        for pair in self.versions.values().flat_map(|writers| writers.windows(2)) {
+            graph.add(pair[0].1, pair[1].1);
+        }
+        for read in &self.reads {
+            for ((cluster, key), writers) in &self.versions {
+                if *cluster != read.cluster || !read.ranges.iter().any(|range| range.contains(key)) {
+                    continue;
+                }
+                let (seen, unseen) = writers.split_at(writers.partition_point(|(index, _)| *index <= read.index));
+                seen.last().into_iter().for_each(|(_, writer)| graph.add(*writer, read.call));
+                unseen.first().into_iter().for_each(|(_, writer)| graph.add(read.call, *writer));
+            }
+        }
+        self.add_real_time(&mut graph);
+        let Some(mut cycle) = graph.find_cycle() else { return Ok(()) };
+        cycle.retain(|call| !matches!(call, HistoryCall::Instant(_)));
+        Err(BrokenPromise(format!("I20 each of these calls must precede the next, and the last the first: {cycle:?}")))
+    }
+
+    /// A chain of instants keeps the number of edges linear.
+    fn add_real_time(&self, graph: &mut PrecedenceGraph) {
+        let mut instants: Vec<u64> = self.returned.values().copied().collect();
+        instants.sort_unstable();
+        for pair in instants.windows(2) {
+            graph.add(HistoryCall::Instant(pair[0]), HistoryCall::Instant(pair[1]));
+        }
+        for (call, at) in &self.returned {
+            graph.add(*call, HistoryCall::Instant(*at));
+        }
+        for (call, at) in &self.invoked {
+            if let Some(before) = instants[..instants.partition_point(|instant| instant < at)].last() {
+                graph.add(HistoryCall::Instant(*before), *call);
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct PrecedenceGraph {
+    successors: BTreeMap<HistoryCall, Vec<HistoryCall>>,
+}
+
+impl PrecedenceGraph {
+    fn add(&mut self, earlier: HistoryCall, later: HistoryCall) {
+        if earlier != later {
+            self.successors.entry(earlier).or_default().push(later);
+        }
+    }
+
+    /// A depth-first search that consumes the edges.
+    fn find_cycle(mut self) -> Option<Vec<HistoryCall>> {
+        let mut depths = BTreeMap::new();
+        while let Some(root) = self.successors.keys().next().copied() {
+            let mut path = vec![root];
+            while let Some(call) = path.last().copied() {
+                depths.insert(call, path.len() - 1);
+                match self.successors.get_mut(&call).and_then(Vec::pop) {
+                    Some(next) if depths.contains_key(&next) => return Some(path.split_off(depths[&next])),
+                    Some(next) => path.push(next),
+                    None => {
+                        self.successors.remove(&call);
+                        depths.remove(&call);
+                        path.pop();
+                    }
+                }
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A transaction writes `a` at index 3. A put of `c` at index 2 begins after that transaction was reported.
+    fn read_at(index: Index) -> Result<(), BrokenPromise> {
+        let (transaction, put, read) =
+            (HistoryCall::Transaction(TransactionId::default()), HistoryCall::Client(1), HistoryCall::Client(2));
+        let mut history = FederationHistory::default();
+        history.invoke(read, 0);
+        history.complete(transaction);
+        let now = history.now();
+        history.invoke(put, now);
+        history.versions.insert((0, "a".into()), vec![(3, transaction)]);
+        history.versions.insert((0, "c".into()), vec![(2, put)]);
+        history.read(read, 0, index, vec![KeyRange::all()]);
+        history.check()
+    }
+
+    #[test]
+    fn a_read_that_shows_only_the_later_of_two_writes_is_a_cycle() {
+        assert_eq!([1, 2, 3].map(|index| read_at(index).is_ok()), [true, false, true]);
+    }
+}

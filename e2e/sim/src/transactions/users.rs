@@ -1,0 +1,233 @@
+//! An administrator who enables authentication and changes permissions while clients run, and a model of what each caller may do.
+//!
+//! The model follows the committed log. A call may be permitted or denied only if the model agrees at some log index between
+//! its invocation and its return, and a write may be executed only if the model permits it at its own index.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_member::Proposal;
+use quorate_raft::types::Index;
+use quorate_state::auth::{AuthStore, KeyPermission, PasswordHash, ROOT};
+use quorate_state::{
+    Applied, AuthCommand, Caller, Command, Feature, KeyAccess, KeyRange, TransactionAnswer, TransactionCommand, View,
+};
+
+use super::{ACCOUNT_PREFIX, CLUSTERS, place};
+use crate::oracle::{BrokenPromise, hold};
+use crate::rng::Rng;
+
+const USER: &str = "ann";
+pub(super) const ROLE: &str = "teller";
+/// A member trusts its own state for this long after a linearizable read, if that state has no users.
+pub(super) const RECENT_US: u64 = 2_000_000;
+
+/// The role that a participant applies to the callers of a coordinator.
+fn delegated_role(coordinator: usize) -> Bytes {
+    format!("{ROLE}@{coordinator}").into()
+}
+
+fn roles() -> impl Iterator<Item = Bytes> {
+    (0..CLUSTERS).map(delegated_role).chain([ROLE.into()])
+}
+
+/// The accounts, and the lock keys that fences name.
+fn permitted_keys() -> KeyRange {
+    KeyRange::new(ACCOUNT_PREFIX, "m")
+}
+
+fn grant_permission(role: Bytes) -> AuthCommand {
+    let permission = KeyPermission { access: KeyAccess::ReadWrite, range: permitted_keys() };
+    AuthCommand::GrantPermission { role, permission }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Login {
+    pub caller: Caller,
+    /// Of a token: the log index of the state that issued it.
+    issued_at: Option<Index>,
+}
+
+impl Default for Login {
+    fn default() -> Login {
+        Login { caller: Caller::Certificate { user: USER.into() }, issued_at: None }
+    }
+}
+
+/// What a client was told, and the committed log length at its invocation and at its return.
+#[derive(Debug)]
+struct AccessResult {
+    login: Login,
+    needs_root: bool,
+    is_permitted: bool,
+    indexes: (Index, Index),
+}
+
+#[derive(Clone, Default, Debug)]
+struct PermissionModel {
+    is_enabled: bool,
+    user_roles: BTreeSet<Bytes>,
+    roles_with_permission: BTreeSet<Bytes>,
+    password_set_at: Index,
+}
+
+impl PermissionModel {
+    fn apply(&mut self, index: Index, command: &AuthCommand) {
+        match command {
+            AuthCommand::Enable => self.is_enabled = true,
+            AuthCommand::SetPassword { .. } => self.password_set_at = index,
+            AuthCommand::GrantRole { user, role } if user == USER => drop(self.user_roles.insert(role.clone())),
+            AuthCommand::RevokeRole { role, .. } => drop(self.user_roles.remove(role)),
+            AuthCommand::GrantPermission { role, .. } => drop(self.roles_with_permission.insert(role.clone())),
+            AuthCommand::RevokePermission { role, .. } => drop(self.roles_with_permission.remove(role)),
+            _ => {}
+        }
+    }
+
+    fn permits(&self, login: &Login, needs_root: bool) -> bool {
+        let is_logged_in = login.issued_at.is_none_or(|issued_at| issued_at >= self.password_set_at);
+        let has_keys = !self.user_roles.is_disjoint(&self.roles_with_permission);
+        !self.is_enabled || (is_logged_in && (self.user_roles.contains(ROOT) || (has_keys && !needs_root)))
+    }
+}
+
+/// The users of one cluster.
+#[derive(Debug)]
+pub(super) struct SimUsers {
+    token: Option<Login>,
+    in_use_since: Option<u64>,
+    results: Vec<AccessResult>,
+    /// The logins of writes, by call.
+    writers: BTreeMap<u64, Login>,
+    /// Each model holds from its index on. Filled when the log is replayed.
+    models: Vec<(Index, PermissionModel)>,
+}
+
+impl SimUsers {
+    pub(super) fn new() -> SimUsers {
+        let models = vec![(0, PermissionModel::default())];
+        SimUsers { token: None, in_use_since: None, results: Vec::new(), writers: BTreeMap::new(), models }
+    }
+
+    /// The administrator's next commands. They may be lost or reordered.
+    pub(super) fn administer(&mut self, view: &View, now: u64, rng: &mut Rng) -> Vec<AuthCommand> {
+        let store = view.catalog().auth();
+        if view.require(Feature::Authentication).is_err() {
+            return Vec::new();
+        }
+        if store.is_enabled() {
+            return change_permissions(store, rng);
+        }
+        let missing = missing_setup(store);
+        if missing.is_empty() && now > *self.in_use_since.get_or_insert(now) + RECENT_US {
+            return vec![AuthCommand::Enable];
+        }
+        missing
+    }
+
+    /// A client presents its certificate or its token. Now and then it logs in again, at the member that has applied most.
+    pub(super) fn login(&mut self, newest: &View, rng: &mut Rng) -> Login {
+        let store = newest.catalog().auth();
+        if store.is_enabled() && rng.chance(200) {
+            let caller = Caller::Token { user: USER.into(), revision: store.revision() };
+            self.token = Some(Login { caller, issued_at: Some(newest.applied_index()) });
+        }
+        self.token.clone().filter(|_| rng.chance(700)).unwrap_or_default()
+    }
+
+    pub(super) fn record_result(
+        &mut self,
+        login: Login,
+        needs_root: bool,
+        is_permitted: bool,
+        indexes: (Index, Index),
+    ) {
+        self.results.push(AccessResult { login, needs_root, is_permitted, indexes });
+    }
+
+    pub(super) fn record_writer(&mut self, call: u64, login: Login) {
+        self.writers.insert(call, login);
+    }
+
+    /// Call for each command in log order. `call` is the client call that proposed it.
+    pub(super) fn check_entry(
+        &mut self,
+        proposal: &Proposal,
+        applied: &Applied,
+        call: Option<u64>,
+    ) -> Result<(), BrokenPromise> {
+        let (Ok(response), Some((_, model))) = (&applied.outcome, self.models.last()) else { return Ok(()) };
+        let is_permitted = match (proposal.command.without_caller(), response) {
+            (Command::Auth(command), _) => {
+                let mut next = model.clone();
+                next.apply(applied.index, command);
+                self.models.push((applied.index, next));
+                true
+            }
+            (
+                Command::Transaction(TransactionCommand::Prepare { message, .. }),
+                quorate_state::Response::Transaction { answer: TransactionAnswer::Voted(Ok(_)), .. },
+            ) => {
+                !model.is_enabled
+                    || model.roles_with_permission.contains(&delegated_role(place(message.id.coordinator)))
+            }
+            _ => call.and_then(|call| self.writers.get(&call)).is_none_or(|login| model.permits(login, false)),
+        };
+        hold!(is_permitted, "I21 entry {} was executed without permission: {:?}", applied.index, proposal.command);
+        Ok(())
+    }
+
+    /// Call after the log was replayed.
+    pub(super) fn check_results(&self) -> Result<(), BrokenPromise> {
+        let model_at = |index| self.models.partition_point(|(from, _)| *from <= index) - 1;
+        for result in &self.results {
+            let models = &self.models[model_at(result.indexes.0)..=model_at(result.indexes.1)];
+            let agrees = |(_, model): &(Index, PermissionModel)| {
+                model.permits(&result.login, result.needs_root) == result.is_permitted
+            };
+            hold!(models.iter().any(agrees), "I21 {result:?} contradicts the permissions during the call: {models:?}");
+        }
+        Ok(())
+    }
+}
+
+fn missing_setup(store: &AuthStore) -> Vec<AuthCommand> {
+    let mut commands = Vec::new();
+    for role in roles() {
+        if store.role(&role).is_none() {
+            commands.push(AuthCommand::AddRole { role: role.clone() });
+        }
+        if store.role(&role).is_none_or(<[_]>::is_empty) {
+            commands.push(grant_permission(role));
+        }
+    }
+    for (user, role) in [(ROOT, ROOT), (USER.as_bytes(), ROLE.as_bytes())] {
+        if store.user(user).is_none() {
+            commands.push(AuthCommand::AddUser { user: user.into(), password: None });
+        }
+        if store.user(user).is_none_or(|record| record.roles.is_empty()) {
+            commands.push(AuthCommand::GrantRole { user: user.into(), role: role.into() });
+        }
+    }
+    commands
+}
+
+/// Undoes the last change, or else makes a new one, so that most calls are permitted.
+fn change_permissions(store: &AuthStore, rng: &mut Rng) -> Vec<AuthCommand> {
+    let user = Bytes::from(USER);
+    let mut repairs = missing_setup(store);
+    if store.user(&user).is_some_and(|record| record.roles.contains(ROOT)) {
+        repairs.push(AuthCommand::RevokeRole { user: user.clone(), role: ROOT.into() });
+    }
+    if !repairs.is_empty() {
+        return repairs;
+    }
+    let revoke_permission = |role| AuthCommand::RevokePermission { role, range: permitted_keys() };
+    vec![match rng.below(6) {
+        0 => revoke_permission(ROLE.into()),
+        1 => revoke_permission(delegated_role(usize::try_from(rng.below(CLUSTERS as u64)).expect("a few"))),
+        2 => AuthCommand::RevokeRole { user, role: ROLE.into() },
+        3 => AuthCommand::GrantRole { user, role: ROOT.into() },
+        _ => AuthCommand::SetPassword { user, password: PasswordHash(Bytes::new()) },
+    }]
+}
