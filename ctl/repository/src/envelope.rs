@@ -17,6 +17,12 @@ const KEY_CHARS_MIN: usize = 32;
 /// A line of the key file that admits objects from before encryption was enabled.
 const ALLOW_PLAIN: &str = "unencrypted";
 
+/// The size of an object minus that of its payload.
+pub(crate) fn overhead(is_encrypted: bool) -> u64 {
+    let encryption = if is_encrypted { SALT_BYTES + AES_256_GCM.tag_len() } else { 0 };
+    (PLAIN.len() + encryption + size_of::<u32>()) as u64
+}
+
 /// The first key encrypts, and all decrypt. Without keys, objects are not encrypted.
 #[derive(Default)]
 pub(crate) struct Keyring {
@@ -130,6 +136,7 @@ mod tests {
             let object = keys.seal("a", b"payload");
             assert_eq!(open(&keys, "a", &object).unwrap(), "payload");
             assert_eq!(open(&keys, "b", &object), Err(Corrupt));
+            assert_eq!(object.len() as u64, 7 + overhead(keys.encrypts()));
             for position in 0..object.len() {
                 let mut flipped = object.clone();
                 flipped[position] ^= 1;

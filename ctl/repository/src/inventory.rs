@@ -1,10 +1,11 @@
 //! Reads which backups a repository has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 
+use crate::envelope::overhead;
 use crate::error::FailureReason::{
     AccessDenied, BackupNotFound, Corrupt, InvalidConfiguration, NoBackup, StorageUnreachable, UnsupportedFormat,
 };
@@ -20,6 +21,8 @@ pub struct Inventory {
     pub(crate) unreadable: Vec<(BackupFolder, RepositoryError)>,
     /// Folders without a manifest: uploads and deletions that are running or were killed.
     pub(crate) unfinished: Vec<BackupFolder>,
+    /// The folders of the backups that lack a part, or have one of the wrong size.
+    pub(crate) incomplete: BTreeSet<String>,
     /// The newest modification time, which is a lower bound for the clock of the storage.
     pub(crate) modified: Timestamp,
 }
@@ -47,6 +50,27 @@ pub(crate) struct BackupFolder {
     pub name: String,
     pub modified: Timestamp,
     pub health: BackupHealth,
+    pub objects: Vec<StoredObject>,
+}
+
+impl BackupFolder {
+    pub fn manifest(&self) -> Option<&StoredObject> {
+        self.objects.iter().find(|object| file_name(&object.path) == MANIFEST)
+    }
+
+    pub fn parts(&self) -> impl Iterator<Item = &StoredObject> {
+        let number = |object: &StoredObject| file_name(&object.path).strip_prefix("part-")?.parse::<u64>().ok();
+        self.objects.iter().filter(move |object| number(object).is_some())
+    }
+
+    pub fn has_all_parts(&self, BackupManifest { data, encrypted, .. }: &BackupManifest) -> bool {
+        let stored: u64 = self.parts().map(|part| part.size).sum();
+        self.parts().count() as u64 == data.count && stored == data.bytes + data.count * overhead(*encrypted)
+    }
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
 }
 
 impl BackupHealth {
@@ -88,6 +112,11 @@ impl Inventory {
         self.unreadable.iter().map(|(folder, error)| format!("backup {} is unreadable: {error}", folder.name)).collect()
     }
 
+    /// Whether the listing has all parts of the backup, with the right total size.
+    pub fn is_complete(&self, backup: &StoredBackup) -> bool {
+        !self.incomplete.contains(&backup.manifest.data.folder)
+    }
+
     /// Revisions order the backups of an identified history even if a clock was wrong.
     pub(crate) fn sort(&mut self) {
         self.backups.sort_by_key(|StoredBackup { manifest, .. }| {
@@ -102,8 +131,8 @@ impl Repository {
         let mut inventory = Inventory::default();
         for history in self.histories().await? {
             let folders = folders(history, &self.list(&history.backups_prefix()).await?);
-            let reads = stream::iter(folders).map(|(folder, has_manifest)| async move {
-                match if has_manifest { self.manifest(&folder).await.map(Some) } else { Ok(None) } {
+            let reads = stream::iter(folders).map(|folder| async move {
+                match if folder.manifest().is_some() { self.manifest(&folder).await.map(Some) } else { Ok(None) } {
                     Err(error) if !matches!(error.reason, Corrupt | UnsupportedFormat) => Err(error),
                     manifest => Ok((folder, manifest)),
                 }
@@ -111,7 +140,10 @@ impl Repository {
             for (folder, manifest) in reads.buffered(CONCURRENCY).try_collect::<Vec<_>>().await? {
                 inventory.modified = inventory.modified.max(folder.modified);
                 match manifest {
-                    Ok(Some(manifest)) => inventory.backups.push(StoredBackup { manifest, health: folder.health }),
+                    Ok(Some(manifest)) => {
+                        inventory.incomplete.extend((!folder.has_all_parts(&manifest)).then_some(folder.path));
+                        inventory.backups.push(StoredBackup { manifest, health: folder.health });
+                    }
                     Ok(None) => inventory.unfinished.push(folder),
                     Err(error) => inventory.unreadable.push((folder, error)),
                 }
@@ -131,7 +163,7 @@ impl Repository {
     }
 
     /// A listed manifest that cannot be found is unreadable. As an unfinished upload, the backup would be removed.
-    async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
+    pub(crate) async fn manifest(&self, folder: &BackupFolder) -> Result<BackupManifest> {
         let bytes = self.get(&format!("{}/{MANIFEST}", folder.path)).await?;
         let manifest = BackupManifest::decode(&bytes)?;
         if (&manifest.data.folder, manifest.history) != (&folder.path, folder.history) {
@@ -170,22 +202,22 @@ impl Repository {
 
 /// Whether an object shows that data was backed up at or below this prefix. Unfinished uploads do not.
 fn is_trace_of_backup(path: &str) -> bool {
-    let file = path.rsplit('/').next().unwrap_or(path);
+    let file = file_name(path);
     let is_in_history = path.split('/').any(|folder| folder.parse::<HistoryId>().is_ok());
     let is_unfinished = file.starts_with("part-") || file.contains('#');
     file == MANIFEST || file.ends_with(".db") || (is_in_history && !is_unfinished)
 }
 
-/// Groups objects by upload, and tells for each whether it has a manifest.
-fn folders(history: HistoryId, objects: &[StoredObject]) -> Vec<(BackupFolder, bool)> {
+/// Groups the objects of backups by upload, and ignores all others.
+pub(crate) fn folders(history: HistoryId, objects: &[StoredObject]) -> Vec<BackupFolder> {
     let mut folders = BTreeMap::new();
     for object in objects {
-        let [_, _, name, nonce, file] = object.path.split('/').collect::<Vec<_>>()[..] else { continue };
-        let (folder, has_manifest) = folders.entry((name, nonce)).or_insert_with(|| {
+        let [_, "backups", name, nonce, file] = object.path.split('/').collect::<Vec<_>>()[..] else { continue };
+        let folder = folders.entry((name, nonce)).or_insert_with(|| {
             let path = format!("{}/{name}/{nonce}", history.backups_prefix());
-            (BackupFolder { path, history, name: name.to_owned(), ..BackupFolder::default() }, false)
+            BackupFolder { path, history, name: name.to_owned(), ..BackupFolder::default() }
         });
-        *has_manifest |= file == MANIFEST;
+        folder.objects.push(object.clone());
         folder.modified = folder.modified.max(object.modified);
         if let Some(health) = BackupHealth::of_marker(file).filter(|new| new.checked_at() > folder.health.checked_at())
         {

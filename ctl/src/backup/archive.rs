@@ -21,7 +21,7 @@ use crate::{ConnectionArgs, OutputFormat};
 pub struct ArchiveLogArgs {
     #[command(flatten)]
     options: ArchiveOptions,
-    /// Serve /status and /metrics over HTTP at this address, such as 0.0.0.0:2390
+    /// Serve /status, /backups and /metrics over HTTP at this address, such as 0.0.0.0:2390
     #[arg(long, value_name = "IP:PORT")]
     listen_status: Option<SocketAddr>,
     #[command(flatten)]
@@ -60,6 +60,7 @@ impl ArchiveLogArgs {
             let listeners = listen(address).await.map_err(unusable)?;
             let routes = Router::new()
                 .route("/status", get(async |archiver: State<Arc<Archiver>>| Json(archiver.status())))
+                .route("/backups", get(async |archiver: State<Arc<Archiver>>| Json(archiver.backups())))
                 .route("/metrics", get(async |archiver: State<Arc<Archiver>>| archiver.status().metrics()));
             for listener in listeners {
                 tokio::spawn(axum::serve(listener, routes.clone().with_state(archiver.clone())).into_future());

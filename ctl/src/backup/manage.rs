@@ -1,7 +1,7 @@
 //! `backup list`, `verify`, `prune` and `delete`. They need no cluster.
 
 use anyhow::Result;
-use quorate_repository::{BackupName, HistoryId, HistoryWindow, RetentionPolicy, Verifier};
+use quorate_repository::{BackupName, HistoryId, HistoryWindow, RetentionPolicy, StoredBackup, Verifier};
 
 use super::job::{BackupJobArgs, progress, size};
 use super::report::{CommandReport, ReportedBackup};
@@ -67,8 +67,14 @@ impl ListBackupsArgs {
             }
         }
         let is_listed = |history| self.history.is_none_or(|chosen| chosen == history);
-        let backups: Vec<_> =
-            points.inventory.backups.iter().map(ReportedBackup::from).filter(|b| is_listed(b.history)).collect();
+        let reported = |backup: &StoredBackup| {
+            if points.inventory.is_complete(backup) || backup.health.is_failed() {
+                ReportedBackup::from(backup)
+            } else {
+                ReportedBackup { status: "damaged", verified_at: None, ..backup.into() }
+            }
+        };
+        let backups: Vec<_> = points.inventory.backups.iter().map(reported).filter(|b| is_listed(b.history)).collect();
         let windows: Vec<_> = points.intact_windows().into_iter().filter(|window| is_listed(window.history)).collect();
         report.text = if backups.is_empty() { "no backups".to_owned() } else { table(&backups) };
         for HistoryWindow { history, from_revision, from_time, to_revision, to_time } in &windows {

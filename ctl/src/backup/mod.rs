@@ -10,6 +10,7 @@ mod manage;
 mod report;
 mod restore;
 mod save;
+mod scan;
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -31,6 +32,8 @@ pub enum BackupCommand {
     List(manage::ListBackupsArgs),
     /// Verify a backup in a repository by restoring it into a scratch member
     Verify(manage::VerifyBackupArgs),
+    /// Find out whether backups are still complete, without downloading them
+    Scan(scan::ScanBackupsArgs),
     /// Remove expired backups and abandoned uploads from a repository
     Prune(manage::PruneBackupsArgs),
     /// Remove one backup from a repository
@@ -56,6 +59,7 @@ pub async fn run(command: &BackupCommand, connection: &ConnectionArgs, format: O
         BackupCommand::Archive(args) => args.run(connection, format).await,
         BackupCommand::List(args) => args.job.run(format, args.list()).await,
         BackupCommand::Verify(args) => args.job.run(format, args.verify()).await,
+        BackupCommand::Scan(args) => args.job.run(format, args.scan()).await,
         BackupCommand::Prune(args) => args.job.run(format, args.prune()).await,
         BackupCommand::Delete(args) => args.job.run(format, args.delete()).await,
         BackupCommand::Fetch(args) => args.job.run(format, args.fetch()).await,

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use quorate_repository::{
-    FailureReason, HistoryId, HistoryWindow, PruneOutcome, RepositoryError, RestorePoints, StoredBackup,
+    BackupState, FailureReason, HistoryId, HistoryWindow, PruneOutcome, RepositoryError, RestorePoints, StoredBackup,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,6 +23,8 @@ pub struct CommandReport {
     pub last_verified: Option<ReportedBackup>,
     pub window: Option<HistoryWindow>,
     pub windows: Option<Vec<HistoryWindow>>,
+    /// In the order of the arguments, which keeps hundreds of them within a termination message.
+    pub states: Option<Vec<BackupState>>,
     pub found: Option<bool>,
     pub empty: Option<bool>,
     pub cluster_version: Option<String>,
@@ -93,7 +95,8 @@ impl CommandReport {
     }
 
     pub fn add_history(&mut self, points: &RestorePoints, history: HistoryId) {
-        self.last_verified = points.inventory.last_verified(history).map(Into::into);
+        let is_usable = |backup: &&StoredBackup| backup.health.is_verified() && points.inventory.is_complete(backup);
+        self.last_verified = points.inventory.of_history(history).rfind(is_usable).map(Into::into);
         self.window = points.window(history);
         self.warnings.extend(points.inventory.warnings());
     }

@@ -14,7 +14,7 @@ use super::folder::ArchiveFolder;
 use super::locked;
 use super::shipping::TimelineWriter;
 use super::source::ArchiveSource;
-use super::status::{ArchiverActivity, ArchiverState, ArchiverStatus};
+use super::status::{ArchiverActivity, ArchiverState, ArchiverStatus, BackupScan};
 use crate::error::FailureReason::Corrupt;
 use crate::error::Result;
 use crate::manifest::HistoryId;
@@ -38,6 +38,9 @@ pub struct ArchiveOptions {
     /// Copy the registers this often, if they have changed
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = period)]
     pub registers_every: Duration,
+    /// List the repository this often, to find missing and damaged objects. A large archive is listed less often
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = period)]
+    pub scan_every: Duration,
 }
 
 fn period(text: &str) -> Result<Duration, String> {
@@ -72,6 +75,12 @@ impl Archiver {
 
     pub fn status(&self) -> ArchiverStatus {
         self.state().status(self.started.elapsed(), self.options.max_lag)
+    }
+
+    /// The backups of the current history at the last scan. `None` before the first.
+    pub fn backups(&self) -> Option<BackupScan> {
+        let (started, scan) = self.state().backups.clone()?;
+        Some(BackupScan { age_seconds: started.elapsed().as_secs_f64(), ..scan })
     }
 
     /// Archives until `stop` completes, and retries every failure.

@@ -5,6 +5,7 @@ use quorate_archive::{
     ArchiveListing, ArchiveName, ArchiveObjectKind, BaseManifest, LogSegment, decode_object, encode_object,
 };
 
+use crate::envelope::overhead;
 use crate::error::FailureReason::{Corrupt, WrongKey};
 use crate::error::{RepositoryError, Result};
 use crate::manifest::HistoryId;
@@ -42,8 +43,11 @@ impl ArchiveFolder {
         self.repository.archive_listing(self.history).await
     }
 
-    pub async fn put(&self, name: ArchiveName, message: &impl Message) -> Result<()> {
-        self.repository.put(&self.path(name), encode_object(message)).await
+    /// Returns the size of the stored object.
+    pub async fn put(&self, name: ArchiveName, message: &impl Message) -> Result<u64> {
+        let payload = encode_object(message);
+        let size = payload.len() as u64 + overhead(self.repository.encrypts());
+        self.repository.put(&self.path(name), payload).await.map(|()| size)
     }
 
     pub async fn get<M: Message + Default>(&self, name: ArchiveName) -> Result<M> {

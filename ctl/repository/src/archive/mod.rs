@@ -6,6 +6,7 @@ mod cut;
 mod folder;
 mod maintenance;
 mod replay;
+mod scan;
 mod shipping;
 mod source;
 mod status;
@@ -19,7 +20,7 @@ use crate::error::{FailureReason, RepositoryError};
 pub use archiver::{ArchiveOptions, Archiver};
 pub use cut::{CutCluster, save_cut};
 pub use replay::ReplayedBackup;
-pub use status::ArchiverStatus;
+pub use status::{ArchiverStatus, BackupScan};
 
 impl From<ArchiveError> for RepositoryError {
     fn from(error: ArchiveError) -> RepositoryError {

@@ -1,5 +1,6 @@
 //! Reads the log and uploads it in segments. The two run concurrently, so a stall of one does not delay the other.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -30,6 +31,8 @@ pub(super) struct TimelineWriter<'a> {
     pub folder: ArchiveFolder,
     pub timeline: u64,
     pub shipped: watch::Sender<ShippedLog>,
+    /// The sizes of the objects that were stored since the last scan.
+    pub uploads: Mutex<BTreeMap<ArchiveName, u64>>,
     upload_now: Notify,
     buffer: Mutex<UnshippedLog>,
     stopped: OnceLock<Instant>,
@@ -57,7 +60,7 @@ impl UnshippedLog {
     }
 }
 
-fn patience(failures: u32) -> Duration {
+fn time_limit(failures: u32) -> Duration {
     FIRST_TIMEOUT * (1 << failures.min(8))
 }
 
@@ -71,6 +74,7 @@ impl TimelineWriter<'_> {
             folder,
             timeline,
             shipped,
+            uploads: Mutex::default(),
             upload_now: Notify::new(),
             buffer,
             stopped: OnceLock::new(),
@@ -99,7 +103,7 @@ impl TimelineWriter<'_> {
                     surveyed = Instant::now();
                     self.archiver.report(ArchiverActivity::Clock, self.archiver.source.clock.check());
                 }
-                self.read_once(patience(failures)).await
+                self.read_once(time_limit(failures)).await
             };
             let result = result.await;
             let is_gap = result.as_ref().is_err_and(|error| error.reason == LogGap);
@@ -123,13 +127,12 @@ impl TimelineWriter<'_> {
         self.upload_now.notify_one();
     }
 
-    async fn read_once(&self, patience: Duration) -> Result<()> {
+    async fn read_once(&self, limit: Duration) -> Result<()> {
         if locked(&self.buffer).is_full() {
             return Ok(());
         }
         let (began, after) = (Instant::now(), locked(&self.buffer).segment.end());
-        let reading =
-            self.archiver.source.read_log(self.folder.history, after, patience, |message| self.receive(message));
+        let reading = self.archiver.source.read_log(self.folder.history, after, limit, |message| self.receive(message));
         if reading.await?.is_continue() {
             locked(&self.buffer).read_at = Some(began);
         }
@@ -185,14 +188,20 @@ impl TimelineWriter<'_> {
         }
     }
 
+    pub async fn put(&self, name: ArchiveName, message: &impl prost::Message) -> Result<()> {
+        let size = self.folder.put(name, message).await?;
+        locked(&self.uploads).insert(name, size);
+        Ok(())
+    }
+
     async fn store(&self, name: ArchiveName, segment: &LogSegment) {
         // One more second for each MiB.
         let allowance = Duration::from_secs((prost::Message::encoded_len(segment) >> 20) as u64);
         for failures in 0.. {
-            let limit = patience(failures) + allowance;
+            let limit = time_limit(failures) + allowance;
             let slow =
                 |_| Err(StorageUnreachable.error(format!("the storage did not accept a segment within {limit:?}")));
-            let result = timeout(limit, self.folder.put(name, segment)).await.unwrap_or_else(slow);
+            let result = timeout(limit, self.put(name, segment)).await.unwrap_or_else(slow);
             if self.archiver.report(ArchiverActivity::Uploading, result).is_some() {
                 break;
             }

@@ -11,6 +11,7 @@ use crate::error::FailureReason::{ClusterUnavailable, StorageUnreachable};
 use crate::error::RepositoryError;
 use crate::manifest::HistoryId;
 use crate::restore_points::HistoryWindow;
+use crate::scan::BackupState;
 
 /// The status shows the failure of the first activity that has one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -35,6 +36,20 @@ pub(super) struct ArchiverState {
     pub needs_base: bool,
     pub failures: BTreeMap<ArchiverActivity, RepositoryError>,
     pub gaps: u64,
+    /// The last scan of the backups, and when it began.
+    pub backups: Option<(Instant, BackupScan)>,
+}
+
+/// The backups of one history, as the archiver found them.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupScan {
+    pub history: HistoryId,
+    /// The time since the scan began. A backup that was stored later may be absent from it.
+    pub age_seconds: f64,
+    /// By name. `None` if the scan failed, which says nothing about the backups.
+    pub backups: Option<BTreeMap<String, BackupState>>,
+    pub error: Option<RepositoryError>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -45,7 +60,7 @@ pub struct ArchiverStatus {
     pub window: Option<HistoryWindow>,
     /// No unarchived write is older than this.
     pub lag_seconds: f64,
-    /// How often this process could not continue the log of a history.
+    /// How often this process could not continue the log of a history, or found that a part of its window was lost.
     pub gaps: u64,
     pub error: Option<RepositoryError>,
 }

@@ -4,6 +4,7 @@
 
 mod cut;
 mod faults;
+mod lost;
 mod restore;
 mod with_backups;
 
