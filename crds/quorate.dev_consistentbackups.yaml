@@ -295,7 +295,7 @@ spec:
                 nullable: true
                 type: string
               conditions:
-                description: Ready is true when the backup is stored and verified.
+                description: Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be checked.
                 items:
                   properties:
                     lastTransitionTime:
@@ -333,14 +333,37 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              lastCheck:
+                description: The last check that the completed backup is still in the repository.
+                nullable: true
+                properties:
+                  message:
+                    description: Explains any reason other than Intact.
+                    nullable: true
+                    type: string
+                  reason:
+                    description: Intact, BackupMissing, BackupDamaged, Expired, or the reason why the repository could not be checked.
+                    type: string
+                  time:
+                    description: When the check began.
+                    type: string
+                required:
+                - reason
+                - time
+                type: object
               phase:
-                description: Pending, Running, Completed or Failed. Completed and Failed are final.
+                description: Pending, Running, Completed or Failed. Completed and Failed are final, so see Ready for whether the backup still exists.
                 enum:
                 - Pending
                 - Running
                 - Completed
                 - Failed
                 type: string
+              warnings:
+                description: What is missing from the backup, or needs attention after a restore.
+                items:
+                  type: string
+                type: array
             required:
             - phase
             type: object

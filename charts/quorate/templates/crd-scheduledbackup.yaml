@@ -33,6 +33,9 @@ spec:
     - jsonPath: .status.window.toTime
       name: Restorable-To
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Archiving")].reason
+      name: Archiving
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
@@ -283,7 +286,7 @@ spec:
             nullable: true
             properties:
               conditions:
-                description: Ready is true if the latest backup is verified, and Archiving if the log is being archived.
+                description: Ready is true if the latest backup is verified and still in the repository, and Archiving if the log is being archived.
                 items:
                   properties:
                     lastTransitionTime:
@@ -321,12 +324,79 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              lastCheck:
+                description: The last check of the repository for lostBackup, or otherwise for lastVerifiedBackup.
+                nullable: true
+                properties:
+                  message:
+                    description: Explains any reason other than Intact.
+                    nullable: true
+                    type: string
+                  reason:
+                    description: Intact, BackupMissing, BackupDamaged, Expired, or the reason why the repository could not be checked.
+                    type: string
+                  time:
+                    description: When the check began.
+                    type: string
+                required:
+                - reason
+                - time
+                type: object
               lastScheduleTime:
                 description: When the latest backup was started.
                 nullable: true
                 type: string
               lastVerifiedBackup:
-                description: The newest backup that was restored into a scratch member and had the expected hash.
+                description: The newest backup that was restored into a scratch member, had the expected hash, and has not been lost since.
+                nullable: true
+                properties:
+                  backupName:
+                    description: Name of the backup in the repository.
+                    type: string
+                  clusters:
+                    description: What was stored of each cluster.
+                    items:
+                      properties:
+                        history:
+                          description: The history that the backup belongs to. Every restore begins a new one.
+                          type: string
+                        keys:
+                          description: Number of keys.
+                          format: int64
+                          type: integer
+                        name:
+                          description: Name of the ConsistentCluster.
+                          type: string
+                        revision:
+                          description: Revision of the backup.
+                          format: int64
+                          type: integer
+                        sizeBytes:
+                          description: Size of the backup.
+                          format: int64
+                          type: integer
+                      required:
+                      - history
+                      - keys
+                      - name
+                      - revision
+                      - sizeBytes
+                      type: object
+                    type: array
+                  sourceHash:
+                    description: Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
+                    type: string
+                  time:
+                    description: When it was started. It has every write that was acknowledged before then.
+                    type: string
+                required:
+                - backupName
+                - clusters
+                - sourceHash
+                - time
+                type: object
+              lostBackup:
+                description: The schedule's newest backup, if it is no longer in the repository or is damaged. Cleared when another one is verified.
                 nullable: true
                 properties:
                   backupName:
@@ -387,7 +457,7 @@ spec:
                 nullable: true
                 type: string
               window:
-                description: The newest range in which any revision or time can be restored, as the archiver last reported it.
+                description: The newest range in which any revision or time can be restored, as of the last scan of the repository.
                 nullable: true
                 properties:
                   fromRevision:

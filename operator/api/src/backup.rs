@@ -14,7 +14,7 @@ pub const LABEL_SCHEDULE_UID: &str = "quorate.dev/schedule-uid";
 /// Annotation on the backups of a schedule. See [`VerifiedBackup::source_hash`].
 pub const ANNOTATION_SOURCE_HASH: &str = "quorate.dev/source-hash";
 
-/// Condition of both resources: the backup, or the schedule's latest one, is verified.
+/// Condition of both resources: the backup, or the schedule's latest one, is verified and still in the repository.
 pub const READY: &str = "Ready";
 /// Condition of a schedule: the log is being archived. Absent if point-in-time restore is off.
 pub const ARCHIVING: &str = "Archiving";
@@ -83,7 +83,7 @@ pub struct BackupRetention {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ConsistentBackupStatus {
-    /// Pending, Running, Completed or Failed. Completed and Failed are final.
+    /// Pending, Running, Completed or Failed. Completed and Failed are final, so see Ready for whether the backup still exists.
     pub phase: BackupPhase,
     /// Name of the backup in the repository, and of its Job.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,10 +94,27 @@ pub struct ConsistentBackupStatus {
     /// What was stored of each cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clusters: Vec<BackedUpCluster>,
-    /// Ready is true when the backup is stored and verified.
+    /// What is missing from the backup, or needs attention after a restore.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The last check that the completed backup is still in the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_check: Option<BackupCheck>,
+    /// Ready is true while the backup is verified and in the repository, and unknown if the repository cannot be checked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+pub struct BackupCheck {
+    /// When the check began.
+    pub time: String,
+    /// Intact, BackupMissing, BackupDamaged, Expired, or the reason why the repository could not be checked.
+    pub reason: String,
+    /// Explains any reason other than Intact.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -139,6 +156,11 @@ pub struct BackedUpCluster {
     printcolumn(name = "Status", type_ = "string", json_path = ".status.conditions[?(@.type==\"Ready\")].reason"),
     printcolumn(name = "Verified", type_ = "date", json_path = ".status.lastVerifiedBackup.time"),
     printcolumn(name = "Restorable-To", type_ = "string", json_path = ".status.window.toTime"),
+    printcolumn(
+        name = "Archiving",
+        type_ = "string",
+        json_path = ".status.conditions[?(@.type==\"Archiving\")].reason"
+    ),
     printcolumn(name = "Age", type_ = "date", json_path = ".metadata.creationTimestamp")
 )]
 #[x_kube(
@@ -178,13 +200,19 @@ pub struct ScheduledBackupStatus {
     /// When a successor of the last verified backup is overdue: its scheduled time plus spec.deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overdue_time: Option<String>,
-    /// The newest backup that was restored into a scratch member and had the expected hash.
+    /// The newest backup that was restored into a scratch member, had the expected hash, and has not been lost since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_verified_backup: Option<VerifiedBackup>,
-    /// The newest range in which any revision or time can be restored, as the archiver last reported it.
+    /// The schedule's newest backup, if it is no longer in the repository or is damaged. Cleared when another one is verified.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_backup: Option<VerifiedBackup>,
+    /// The last check of the repository for lostBackup, or otherwise for lastVerifiedBackup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_check: Option<BackupCheck>,
+    /// The newest range in which any revision or time can be restored, as of the last scan of the repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub window: Option<PointInTimeWindow>,
-    /// Ready is true if the latest backup is verified, and Archiving if the log is being archived.
+    /// Ready is true if the latest backup is verified and still in the repository, and Archiving if the log is being archived.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -219,6 +247,19 @@ pub struct PointInTimeWindow {
 impl BackupSettings {
     pub fn cluster_names(&self) -> impl Iterator<Item = &String> {
         std::iter::once(&self.cluster_name).chain(&self.together_with)
+    }
+}
+
+impl BackupCheck {
+    pub const INTACT: &str = "Intact";
+    pub const MISSING: &str = "BackupMissing";
+    pub const DAMAGED: &str = "BackupDamaged";
+    /// Missing, as the retention of a later backup intends.
+    pub const EXPIRED: &str = "Expired";
+
+    /// Whether the backup is known to be unrestorable, as opposed to intact or not checked.
+    pub fn is_lost(&self) -> bool {
+        [Self::MISSING, Self::DAMAGED, Self::EXPIRED].contains(&self.reason.as_str())
     }
 }
 

@@ -20,10 +20,10 @@ const OF_SCHEDULE: [(&str, &str, ScheduleReading); 6] = [
     ("backup_overdue_timestamp_seconds", "Time by which the next backup must be verified", |status| {
         seconds(status.overdue_time.as_ref()?)
     }),
-    ("backup_failing", "1 while backups fail or cannot start", |status| {
+    ("backup_failing", "1 while backups fail or cannot start, or the latest is lost or cannot be checked", |status| {
         let ready = condition(status, READY)?;
         let is_expected = [BackupProblem::IN_PROGRESS, BackupProblem::CLUSTER_STOPPED].contains(&ready.reason.as_str());
-        Some((ready.status == ConditionStatus::False && !is_expected).into())
+        Some((ready.status != ConditionStatus::True && !is_expected).into())
     }),
     ("backup_archiving", "1 while the log is archived, absent if point-in-time restore is off", |status| {
         Some((condition(status, ARCHIVING)?.status == ConditionStatus::True).into())

@@ -18,6 +18,8 @@ const RELOAD_AFTER_MS: u64 = 300_000;
 #[derive(Deserialize, Debug, Clone, PartialEq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ArchiverReport {
+    /// Set once the archiver has listed the repository.
+    pub history: Option<String>,
     pub window: Option<PointInTimeWindow>,
     pub lag_seconds: Option<f64>,
     /// How often this process had to begin a new window, because entries were missing or damaged.
@@ -97,28 +99,32 @@ impl ArchiverPod {
 fn health(report: ArchiverReport) -> Result<(&'static str, String), BackupProblem> {
     match report {
         ArchiverReport { error: Some(problem), .. } => Err(problem),
+        ArchiverReport { window: None, gaps: 1.., .. } => Err(BackupProblem::new(
+            "ArchiveLost",
+            "objects of the archive are missing or damaged; no point in time can be restored until a new snapshot is stored",
+        )),
         ArchiverReport { window: None, .. } => {
             Err(BackupProblem::in_progress("the archiver is storing its first snapshot"))
         }
         ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > LAG_SECONDS_MAX => {
             Err(BackupProblem::new("Lagging", format!("writes after {} are not archived", window.to_time)))
         }
-        ArchiverReport { gaps: 1.., .. } => Ok((
-            "ResumedAfterGap",
-            "status.window can be restored, but a period before it is missing or damaged".to_owned(),
+        ArchiverReport { gaps: gaps @ 1.., .. } => Ok((
+            BackupProblem::RESUMED_AFTER_GAP,
+            format!("status.window can be restored, but a period before it is missing or damaged (gap {gaps})"),
         )),
         ArchiverReport { .. } => Ok(("UpToDate", "any revision or time in status.window can be restored".to_owned())),
     }
 }
 
-/// Adds the window and the condition Archiving. While the archiver is down, the last known window remains.
+/// Adds the window and the condition Archiving. While the archiver is down, the window is that of the last scan.
 pub fn report_archiver(input: &ScheduleInput<'_>, plan: ArchiverPlan, status: &mut ScheduledBackupStatus) {
     let Some(report) = plan.report else {
         status.window = None;
         return;
     };
     if let Ok(report) = &report
-        && (report.window.is_some() || report.error.is_none())
+        && (report.window.is_some() || report.history.is_some() || report.error.is_none())
     {
         status.window.clone_from(&report.window);
     }

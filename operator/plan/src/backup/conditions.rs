@@ -1,5 +1,6 @@
-//! Writes the conditions of backup resources.
+//! The conditions of backup resources, and the Events that follow from them.
 
+use quorate_api::backup::BackupCheck;
 use quorate_api::{Condition, ConditionStatus, units};
 
 use crate::model::backup::BackupProblem;
@@ -17,6 +18,14 @@ impl ConditionWriter<'_> {
             Ok((reason, message)) => (ConditionStatus::True, reason.to_owned(), message),
             Err(problem) => (ConditionStatus::False, problem.reason, problem.message),
         };
+        self.condition(kind, status, reason, message)
+    }
+
+    pub fn unknown(&self, kind: &str, problem: BackupProblem) -> Condition {
+        self.condition(kind, ConditionStatus::Unknown, problem.reason, problem.message)
+    }
+
+    fn condition(&self, kind: &str, status: ConditionStatus, reason: String, message: String) -> Condition {
         let unchanged = self.previous.iter().find(|old| old.kind == kind && old.status == status);
         let last_transition_time =
             unchanged.map_or_else(|| units::rfc3339(self.now_ms), |old| old.last_transition_time.clone());
@@ -29,4 +38,23 @@ impl ConditionWriter<'_> {
             message,
         }
     }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct BackupEvent<'a> {
+    pub condition: &'a Condition,
+    pub is_warning: bool,
+}
+
+/// One Event for each condition that has a new reason, and for each further gap in the archive.
+pub fn backup_events<'a>(before: &[Condition], after: &'a [Condition]) -> Vec<BackupEvent<'a>> {
+    let event = |condition: &'a Condition| {
+        let Condition { kind, reason, message, status, .. } = condition;
+        let is_gap = reason == BackupProblem::RESUMED_AFTER_GAP;
+        let is_known =
+            before.iter().any(|old| old.kind == *kind && old.reason == *reason && (!is_gap || old.message == *message));
+        let is_warning = is_gap || (*status != ConditionStatus::True && reason != BackupCheck::EXPIRED);
+        (!is_known && reason != BackupProblem::IN_PROGRESS).then_some(BackupEvent { condition, is_warning })
+    };
+    after.iter().filter_map(event).collect()
 }

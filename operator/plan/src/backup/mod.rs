@@ -2,21 +2,25 @@
 //!
 //! ```text
 //! ConsistentScheduledBackup ─ schedule ─> ConsistentBackup ─ run ─> Job ─> output
-//!                           └ archiver ─> pod
+//!                           ├ archiver ─> pod ─┐
+//!                           └ scan ─────> pod ─┴─> whether the backups still exist
 //! ```
 
 pub mod archiver;
 mod conditions;
 mod cron;
 pub mod run;
+pub mod scan;
 pub mod schedule;
 mod source;
+mod stored;
 mod validate;
 
-pub use source::BackupSource;
+pub use conditions::{BackupEvent, backup_events};
+pub use source::{BackupSource, pod_model};
 pub use validate::deadline_ms;
 
-pub use crate::model::backup::{BackupOutput, BackupOutputEntry, BackupProblem};
+pub use crate::model::backup::{BackupOutput, BackupOutputEntry, BackupProblem, ScannedState};
 
 /// Leaves room for the suffix that Kubernetes adds to the name of a pod.
 const NAME_BYTES_MAX: usize = 56;

@@ -12,6 +12,7 @@ use crate::model::backup::{BackupOutput, BackupProblem};
 
 /// The state of a backup's Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
 pub enum BackupJob {
     /// With the reason why it does not exist.
     Absent(BackupProblem),
@@ -37,8 +38,14 @@ pub fn remaining_ms(backup: &ConsistentBackup, now_ms: u64) -> u64 {
     created_ms(backup).saturating_add(deadline_ms(&backup.spec.settings)).saturating_sub(now_ms)
 }
 
+/// Why a backup has failed or is held up. The later loss of a completed backup does not count.
 pub(super) fn reported_problem(backup: &ConsistentBackup) -> Option<BackupProblem> {
-    BackupProblem::of(backup.status.as_ref()?.conditions.first()?)
+    let status = backup.status.as_ref().filter(|status| status.phase != BackupPhase::Completed)?;
+    BackupProblem::of(status.conditions.first()?)
+}
+
+pub(super) fn verified_message(name: &str, warnings: &[String]) -> String {
+    [&[format!("backup {name} is stored and verified")], warnings].concat().join("; ")
 }
 
 /// Why a backup without a Job must fail rather than get one.
@@ -68,10 +75,8 @@ pub fn backup_status(backup: &ConsistentBackup, job: BackupJob, now_ms: u64) -> 
     let (phase, outcome) = match job {
         BackupJob::Succeeded(output) => match verified_clusters(backup, &output) {
             Some(clusters) => {
-                status.clusters = clusters;
-                let mut sentences = vec![format!("backup {name} is stored and verified")];
-                sentences.extend(output.warnings);
-                (BackupPhase::Completed, Ok(("Verified", sentences.join("; "))))
+                (status.clusters, status.warnings) = (clusters, output.warnings);
+                (BackupPhase::Completed, Ok(("Verified", verified_message(&name, &status.warnings))))
             }
             None => {
                 let message = format!("Job {name} did not report a verified backup of each cluster");
@@ -101,6 +106,8 @@ pub fn backup_status(backup: &ConsistentBackup, job: BackupJob, now_ms: u64) -> 
         completion_time: matches!(phase, BackupPhase::Completed | BackupPhase::Failed).then(|| units::rfc3339(now_ms)),
         conditions: vec![writer.write(READY, outcome)],
         clusters: status.clusters,
+        warnings: status.warnings,
+        last_check: None,
     }
 }
 

@@ -4,16 +4,18 @@
 
 use std::collections::BTreeSet;
 
+use quorate_api::ConditionStatus;
 use quorate_api::backup::{
-    ANNOTATION_SOURCE_HASH, BackupPhase, BackupSettings, ConsistentBackup, ConsistentScheduledBackup, READY,
-    ScheduledBackupStatus, VerifiedBackup,
+    ANNOTATION_SOURCE_HASH, BackupCheck, BackupPhase, BackupSettings, ConsistentBackup, ConsistentScheduledBackup,
+    READY, ScheduledBackupStatus, VerifiedBackup,
 };
 use quorate_api::units::{rfc3339, unix_ms};
 
 use super::conditions::ConditionWriter;
 use super::cron::CronSchedule;
-use super::run::{backup_name, created_ms, reported_problem};
+use super::run::{backup_name, created_ms, reported_problem, verified_message};
 use super::source::BackupSource;
+use super::stored::{CheckedBackup, check_problem, update_last_backup};
 use super::validate::{check_settings, deadline_ms, invalid_spec};
 use super::{short_hash, suffixed};
 use crate::model::backup::BackupProblem;
@@ -109,6 +111,10 @@ fn share_folder(a: &BackupSettings, b: &BackupSettings) -> bool {
     destination(a) == destination(b) && !clusters(a).is_disjoint(&clusters(b))
 }
 
+pub(super) fn is_same_folder(a: &BackupSettings, b: &BackupSettings) -> bool {
+    destination(a) == destination(b) && clusters(a) == clusters(b)
+}
+
 fn destination(settings: &BackupSettings) -> (&str, Option<&str>) {
     (settings.repository.location(), settings.repository.endpoint.as_deref().map(|url| url.trim_end_matches('/')))
 }
@@ -119,15 +125,18 @@ pub fn plan_schedule(input: &ScheduleInput<'_>) -> SchedulePlan {
     status.observed_generation = schedule.metadata.generation.unwrap_or_default();
     let newest = input.backups.last().map(|backup| rfc3339(created_ms(backup)));
     status.last_schedule_time = status.last_schedule_time.max(newest);
-    let verified = status.last_verified_backup.into_iter().chain(input.backups.iter().filter_map(as_verified));
-    status.last_verified_backup = verified.max_by_key(|backup| unix_ms(&backup.time));
+    update_last_backup(&mut status, input.backups);
 
     let cron = CronSchedule::parse(&schedule.spec).ok().filter(|_| !schedule.spec.suspend);
     let next_ms = cron.as_ref().and_then(|cron| input.next_start_ms(cron, &status));
     status.next_schedule_time = next_ms.filter(|next_ms| *next_ms > now_ms).map(rfc3339);
     status.overdue_time = cron.as_ref().and_then(|cron| input.overdue_ms(cron, &status)).map(rfc3339);
     let writer = ConditionWriter { previous: &status.conditions, generation: schedule.metadata.generation, now_ms };
-    status.conditions = vec![writer.write(READY, input.readiness(&status))];
+    let ready = match (input.readiness(&status), status.last_check.as_ref().and_then(check_problem)) {
+        (Ok(_), Some(unchecked)) => writer.unknown(READY, unchecked),
+        (outcome, _) => writer.write(READY, outcome),
+    };
+    status.conditions = vec![ready];
 
     let is_busy = input.backups.iter().any(|backup| !backup.is_finished() && !input.is_superseded(backup));
     let is_due = !is_busy && next_ms.is_some_and(|next_ms| next_ms <= now_ms);
@@ -137,16 +146,6 @@ pub fn plan_schedule(input: &ScheduleInput<'_>) -> SchedulePlan {
     let superseded = input.backups.iter().filter(|backup| start.is_some() && input.is_superseded(backup));
     let delete = expired.chain(superseded).filter_map(|backup| backup.metadata.name.clone()).collect();
     SchedulePlan { start, delete, status }
-}
-
-fn as_verified(backup: &ConsistentBackup) -> Option<VerifiedBackup> {
-    let status = backup.status.as_ref().filter(|status| status.phase == BackupPhase::Completed)?;
-    Some(VerifiedBackup {
-        backup_name: backup_name(backup),
-        time: rfc3339(created_ms(backup)),
-        clusters: status.clusters.clone(),
-        source_hash: backup.metadata.annotations.as_ref()?.get(ANNOTATION_SOURCE_HASH)?.clone(),
-    })
 }
 
 impl ScheduleInput<'_> {
@@ -169,9 +168,25 @@ impl ScheduleInput<'_> {
         reported_problem(backup).is_some() && backup.spec.settings != self.schedule.spec.settings
     }
 
-    /// The last verified backup, if it is of the present histories and in the present repository.
+    /// Whether a backup is of the present histories and in the present repository.
+    fn is_current(&self, backup: &VerifiedBackup) -> bool {
+        Some(&backup.source_hash) == self.source_hash().as_ref()
+    }
+
+    /// The newest backup, if it is current and not lost.
     fn current_backup<'s>(&self, status: &'s ScheduledBackupStatus) -> Option<&'s VerifiedBackup> {
-        status.last_verified_backup.as_ref().filter(|backup| Some(&backup.source_hash) == self.source_hash().as_ref())
+        status.last_verified_backup.as_ref().filter(|backup| self.is_current(backup) && status.lost_backup.is_none())
+    }
+
+    /// How many of the newest backups each replaced a lost one.
+    fn replacements(&self) -> usize {
+        let replaces = |pair: &&[ConsistentBackup]| {
+            let lost =
+                pair[0].status.as_ref().filter(|status| status.last_check.as_ref().is_some_and(BackupCheck::is_lost));
+            let lost_ms = lost.and_then(|status| unix_ms(&status.conditions.first()?.last_transition_time));
+            lost_ms.is_some_and(|lost_ms| lost_ms <= created_ms(&pair[1]))
+        };
+        self.backups.windows(2).rev().take_while(replaces).count()
     }
 
     fn next_start_ms(&self, cron: &CronSchedule, status: &ScheduledBackupStatus) -> Option<u64> {
@@ -185,6 +200,11 @@ impl ScheduleInput<'_> {
                 let failed_ms = newest.status.as_ref().and_then(|status| unix_ms(status.completion_time.as_ref()?));
                 Some(failed_ms.unwrap_or(last_ms) + (FIRST_RETRY_MS << (failures.min(HISTORY_MAX) - 1)))
             }
+            // A storage that loses every backup must not keep the cluster busy with new ones.
+            _ if status.lost_backup.as_ref().is_some_and(|lost| self.is_current(lost)) => match self.replacements() {
+                0 => Some(immediately),
+                count => Some(last_ms + (FIRST_RETRY_MS << count.min(HISTORY_MAX - 1))),
+            },
             _ => self.current_backup(status).is_none().then_some(immediately),
         };
         cron.next_after(last_ms).into_iter().chain(early).min()
@@ -201,12 +221,32 @@ impl ScheduleInput<'_> {
         due_ms.checked_add(deadline_ms(&self.schedule.spec.settings))
     }
 
-    /// A failure remains visible while its retry runs.
+    /// Why no backup can start, or why the latest has failed. A failure remains visible while its retry runs.
+    fn obstacle(&self, status: &ScheduledBackupStatus) -> Option<BackupProblem> {
+        let completed_ms = CheckedBackup::of_schedule(status).map(|newest| newest.started_ms());
+        let later = self.backups.iter().rev().take_while(|backup| Some(created_ms(backup)) > completed_ms);
+        let failure = || later.filter(|backup| !self.is_superseded(backup)).find_map(reported_problem);
+        self.sources.clone().err().or_else(failure)
+    }
+
+    /// The loss of the newest backup, which is reported until another is verified.
+    fn loss(&self, status: &ScheduledBackupStatus) -> Option<BackupProblem> {
+        status.lost_backup.as_ref().filter(|lost| self.sources.is_err() || self.is_current(lost))?;
+        let BackupProblem { reason, message } = check_problem(status.last_check.as_ref()?)?;
+        let next = match self.obstacle(status) {
+            Some(obstacle) => format!("its replacement is held up by {obstacle}"),
+            // The Job of the next backup has applied its retention, and is about to end.
+            None if reason == BackupCheck::EXPIRED && !self.backups.iter().all(ConsistentBackup::is_finished) => {
+                return Some(BackupProblem::in_progress(message));
+            }
+            None if self.schedule.spec.suspend => "spec.suspend prevents a new backup".to_owned(),
+            None => "a new backup replaces it".to_owned(),
+        };
+        Some(BackupProblem::new(&reason, format!("{message}; {next}")))
+    }
+
     fn readiness(&self, status: &ScheduledBackupStatus) -> Result<(&'static str, String), BackupProblem> {
-        self.sources.clone()?;
-        let verified_ms = status.last_verified_backup.as_ref().and_then(|backup| unix_ms(&backup.time));
-        let later = self.backups.iter().rev().take_while(|backup| Some(created_ms(backup)) > verified_ms);
-        if let Some(problem) = later.filter(|backup| !self.is_superseded(backup)).find_map(reported_problem) {
+        if let Some(problem) = self.loss(status).or_else(|| self.obstacle(status)) {
             return Err(problem);
         }
         let waiting = || {
@@ -214,9 +254,10 @@ impl ScheduleInput<'_> {
         };
         let backup = self.current_backup(status).ok_or_else(waiting)?;
         let resource = self.backups.iter().find(|resource| backup_name(resource) == backup.backup_name);
-        let with_warnings =
-            resource.and_then(|resource| Some(resource.status.as_ref()?.conditions.first()?.message.clone()));
-        let message = with_warnings.unwrap_or_else(|| format!("backup {} is stored and verified", backup.backup_name));
+        let confirmed = resource.and_then(|resource| resource.status.as_ref()?.conditions.first());
+        let with_warnings = confirmed.filter(|ready| ready.status == ConditionStatus::True);
+        let message =
+            with_warnings.map_or_else(|| verified_message(&backup.backup_name, &[]), |ready| ready.message.clone());
         Ok((if self.schedule.spec.suspend { "Suspended" } else { "Verified" }, message))
     }
 }

@@ -1,6 +1,6 @@
 //! A cluster as the source of a backup.
 
-use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterStatus, TlsMode, names};
+use quorate_api::{ConditionStatus, ConsistentCluster, ConsistentClusterSpec, ConsistentClusterStatus, TlsMode, names};
 
 use crate::model::backup::BackupProblem;
 use crate::model::defaults::Defaults;
@@ -37,9 +37,7 @@ impl BackupSource {
         if status.condition("Available").is_none_or(|condition| condition.status != ConditionStatus::True) {
             return Err(unavailable(&format!("does not serve requests; see `kubectl quorate status {name}`")));
         }
-        let observed =
-            Observation { objects: SharedObjects { defaults, ..SharedObjects::default() }, ..Observation::default() };
-        Ok(BackupSource { cluster: cluster.with_defaults(&observed), status })
+        Ok(BackupSource { cluster: with_defaults(cluster, defaults), status })
     }
 
     /// From cluster version 0.3, every member streams its log, and serves backups on the admin port, which needs no login.
@@ -56,4 +54,26 @@ impl BackupSource {
             (tls.client.mode != TlsMode::Disabled).then(|| names::client_secret(name))
         }
     }
+}
+
+/// The cluster from which a pod that only reads the repository takes its placement and security context.
+///
+/// Backups outlive their cluster, so the default spec stands in for one that is gone or invalid.
+pub fn pod_model(resource: Option<ConsistentCluster>, defaults: Option<Defaults>) -> ValidatedCluster {
+    let validated = |mut resource: ConsistentCluster| {
+        resource.metadata.deletion_timestamp = None;
+        match Intent::of(&resource) {
+            Intent::Run(cluster) => Some(cluster),
+            Intent::Refused(refused) => refused.certified.map(|cluster| *cluster),
+            Intent::Delete(_) => None,
+        }
+    };
+    let standard = || validated(ConsistentCluster::new("backup", ConsistentClusterSpec::default()));
+    let cluster = resource.and_then(validated).or_else(standard);
+    with_defaults(cluster.expect("the default spec is valid"), defaults)
+}
+
+fn with_defaults(cluster: ValidatedCluster, defaults: Option<Defaults>) -> ValidatedCluster {
+    let objects = SharedObjects { defaults, ..SharedObjects::default() };
+    cluster.with_defaults(&Observation { objects, ..Observation::default() })
 }

@@ -1,5 +1,6 @@
 //! Failures of backups, and the JSON result that `quorate-backup` leaves in a container's termination message.
 
+use quorate_api::backup::PointInTimeWindow;
 use quorate_api::{Condition, ConditionStatus};
 use serde::Deserialize;
 
@@ -16,6 +17,9 @@ impl BackupProblem {
 
     /// The reason while a cluster is scaled to zero.
     pub const CLUSTER_STOPPED: &str = "ClusterStopped";
+
+    /// The reason of a true condition Archiving after a part of the archive was lost.
+    pub const RESUMED_AFTER_GAP: &str = "ResumedAfterGap";
 
     pub fn new(reason: &str, message: impl Into<String>) -> BackupProblem {
         BackupProblem { reason: reason.to_owned(), message: message.into() }
@@ -38,7 +42,15 @@ impl std::fmt::Display for BackupProblem {
     }
 }
 
-/// The result of `create`, `cut` or `fetch`.
+/// What a scan of the repository found of one backup, from best to worst.
+#[derive(Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ScannedState {
+    Intact,
+    Missing,
+    Damaged,
+}
+
+/// The result of `create`, `cut`, `scan` or `fetch`.
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(default)]
 pub struct BackupOutput {
@@ -46,6 +58,9 @@ pub struct BackupOutput {
     /// One for each cluster of a cut.
     pub backups: Vec<BackupOutputEntry>,
     pub warnings: Vec<String>,
+    /// One for each backup that was scanned.
+    pub states: Vec<ScannedState>,
+    pub window: Option<PointInTimeWindow>,
     /// This field and the following ones describe a fetched state.
     pub history: Option<String>,
     pub revision: i64,

@@ -1,16 +1,17 @@
-//! Creates and replaces the archiver pod of a schedule, and asks it for its status.
+//! Creates and replaces the archiver pod of a schedule, and asks it for its status and its last scan.
 
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt;
 use quorate_api::backup::{ConsistentScheduledBackup, LABEL_SCHEDULE_UID};
 use quorate_api::names::ANNOTATION_TEMPLATE_HASH;
 use quorate_plan::backup::archiver::{ArchiverPlan, ArchiverPod, ArchiverReport, plan_archiver};
+use quorate_plan::backup::scan::ArchiverScan;
 use quorate_plan::backup::schedule::ScheduleInput;
 use quorate_plan::backup::{BackupProblem, short_hash, suffixed};
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -20,32 +21,48 @@ use super::schedule::mark_owned;
 use super::sources::BackupInputs;
 use super::{BackupScope, command, diagnose, workload};
 
-const REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")];
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-const STATUS_BYTES_MAX: u64 = 16 << 10;
+/// Enough for a scan of 100,000 backups.
+const RESPONSE_BYTES_MAX: u64 = 8 << 20;
 /// A younger pod that does not answer is still starting.
 const STARTUP_MS: u64 = 60_000;
 
+pub(super) struct ObservedArchivers {
+    pods: Vec<ArchiverPod>,
+    wanted: Option<Pod>,
+    /// Only that of a current pod counts, because a predecessor may use another repository.
+    pub scan: Option<ArchiverScan>,
+}
+
 impl BackupScope<'_> {
+    pub(super) async fn observe_archivers(
+        &self,
+        schedule: &ConsistentScheduledBackup,
+        inputs: Option<&BackupInputs>,
+        now_ms: u64,
+    ) -> kube::Result<ObservedArchivers> {
+        let wanted = inputs.map(|inputs| render(schedule, inputs));
+        let hash = |pod: &Pod| pod.annotations().get(ANNOTATION_TEMPLATE_HASH).cloned();
+        let (mut pods, mut scan) = (Vec::new(), None);
+        for pod in self.children::<Pod>(LABEL_SCHEDULE_UID, schedule).await? {
+            let created_ms = pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
+            let age_ms = now_ms.saturating_sub(created_ms);
+            let is_current = hash(&pod) == wanted.as_ref().and_then(hash);
+            let report = self.archiver_report(&pod, age_ms).await;
+            if is_current && report.is_ok() {
+                scan = request::<Option<ArchiverScan>>(&pod, "/backups").await.ok().flatten();
+            }
+            let is_lost = age_ms >= STARTUP_MS && is_lost(&pod);
+            pods.push(ArchiverPod { name: pod.name_any(), age_ms, is_current, is_lost, report });
+        }
+        Ok(ObservedArchivers { pods, wanted, scan })
+    }
+
     pub(super) async fn keep_archiver(
         &self,
         input: &ScheduleInput<'_>,
-        inputs: Option<&BackupInputs>,
+        ObservedArchivers { pods, wanted, .. }: ObservedArchivers,
     ) -> kube::Result<ArchiverPlan> {
-        let wanted = inputs.map(|inputs| render(input.schedule, inputs));
-        let hash = |pod: &Pod| pod.annotations().get(ANNOTATION_TEMPLATE_HASH).cloned();
-        let mut pods = Vec::new();
-        for pod in self.children::<Pod>(LABEL_SCHEDULE_UID, input.schedule).await? {
-            let created_ms = pod.creation_timestamp().map_or(0, |time| time.0.as_millisecond().cast_unsigned());
-            let age_ms = input.now_ms.saturating_sub(created_ms);
-            pods.push(ArchiverPod {
-                name: pod.name_any(),
-                age_ms,
-                is_current: hash(&pod) == wanted.as_ref().and_then(hash),
-                is_lost: age_ms >= STARTUP_MS && is_lost(&pod),
-                report: self.archiver_report(&pod, age_ms).await,
-            });
-        }
         let mut plan = plan_archiver(input, &pods);
         self.delete::<Pod>(&plan.delete).await?;
         if let Some(wanted) = wanted.filter(|_| plan.create)
@@ -57,8 +74,7 @@ impl BackupScope<'_> {
     }
 
     async fn archiver_report(&self, pod: &Pod, age_ms: u64) -> Result<ArchiverReport, BackupProblem> {
-        let error = match tokio::time::timeout(STATUS_TIMEOUT, request_status(pod)).await.context("timed out").flatten()
-        {
+        let error = match request(pod, "/status").await {
             Ok(report) => return Ok(report),
             Err(error) => error,
         };
@@ -81,12 +97,15 @@ fn is_lost(pod: &Pod) -> bool {
 }
 
 /// An HTTP/1.0 response is never chunked and ends with the connection.
-async fn request_status(pod: &Pod) -> Result<ArchiverReport> {
+async fn request<T: DeserializeOwned>(pod: &Pod, path: &str) -> Result<T> {
     let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()).context("it has no address")?;
-    let mut stream = TcpStream::connect((address, STATUS_PORT)).await?;
-    stream.write_all(b"GET /status HTTP/1.0\r\n\r\n").await?;
     let mut response = String::new();
-    stream.take(STATUS_BYTES_MAX).read_to_string(&mut response).await?;
+    let exchange = async {
+        let mut stream = TcpStream::connect((address, STATUS_PORT)).await?;
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await
+    };
+    tokio::time::timeout(STATUS_TIMEOUT, exchange).await.context("timed out")??;
     let (_, body) = response.split_once("\r\n\r\n").context("invalid response")?;
     Ok(serde_json::from_str(body)?)
 }
@@ -94,11 +113,7 @@ async fn request_status(pod: &Pod) -> Result<ArchiverReport> {
 fn render(schedule: &ConsistentScheduledBackup, inputs: &BackupInputs) -> Pod {
     let settings = &schedule.spec.settings;
     let mut template = workload::template(settings, inputs, command::archive(settings, &inputs.sources[0]));
-    // The archiver streams, so it does not reserve what a Job needs for verification.
-    for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
-        let requests = REQUESTS.map(|(resource, amount)| (resource.to_owned(), Quantity(amount.to_owned())));
-        container.resources.get_or_insert_default().requests = Some(requests.into());
-    }
+    workload::request_little(&mut template);
     let hash = short_hash(&json!([template, inputs.secret_versions]).to_string());
     let mut metadata = template.metadata.unwrap_or_default();
     metadata.generate_name = Some(suffixed(&schedule.name_any(), "archiver-"));

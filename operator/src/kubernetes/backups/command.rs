@@ -5,6 +5,7 @@ use quorate_api::repository::{BackupRepository, SecretFileRef};
 use quorate_api::{BackupLocation, names};
 use quorate_plan::ClusterIdentity;
 use quorate_plan::backup::BackupSource;
+use quorate_plan::backup::scan::ScanRequest;
 
 use crate::kubernetes::render::objects::{ADMIN_PORT, CLIENT_PORT, host};
 
@@ -50,6 +51,12 @@ pub(super) fn archive(settings: &BackupSettings, source: &BackupSource) -> Vec<S
         ("keep-for", settings.retention.clone().unwrap_or_default().keep_for),
     ]));
     args
+}
+
+pub(super) fn scan(namespace: &str, request: &ScanRequest) -> Vec<String> {
+    let backups = request.backups.iter().map(|path| format!("--backup={path}"));
+    let location = flags([("prefix", Some(namespace.to_owned())), ("log", request.log.clone())]);
+    ["scan".to_owned()].into_iter().chain(location).chain(backups).collect()
 }
 
 /// Writes the selected state to [`FETCHED_FILE`].

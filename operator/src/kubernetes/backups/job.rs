@@ -1,15 +1,17 @@
-//! Reconciles a ConsistentBackup: creates its Job once, and reports the result.
+//! Reconciles a ConsistentBackup: creates its Job once, reports the result, and keeps checking the stored backup.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::controller::Action;
 use kube::{Resource, ResourceExt};
-use quorate_api::backup::ConsistentBackup;
+use quorate_api::backup::{BackupPhase, ConsistentBackup};
 use quorate_plan::backup::BackupProblem;
 use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, remaining_ms, start_refusal};
+use quorate_plan::backup::scan::{ScanInput, scans_folder};
 use quorate_plan::backup::schedule::check_backup;
 
 use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, workload};
@@ -17,9 +19,14 @@ use crate::clock::now_ms;
 
 /// A second pod outlasts an eviction or an election. A schedule adds its own retries.
 const RETRIES: i32 = 1;
+/// How often a completed backup finds out whether it has to scan its folder.
+const COMPLETED: Duration = Duration::from_secs(30);
 
 pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<BackupContext>) -> kube::Result<Action> {
     let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
+    if cached.phase() == BackupPhase::Completed && cached.metadata.deletion_timestamp.is_none() {
+        return scope.watch_completed(&cached).await;
+    }
     let live = if cached.is_finished() { None } else { scope.get::<ConsistentBackup>(&cached.name_any()).await? };
     let Some(backup) = live.filter(|live| !live.is_finished() && live.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
@@ -40,6 +47,21 @@ pub(super) async fn reconcile(cached: Arc<ConsistentBackup>, context: Arc<Backup
 }
 
 impl BackupScope<'_> {
+    async fn watch_completed(&self, backup: &ConsistentBackup) -> kube::Result<Action> {
+        let (backups, schedules) = (self.context.backups.state(), self.context.schedules.state());
+        let settings = &backup.spec.settings;
+        if !scans_folder(backup, backups.iter().map(Arc::as_ref), schedules.iter().map(Arc::as_ref))
+            || self.is_foreign(settings).await
+        {
+            return Ok(Action::requeue(COMPLETED));
+        }
+        let backups = &self.backups_with(&[]);
+        let input = ScanInput { settings, schedule: None, backups, archiver: None, pod: None, now_ms: now_ms() };
+        let scan = self.scan(backup, input).await?;
+        self.delete::<Pod>(&scan.finished_pods).await?;
+        Ok(Action::requeue(if scan.is_running { BUSY } else { COMPLETED }))
+    }
+
     async fn start_job(&self, backup: &ConsistentBackup) -> Result<(), BackupProblem> {
         if let Some(refusal) = start_refusal(backup, now_ms()) {
             return Err(refusal);

@@ -5,6 +5,7 @@ pub(super) mod command;
 pub(super) mod diagnose;
 mod job;
 mod policy;
+mod scan;
 mod schedule;
 mod sources;
 pub(super) mod workload;
@@ -20,9 +21,9 @@ use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::runtime::reflector::Store;
 use kube::{Api, Client, Resource, ResourceExt};
+use quorate_api::Condition;
 use quorate_api::backup::{ConsistentBackup, ConsistentScheduledBackup};
-use quorate_api::{Condition, ConditionStatus};
-use quorate_plan::backup::BackupProblem;
+use quorate_plan::backup::{BackupEvent, BackupProblem, backup_events};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -42,6 +43,7 @@ struct BackupContext {
     client: Client,
     args: RunArgs,
     metrics: Arc<Metrics>,
+    backups: Store<ConsistentBackup>,
     schedules: Store<ConsistentScheduledBackup>,
 }
 
@@ -50,8 +52,13 @@ pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) 
     let (backups, touched_backups) = cache::custom::<ConsistentBackup>(client, args);
     let (schedules, touched_schedules) = cache::custom::<ConsistentScheduledBackup>(client, args);
     metrics.backups.follow(schedules.clone());
-    let context =
-        Arc::new(BackupContext { client: client.clone(), args: args.clone(), metrics, schedules: schedules.clone() });
+    let context = Arc::new(BackupContext {
+        client: client.clone(),
+        args: args.clone(),
+        metrics,
+        backups: backups.clone(),
+        schedules: schedules.clone(),
+    });
     let config = Config::default().concurrency(args.concurrency);
     let backups = Controller::for_stream(touched_backups, backups).with_config(config.clone());
     let schedules = Controller::for_stream(touched_schedules, schedules).with_config(config);
@@ -137,17 +144,10 @@ impl BackupScope<'_> {
             .map(drop)
     }
 
-    /// Publishes an Event for each condition that has a new reason.
     async fn announce<K: NamespacedKind>(&self, resource: &K, before: &[Condition], after: &[Condition]) {
-        for condition in after {
-            let Condition { kind, reason, message, status, .. } = condition;
-            if reason == BackupProblem::IN_PROGRESS
-                || before.iter().any(|old| old.kind == *kind && old.reason == *reason)
-            {
-                continue;
-            }
+        for BackupEvent { condition: Condition { reason, message, .. }, is_warning } in backup_events(before, after) {
             let event = Event {
-                type_: if *status == ConditionStatus::True { EventType::Normal } else { EventType::Warning },
+                type_: if is_warning { EventType::Warning } else { EventType::Normal },
                 reason: reason.clone(),
                 note: Some(message[..message.floor_char_boundary(EVENT_BYTES_MAX)].to_owned()),
                 action: "Backup".to_owned(),

@@ -1,7 +1,8 @@
-//! Reconciles a ConsistentScheduledBackup: its ConsistentBackups, its archiver and its status.
+//! Reconciles a ConsistentScheduledBackup: its ConsistentBackups, its archiver, its scans and its status.
 
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::runtime::controller::Action;
 use kube::{Resource, ResourceExt};
@@ -10,6 +11,7 @@ use quorate_api::backup::{
 };
 use quorate_plan::backup::BackupProblem;
 use quorate_plan::backup::archiver::report_archiver;
+use quorate_plan::backup::scan::ScanInput;
 use quorate_plan::backup::schedule::{ScheduleInput, ScheduledRun, check_schedule, plan_schedule};
 
 use super::{BUSY, BackupContext, BackupScope, IDLE};
@@ -21,7 +23,7 @@ pub(super) async fn reconcile(
 ) -> kube::Result<Action> {
     let scope = BackupScope { context: &context, namespace: cached.namespace().unwrap_or_default() };
     let live = scope.get::<ConsistentScheduledBackup>(&cached.name_any()).await?;
-    let Some(schedule) = live.filter(|live| live.metadata.deletion_timestamp.is_none()) else {
+    let Some(mut schedule) = live.filter(|live| live.metadata.deletion_timestamp.is_none()) else {
         return Ok(Action::await_change());
     };
     if scope.is_foreign(&schedule.spec.settings).await {
@@ -32,10 +34,22 @@ pub(super) async fn reconcile(
         Ok(()) => scope.inputs(&schedule.spec.settings).await,
         Err(problem) => Err(problem),
     };
-    let backups: Vec<ConsistentBackup> = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
-    let sources = inputs.as_ref().map(|inputs| inputs.sources.as_slice()).map_err(Clone::clone);
-    let input = ScheduleInput { schedule: &schedule, sources, backups: &backups, now_ms: now_ms() };
+    let mut backups: Vec<ConsistentBackup> = scope.children(LABEL_SCHEDULE_UID, &schedule).await?;
+    let (before, now_ms) = (schedule.status.clone().unwrap_or_default(), now_ms());
+    let archivers = scope.observe_archivers(&schedule, inputs.as_ref().ok(), now_ms).await?;
 
+    let (settings, all, archiver) = (&schedule.spec.settings, scope.backups_with(&backups), archivers.scan.as_ref());
+    let input = ScanInput { settings, schedule: Some(&before), backups: &all, archiver, pod: None, now_ms };
+    let scan = scope.scan(&schedule, input).await?;
+    schedule.status = scan.plan.schedule;
+    for changed in scan.plan.changed {
+        if let Some(own) = backups.iter_mut().find(|own| own.metadata.name == changed.metadata.name) {
+            *own = changed;
+        }
+    }
+
+    let sources = inputs.as_ref().map(|inputs| inputs.sources.as_slice()).map_err(Clone::clone);
+    let input = ScheduleInput { schedule: &schedule, sources, backups: &backups, now_ms };
     let mut plan = plan_schedule(&input);
     scope.delete::<ConsistentBackup>(&plan.delete).await?;
     if let Some(run) = &plan.start
@@ -43,16 +57,17 @@ pub(super) async fn reconcile(
     {
         plan = plan_schedule(&ScheduleInput { sources: Err(problem), ..input });
     }
-    let archiver = scope.keep_archiver(&input, inputs.as_ref().ok()).await?;
+    let archiver = scope.keep_archiver(&input, archivers).await?;
     report_archiver(&input, archiver, &mut plan.status);
 
-    let before = schedule.status.clone().unwrap_or_default();
     if plan.status != before {
         scope.write_status(&schedule, &plan.status).await?;
         scope.announce(&schedule, &before.conditions, &plan.status.conditions).await;
     }
+    scope.delete::<Pod>(&scan.finished_pods).await?;
     let is_starting = plan.status.conditions.iter().any(|condition| condition.reason == BackupProblem::IN_PROGRESS);
-    let is_busy = is_starting || plan.start.is_some() || !backups.iter().all(ConsistentBackup::is_finished);
+    let is_busy =
+        is_starting || scan.is_running || plan.start.is_some() || !backups.iter().all(ConsistentBackup::is_finished);
     Ok(Action::requeue(if is_busy { BUSY } else { IDLE }))
 }
 

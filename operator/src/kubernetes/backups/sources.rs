@@ -4,8 +4,8 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::ResourceExt;
 use quorate_api::backup::BackupSettings;
 use quorate_api::{ConsistentCluster, names};
-use quorate_plan::Defaults;
-use quorate_plan::backup::{BackupProblem, BackupSource};
+use quorate_plan::backup::{BackupProblem, BackupSource, pod_model};
+use quorate_plan::{Defaults, ValidatedCluster};
 
 use super::BackupScope;
 use crate::kubernetes::client::request::timed;
@@ -16,7 +16,6 @@ pub(super) struct BackupInputs {
     pub sources: Vec<BackupSource>,
     /// Resource versions of the repository's Secrets.
     pub secret_versions: Vec<String>,
-    /// That of the operator, because the members' image may predate the backup commands.
     pub image: String,
 }
 
@@ -29,25 +28,44 @@ impl BackupScope<'_> {
     }
 
     pub(super) async fn inputs(&self, settings: &BackupSettings) -> Result<BackupInputs, BackupProblem> {
-        let mut secret_versions = Vec::new();
-        for (field, name) in settings.repository.secrets() {
-            secret_versions.extend(self.secret_version(name, &format!("spec.repository.{field}")).await?);
-        }
+        let secret_versions = self.secret_versions(settings).await?;
         let mut sources = Vec::new();
         for name in settings.cluster_names() {
             sources.push(self.source(name).await?);
         }
-        let image = self.context.args.image.clone().unwrap_or_else(|| sources[0].cluster.image.clone());
+        let image = self.image(&sources[0].cluster);
         Ok(BackupInputs { sources, secret_versions, image })
+    }
+
+    /// That of the operator, because the members' image may predate the backup commands.
+    pub(super) fn image(&self, cluster: &ValidatedCluster) -> String {
+        self.context.args.image.clone().unwrap_or_else(|| cluster.image.clone())
+    }
+
+    pub(super) async fn secret_versions(&self, settings: &BackupSettings) -> Result<Vec<String>, BackupProblem> {
+        let mut versions = Vec::new();
+        for (field, name) in settings.repository.secrets() {
+            versions.extend(self.secret_version(name, &format!("spec.repository.{field}")).await?);
+        }
+        Ok(versions)
+    }
+
+    pub(super) async fn pod_model(&self, name: &str) -> Result<ValidatedCluster, BackupProblem> {
+        let cluster = self.get::<ConsistentCluster>(name).await.map_err(unreadable)?;
+        Ok(pod_model(cluster, self.defaults(name).await?))
+    }
+
+    /// The defaults that the cluster was created under.
+    async fn defaults(&self, name: &str) -> Result<Option<Defaults>, BackupProblem> {
+        let peer = self.get::<Service>(&names::peer_service(name)).await.map_err(unreadable)?;
+        Ok(peer.map(|peer| Defaults::parse(annotation(&peer.metadata, names::ANNOTATION_DEFAULTS))))
     }
 
     async fn source(&self, name: &str) -> Result<BackupSource, BackupProblem> {
         let missing =
             || BackupProblem::new("ClusterNotFound", format!("there is no ConsistentCluster {name} in this namespace"));
         let cluster = self.get::<ConsistentCluster>(name).await.map_err(unreadable)?.ok_or_else(missing)?;
-        let peer = self.get::<Service>(&names::peer_service(name)).await.map_err(unreadable)?;
-        let defaults = peer.map(|peer| Defaults::parse(annotation(&peer.metadata, names::ANNOTATION_DEFAULTS)));
-        let source = BackupSource::of(&cluster, defaults)?;
+        let source = BackupSource::of(&cluster, self.defaults(name).await?)?;
         self.admit_backup_pods(&source).await?;
         Ok(source)
     }

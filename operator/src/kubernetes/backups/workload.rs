@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Container, EmptyDirVolumeSource, EnvFromSource, EnvVar, PersistentVolumeClaimVolumeSource, PodAffinity,
     PodAffinityTerm, PodSpec, PodTemplateSpec, SecretEnvSource, SecretVolumeSource, Volume, VolumeMount,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use quorate_api::backup::BackupSettings;
 use quorate_api::repository::BackupRepository;
@@ -22,6 +23,7 @@ use crate::kubernetes::render::pod;
 
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
+const SMALL_REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")];
 
 /// The label that admits a pod to the members of a cluster.
 pub(super) fn access_label(cluster: &str) -> (String, String) {
@@ -149,13 +151,36 @@ pub(super) fn template(settings: &BackupSettings, inputs: &BackupInputs, args: V
     let cluster = &inputs.sources[0].cluster;
     let tls_secrets = inputs.sources.iter().filter_map(BackupSource::tls_secret).collect();
     let pod = RepositoryPod { cluster, repository: &settings.repository, image: &inputs.image, args, tls_secrets };
+    render(settings, &pod, settings.cluster_names().map(|name| access_label(name)).collect())
+}
+
+/// A pod that reads the repository and has no access to the members.
+pub(super) fn offline_template(
+    settings: &BackupSettings,
+    cluster: &ValidatedCluster,
+    image: &str,
+    args: Vec<String>,
+) -> PodTemplateSpec {
+    let pod = RepositoryPod { cluster, repository: &settings.repository, image, args, tls_secrets: Vec::new() };
+    render(settings, &pod, Vec::new())
+}
+
+/// For a pod that never holds the data, and so need not reserve what a Job needs for verification.
+pub(super) fn request_little(template: &mut PodTemplateSpec) {
+    for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+        let requests = SMALL_REQUESTS.map(|(resource, amount)| (resource.to_owned(), Quantity(amount.to_owned())));
+        container.resources.get_or_insert_default().requests = Some(requests.into());
+    }
+}
+
+fn render(settings: &BackupSettings, pod: &RepositoryPod<'_>, access: Vec<(String, String)>) -> PodTemplateSpec {
     let mut spec = pod.spec();
     if let Some(resources) = &settings.resources {
         spec.containers[0].resources = Some(as_written(resources));
     }
-    let (inherited, wanted) = (&cluster.pods.metadata, &settings.pod_metadata);
+    let (inherited, wanted) = (&pod.cluster.pods.metadata, &settings.pod_metadata);
     let mut labels = beside(&inherited.labels, beside(&wanted.labels, pod.labels()));
-    labels.extend(settings.cluster_names().map(|name| access_label(name)));
+    labels.extend(access);
     let annotations = beside(&inherited.annotations, wanted.annotations.clone());
     let metadata = ObjectMeta { labels: Some(labels), annotations: Some(annotations), ..ObjectMeta::default() };
     PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }

@@ -1,5 +1,7 @@
 //! Decisions about backups, schedules and archivers.
 
+mod lost;
+
 use quorate_api::backup::{
     ANNOTATION_SOURCE_HASH, BackupPhase, ConsistentBackup, ConsistentScheduledBackup, LABEL_SCHEDULE_UID,
     PointInTimeWindow,
@@ -280,8 +282,7 @@ fn archiver(name: &str, lag_seconds: f64) -> ArchiverPod {
     let report = ArchiverReport {
         window: Some(PointInTimeWindow::default()),
         lag_seconds: Some(lag_seconds),
-        gaps: 0,
-        error: None,
+        ..ArchiverReport::default()
     };
     ArchiverPod { name: name.to_owned(), age_ms: 60_000, is_current: name == "new", is_lost: false, report: Ok(report) }
 }

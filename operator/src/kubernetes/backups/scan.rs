@@ -1,0 +1,97 @@
+//! Runs the pod that scans a repository, and writes its findings and the archiver's to the ConsistentBackups.
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use quorate_api::backup::{BackupSettings, ConsistentBackup};
+use quorate_plan::backup::scan::{ScanInput, ScanPlan, ScanPod, ScanRequest, plan_scan};
+use quorate_plan::backup::{BackupProblem, short_hash, suffixed};
+use serde_json::json;
+
+use super::{BackupScope, NamespacedKind, command, diagnose, workload};
+
+const ANNOTATION_REQUEST: &str = "quorate.dev/scan";
+/// A pod that is still pending at this age has failed. A shorter limit would not let a new node pull the image.
+const START_MS: u64 = 180_000;
+/// The same for a running pod, whose requests have their own time limit.
+const RUN_MS: u64 = 900_000;
+
+pub(super) struct FolderScan {
+    pub plan: ScanPlan,
+    pub is_running: bool,
+    /// To delete once its findings are written.
+    pub finished_pods: Vec<String>,
+}
+
+impl BackupScope<'_> {
+    /// The cached backups of the namespace, with `live` in place of their cached copies.
+    pub(super) fn backups_with(&self, live: &[ConsistentBackup]) -> Vec<ConsistentBackup> {
+        let mut cached = self.context.backups.state();
+        cached.retain(|backup| {
+            backup.metadata.namespace.as_ref() == Some(&self.namespace)
+                && live.iter().all(|other| other.metadata.name != backup.metadata.name)
+        });
+        cached.iter().map(|backup| ConsistentBackup::clone(backup)).chain(live.iter().cloned()).collect()
+    }
+
+    /// Takes one step of the scan that `owner` is responsible for. It supplies `input.pod` itself.
+    pub(super) async fn scan(&self, owner: &impl NamespacedKind, input: ScanInput<'_>) -> kube::Result<FolderScan> {
+        let name = suffixed(&owner.name_any(), &format!("scan-{}", short_hash(&owner.uid().unwrap_or_default())));
+        let pod = match self.get::<Pod>(&name).await? {
+            Some(pod) => Some(self.read_scan(&pod, input.now_ms).await),
+            None => None,
+        };
+        let mut plan = plan_scan(&ScanInput { pod: pod.as_ref(), ..input });
+        if let Some(request) = plan.start.clone()
+            && let Err(problem) = self.start_scan(owner, &name, input.settings, &request).await
+        {
+            plan = plan_scan(&ScanInput { pod: Some(&ScanPod::Finished(request, Err(problem))), ..input });
+        }
+        for changed in &plan.changed {
+            let before = input.backups.iter().find(|backup| backup.metadata.name == changed.metadata.name);
+            let (Some(before), Some(after)) = (before.and_then(|backup| backup.status.as_ref()), &changed.status)
+            else {
+                continue;
+            };
+            self.write_status(changed, after).await?;
+            self.announce(changed, &before.conditions, &after.conditions).await;
+        }
+        let is_finished = matches!(pod, Some(ScanPod::Finished(..)));
+        let is_running = plan.start.is_some() || pod.is_some();
+        Ok(FolderScan { plan, is_running, finished_pods: Vec::from_iter(is_finished.then_some(name)) })
+    }
+
+    async fn read_scan(&self, pod: &Pod, now_ms: u64) -> ScanPod {
+        let request = pod.annotations().get(ANNOTATION_REQUEST).and_then(|text| serde_json::from_str(text).ok());
+        let request: ScanRequest = request.unwrap_or_default();
+        let age_ms = now_ms.saturating_sub(request.time_ms);
+        let result = match diagnose::outcome(pod) {
+            Some(outcome) if pod.metadata.deletion_timestamp.is_none() || outcome.is_ok() => outcome.map(Box::new),
+            _ if age_ms < START_MS => return ScanPod::Running,
+            _ => match self.why_pending(pod).await {
+                Some(obstacle) => Err(obstacle),
+                None if age_ms < RUN_MS => return ScanPod::Running,
+                None => Err(BackupProblem::new("DeadlineExceeded", format!("pod {} did not finish", pod.name_any()))),
+            },
+        };
+        ScanPod::Finished(request, result)
+    }
+
+    async fn start_scan(
+        &self,
+        owner: &impl NamespacedKind,
+        name: &str,
+        settings: &BackupSettings,
+        request: &ScanRequest,
+    ) -> Result<(), BackupProblem> {
+        self.secret_versions(settings).await?;
+        let cluster = self.pod_model(&settings.cluster_name).await?;
+        let args = command::scan(&self.namespace, request);
+        let mut template = workload::offline_template(settings, &cluster, &self.image(&cluster), args);
+        workload::request_little(&mut template);
+        let mut metadata = template.metadata.unwrap_or_default();
+        metadata.name = Some(name.to_owned());
+        metadata.annotations.get_or_insert_default().insert(ANNOTATION_REQUEST.to_owned(), json!(request).to_string());
+        metadata.owner_references = Some(owner.controller_owner_ref(&()).into_iter().collect());
+        self.create(&Pod { metadata, spec: template.spec, status: None }).await
+    }
+}
