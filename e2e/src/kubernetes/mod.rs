@@ -1,19 +1,21 @@
-//! The operator's promises on a real Kubernetes: a table of scenarios under one continuous linearizable writer.
+//! Tests the operator on a real Kubernetes: a table of scenarios under one continuous linearizable writer.
 //!
 //! The writer runs as a pod, so any KUBECONFIG will do. Members' logs are kept from their first line; at the end they are
-//! joined with the API server's audit log, where there is one, and tell whether a leader was ever disrupted unasked.
+//! joined with the API server's audit log, where there is one, to check that no leader was disrupted before it handed over.
 
 pub mod api;
 mod audit;
 mod audit_checks;
 pub mod cluster;
 mod double_outage;
+mod false_status;
 mod follow;
 mod handover;
 mod rbac;
 mod scenarios;
 mod status_lag;
 mod timeline;
+mod write_watch;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,17 +28,19 @@ use clap::Args;
 use self::cluster::Cluster;
 use self::follow::Follower;
 use self::status_lag::{Delays, StatusLag};
+use self::write_watch::WriteWatch;
 use crate::scenario::ScenarioReport;
 
-/// The writer's log arrives this late at most.
+/// The longest delay of the writer's log.
 const LOG_DELAY: Duration = Duration::from_millis(1_000);
 
-/// What stands above the table that `--table` writes.
+/// The text above the table that `--table` writes.
 const TABLE_HEAD: &str = "# Scenarios on Kubernetes
 
 Written by `cargo xtask e2e kubernetes --all`: the newest run on kind, two cores, three nodes.
 A linearizable writer runs under all of them with about a hundred writes a second; after each, the members are
-healthy and every acknowledged write is read back.
+healthy and every acknowledged write is read back. A scenario also fails if writes fail for 15 s, or a reported backup cannot be
+restored, and the status does not say so.
 
 - *Worst write gap*: the longest time between two acknowledgements of any of the writer's four workers, each of which gives up a
   request after 3 s and goes on with a new connection.
@@ -45,7 +49,7 @@ healthy and every acknowledged write is read back.
 
 ";
 
-/// What stands below it.
+/// The text below it.
 const PROMISES: &str = include_str!("promises.md");
 
 #[derive(Args, Debug, Clone)]
@@ -96,12 +100,13 @@ pub struct KubernetesArgs {
     table: Option<PathBuf>,
 }
 
-/// What is kept while scenarios run.
+/// The recordings of a run.
 pub struct Evidence {
     members: Follower,
     /// The longest time without an acknowledged write since it was last asked for, in milliseconds.
     gap_ms: Arc<AtomicU64>,
     truth: StatusLag,
+    writes: WriteWatch,
     /// Size of the audit log when the run began.
     audit_start: u64,
 }
@@ -119,6 +124,7 @@ pub async fn run(args: KubernetesArgs) -> Result<()> {
     let members = Follower::start(api.clone(), "app.kubernetes.io/managed-by=quorate", &logs)?;
     let evidence = Evidence {
         truth: StatusLag::start(api.clone(), &args, members.leaders.clone()),
+        writes: WriteWatch::start(api.clone(), &args),
         members,
         gap_ms: Arc::default(),
         audit_start,
@@ -180,10 +186,10 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
         }
     }
     watcher.abort();
-    // Each proof is worth its row, whatever the others showed.
+    // Every check runs, even if an earlier one has failed.
     let mut keep = |shown: Result<()>| failed = failed.take().or(shown.err());
     keep(report.scenario("nothing_acknowledged_is_lost", scenarios::writer_verdict(cluster)).await);
-    keep(report.scenario("status_tells_the_truth_within_ten_seconds", async { told_in_time(&delays) }).await);
+    keep(report.scenario("status_tells_the_truth_within_ten_seconds", async { check_delays(&delays) }).await);
     if cluster.args.only.is_empty() {
         keep(report.scenario("events_and_columns_tell_the_story", scenarios::story(cluster)).await);
     }
@@ -192,7 +198,7 @@ async fn suite(cluster: &Cluster, evidence: &Evidence, report: &mut ScenarioRepo
     failed.map_or(Ok(()), Err)
 }
 
-/// Runs a scenario, which ends with healthy members and everything that was acknowledged.
+/// Runs a scenario. Afterwards the members must be healthy, no acknowledged write lost, and no outage unreported.
 async fn one(
     cluster: &Cluster,
     evidence: &Evidence,
@@ -202,18 +208,22 @@ async fn one(
 ) -> Result<()> {
     evidence.gap_ms.store(0, Ordering::SeqCst);
     evidence.truth.take();
+    evidence.writes.take();
     let outcome = report
         .scenario(row.name, async {
             let remark = (row.run)(cluster).await?;
             cluster.ready(cluster.wanted().await?).await?;
             cluster.nothing_lost().await?;
+            let writes = evidence.writes.take();
+            false_status::check(&writes, &[])?;
+            eprintln!("    {} samples of writers agree with the status", writes.len());
             Ok(remark)
         })
         .await;
     tokio::time::sleep(LOG_DELAY).await;
     let told = evidence.truth.take();
     report.measured(evidence.gap_ms.load(Ordering::SeqCst), told.worst());
-    // Without an operator or an API server nobody can tell.
+    // The status cannot be current without an operator or an API server.
     if !row.is_blind {
         delays.merge(&told);
     }
@@ -221,7 +231,7 @@ async fn one(
 }
 
 /// A status is correct within ten seconds.
-fn told_in_time(delays: &Delays) -> Result<String> {
+fn check_delays(delays: &Delays) -> Result<String> {
     const LIMIT_MS: u64 = 10_000;
     ensure!(delays.worst() <= LIMIT_MS, "worst delays: {}", delays.shown());
     Ok(format!("worst: {}", delays.shown()))

@@ -186,3 +186,22 @@ pub(super) async fn ready_reason(cluster: &Cluster, name: &str, reason: &str) ->
     })
     .await
 }
+
+/// Waits for a Warning Event about an object that matches the field selector `about`, and returns its message.
+pub(super) async fn warning(cluster: &Cluster, about: &str, reason: &str) -> Result<String> {
+    let namespace = &cluster.args.namespace;
+    let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector={about},type=Warning,reason={reason}");
+    poll::until(&format!("the Event {reason}"), LIMIT, POLL, async || {
+        Ok(text(cluster.api.items(&path).await?.first().context("there is none")?, "/message"))
+    })
+    .await
+}
+
+/// Creates a ResourceQuota that the existing claims of the namespace use up, and returns it as `KIND/NAME`.
+pub(super) async fn limit_claims(cluster: &Cluster) -> Result<String> {
+    let count = cluster.mine(&["get", "pvc", "-o", "name"]).await?.lines().count();
+    cluster.mine(&["create", "quota", "claims", &format!("--hard=persistentvolumeclaims={count}")]).await?;
+    let is_counted = format!("--for=jsonpath={{.status.used.persistentvolumeclaims}}={count}");
+    cluster.mine(&["wait", "resourcequota/claims", &is_counted, "--timeout=60s"]).await?;
+    Ok("resourcequota/claims".to_owned())
+}

@@ -12,6 +12,7 @@ mod guarantees;
 mod issuer;
 mod manual_requests;
 mod nodes;
+mod obstacles;
 mod operators;
 mod other_clusters;
 mod platforms;
@@ -46,7 +47,7 @@ pub struct Scenario {
     pub needs_plugin: bool,
     /// It installs the chart.
     pub needs_helm: bool,
-    /// For a while nobody can tell the truth: there is no operator, or no API server.
+    /// The status is out of date for a while, because there is no operator or no API server.
     pub is_blind: bool,
 }
 
@@ -58,7 +59,6 @@ const fn more(name: &'static str, run: for<'a> fn(&'a Cluster) -> ScenarioRun<'a
         needs_docker: false,
         needs_plugin: false,
         needs_helm: false,
-
         is_blind: false,
     }
 }
@@ -110,6 +110,13 @@ pub const TABLE: &[Scenario] = &[
     on_nodes("repository_restores_transfers_at_one_cut", |c| Box::pin(repositories::transfers_restored(c))),
     on_nodes("repository_on_a_volume_clones_a_point_in_time", |c| Box::pin(repositories::volume_cloned(c))),
     on_nodes("repository_failures_are_reported_and_harmless", |c| Box::pin(repositories::failures(c))),
+    on_nodes("repository_emptied_is_reported_and_refilled", |c| Box::pin(repositories::bucket_emptied(c))),
+    on_nodes("repository_is_scanned_without_an_archiver", |c| Box::pin(repositories::losses_without_archiver(c))),
+    by_plugin(on_nodes("blocked_undo_stops_no_member", |c| Box::pin(repositories::undo_without_quota(c)))),
+    more("blocked_scale_out_allows_evictions", |c| Box::pin(obstacles::scale_out_without_quota(c))),
+    by_plugin(more("blocked_voter_gets_its_node_back", |c| Box::pin(obstacles::learner_on_a_voters_node(c)))),
+    by_plugin(more("refused_puts_are_reported", |c| Box::pin(obstacles::space_alarm(c)))),
+    by_plugin(blind(more("stale_status_is_not_shown_as_ready", |c| Box::pin(obstacles::stale_status(c))))),
     more("drill_resource_deleted_and_reapplied", |c| Box::pin(recovery::reapplied(c))),
     more("drill_namespace_restored", |c| Box::pin(recovery::namespace_restored(c))),
     by_plugin(more("drill_all_volumes_lost", |c| Box::pin(recovery::all_volumes_lost(c)))),

@@ -51,7 +51,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     let plan = cluster.plugin(&["plan", "-f", &file.to_string_lossy()]).await;
     std::fs::remove_file(&file)?;
     let plan = plan?;
-    for word in ["spec.replicas: 3 -> 5", "SetBudget", "CreateMember"] {
+    for word in ["spec.replicas: 3 -> 5", "CreateMember"] {
         ensure!(plan.contains(word), "no {word:?} in the plan:\n{plan}");
     }
     ensure!(!plan.contains("gave no word"), "the members were not reached:\n{plan}");

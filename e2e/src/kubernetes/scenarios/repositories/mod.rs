@@ -1,6 +1,8 @@
 //! Backups to a repository and restores from it, with the manifests of `examples/backups`.
 
 mod failures;
+mod losses;
+mod restore_watch;
 mod site;
 
 use std::time::Instant;
@@ -8,9 +10,10 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
+use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, text};
 use crate::poll;
 pub use failures::failures;
+pub use losses::{bucket_emptied, losses_without_archiver};
 use site::BackupSite;
 
 const ORDERS: &str = "consistentclusters/orders";
@@ -83,6 +86,38 @@ pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
     .await?;
     site.delete_namespace().await?;
     Ok(format!("serving {seconds} s after the approval"))
+}
+
+/// An undo needs a new volume, which does not fit the quota. It is blocked before anything is stopped.
+pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
+    const UNDO: &str = "consistentrecoveries/undo";
+    let site = BackupSite::start(suite, "quota").await?;
+    let ([_, schedule], [mut undo]) = (site.example("backups/gitops.yaml")?, site.example("backups/undo.yaml")?);
+    site.apply(&[&super::common::beside("orders", 1, json!({})), &schedule]).await?;
+    site.connect("orders").await?;
+    undo["spec"]["backup"]["toRevision"] = json!(site.archived(SCHEDULE, &["put", "order/1", "kept"]).await?);
+    let quota = super::common::limit_claims(&site.cluster).await?;
+    let members = super::common::pods(&site.cluster).await?;
+    let block = async || {
+        site.apply(&[&undo]).await?;
+        let is_decided = |phase: &str| matches!(phase, "Blocked" | "AwaitingApproval");
+        let status = site.until(UNDO, |found| is_decided(&text(found, "/status/phase"))).await?;
+        ensure!(status["phase"] == "Blocked" && text(&status, "/message").contains("exceeded quota"), "{status}");
+        Ok(text(&status, "/message"))
+    };
+    let message = block().await?;
+    site.etcdctl("orders", &["put", "order/2", "while blocked"]).await?;
+    site.cluster.plugin(&["recover", "orders", "--cancel"]).await?;
+    site.cluster.mine(&["delete", UNDO, "--ignore-not-found"]).await?;
+    block().await?;
+    site.cluster.mine(&["delete", &quota]).await?;
+    site.until(UNDO, |found| found["status"]["phase"] == "AwaitingApproval").await?;
+    let now = super::common::pods(&site.cluster).await?;
+    ensure!(members.iter().all(|member| now.contains(member)), "a member was restarted");
+    let status = site.cluster.status().await?;
+    ensure!(condition(&status, "Writable") == "True", "{status}");
+    site.delete_namespace().await?;
+    Ok(message)
 }
 
 /// Two clusters are backed up during transfers, and restored.

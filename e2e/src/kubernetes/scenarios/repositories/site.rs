@@ -2,18 +2,21 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use quorate_testbed::TestAuthority;
-use quorate_testbed::s3::{ACCESS_KEY, S3Server, SECRET_KEY};
+use quorate_testbed::s3::{ACCESS_KEY, BUCKET, S3Server, SECRET_KEY};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
+use super::restore_watch::RestoreWatch;
 use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, text};
+use crate::kubernetes::false_status;
 use crate::poll;
 
 const POD_SECURITY: &str = "pod-security.kubernetes.io/enforce";
+const ENCRYPTION_KEY: &str = "0123456789abcdefghijklmnopqrstuvwxyz\r\n";
 
 pub struct BackupSite {
     pub cluster: Cluster,
@@ -21,6 +24,7 @@ pub struct BackupSite {
     authority: TestAuthority,
     /// Where pods reach the server.
     address: SocketAddr,
+    restores: RestoreWatch,
     _relay: JoinSet<()>,
 }
 
@@ -42,7 +46,8 @@ impl BackupSite {
         let address = listener.local_addr()?;
         let mut tasks = JoinSet::new();
         tasks.spawn(relay(listener, s3.endpoint().trim_start_matches("https://").parse()?));
-        let site = BackupSite { cluster, s3, authority, address, _relay: tasks };
+        let restores = RestoreWatch::start(suite.api.clone(), &cluster.args.namespace, s3.env(), ENCRYPTION_KEY)?;
+        let site = BackupSite { cluster, s3, authority, address, restores, _relay: tasks };
         site.delete_namespace().await?;
         Ok(site)
     }
@@ -77,14 +82,34 @@ impl BackupSite {
                 "ports": [{"port": self.address.port()}], "endpoints": [{"addresses": [self.address.ip()]}],
             }),
             secret("s3-ca", json!({"ca.crt": std::fs::read_to_string(self.authority.ca())?})),
-            secret("backup-key", json!({"encryption.key": "0123456789abcdefghijklmnopqrstuvwxyz\r\n"})),
+            secret("backup-key", json!({"encryption.key": ENCRYPTION_KEY})),
             credentials("backup-credentials", SECRET_KEY),
         ];
         let items: Vec<&Value> = base.iter().chain(objects.iter().copied()).collect();
         self.cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await.map(drop)
     }
 
+    /// Deletes every object in the bucket, which must have fewer than a thousand.
+    pub fn empty_bucket(&self) -> Result<()> {
+        let request =
+            |method, path: &str| self.s3.request(method, path, "").map_err(|why| anyhow!("{method} {path}: {why}"));
+        for entry in request("GET", BUCKET)?.split("<Key>").skip(1) {
+            let (key, _) = entry.split_once("</Key>").context("the listing is invalid")?;
+            request("DELETE", &format!("{BUCKET}/{key}"))?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a status has reported something unrestorable for too long. Returns the number of successful restores.
+    pub fn check_restores(&self) -> Result<usize> {
+        let samples = self.restores.take();
+        false_status::check(&[], &samples)?;
+        Ok(samples.iter().filter(|sample| sample.failure.is_none()).count())
+    }
+
+    /// Every scenario ends with this, so it also checks what the backup resources have reported.
     pub async fn delete_namespace(&self) -> Result<()> {
+        self.check_restores()?;
         // The suite's clients ignore SIGTERM.
         self.cluster.mine(&["delete", "pods", "-l", "app", "--now"]).await?;
         self.cluster

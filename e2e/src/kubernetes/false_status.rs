@@ -1,0 +1,134 @@
+//! The invariant of every scenario: if a client's writes fail for 15 s, or a reported backup cannot be restored, the
+//! status says so. Pure; [`super::write_watch`] and the repository scenarios record the samples.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+
+const WRITES_FAILING_MS: u64 = 15_000;
+/// A longer pause between two samples means that the API server was away, when no status can be written either.
+const SAMPLE_GAP_MS: u64 = 7_000;
+
+/// The counters of one writer, and what its cluster reported at that time.
+#[derive(Debug, Clone)]
+pub struct WriteSample {
+    pub at_ms: u64,
+    pub writer: String,
+    pub acknowledged: u64,
+    pub failed: u64,
+    /// The condition Writable is true, or the condition Ready is.
+    pub is_reported_writable: bool,
+    /// Without an operator the status is out of date, which only the plugin can tell.
+    pub has_operator: bool,
+}
+
+/// One attempt to restore what a status reports as restorable.
+#[derive(Debug, Clone)]
+pub struct RestoreSample {
+    pub at_ms: u64,
+    /// The resource, and its backup or window.
+    pub claim: String,
+    /// How long the operator may take to notice a loss.
+    pub limit_ms: u64,
+    pub failure: Option<String>,
+}
+
+/// Fails if the status was untrue for too long. The samples are in the order of time.
+pub fn check(writes: &[WriteSample], restores: &[RestoreSample]) -> Result<()> {
+    let violations: Vec<_> = unreported_outages(writes).chain(unreported_losses(restores)).collect();
+    ensure!(violations.is_empty(), "the status was falsely healthy: {}", violations.join("; "));
+    Ok(())
+}
+
+fn grouped<T>(samples: &[T], key: impl Fn(&T) -> &str) -> impl Iterator<Item = Vec<&T>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    samples.iter().for_each(|sample| groups.entry(key(sample)).or_default().push(sample));
+    groups.into_values()
+}
+
+fn unreported_outages(samples: &[WriteSample]) -> impl Iterator<Item = String> {
+    let is_green = |sample: &WriteSample| sample.is_reported_writable && sample.has_operator;
+    grouped(samples, |sample| &sample.writer).filter_map(move |samples| {
+        let mut stalls = samples.chunk_by(|a, b| {
+            is_green(a) && is_green(b) && a.acknowledged == b.acknowledged && b.at_ms - a.at_ms <= SAMPLE_GAP_MS
+        });
+        stalls.find_map(|stall| {
+            // A writer that has stopped makes no progress either, so the outage ends with its last failure.
+            let last = stall.windows(2).rfind(|pair| pair[1].failed > pair[0].failed)?[1];
+            let length_ms = last.at_ms - stall[0].at_ms;
+            (length_ms >= WRITES_FAILING_MS).then(|| format!("all writes of {} failed for {length_ms} ms", last.writer))
+        })
+    })
+}
+
+fn unreported_losses(samples: &[RestoreSample]) -> impl Iterator<Item = String> {
+    grouped(samples, |sample| &sample.claim).filter_map(|samples| {
+        // A claim has no samples while it is withdrawn.
+        let mut failures =
+            samples.chunk_by(|a, b| a.failure.is_some() && b.failure.is_some() && b.at_ms - a.at_ms <= a.limit_ms / 2);
+        failures.find_map(|run| {
+            let RestoreSample { at_ms, claim, limit_ms, failure } = run.last()?;
+            let (length_ms, failure) = (at_ms - run[0].at_ms, failure.as_ref()?);
+            (length_ms > *limit_ms).then(|| format!("{claim} could not be restored for {length_ms} ms: {failure}"))
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One sample a second. `.` is an acknowledged write and `_` a stopped writer. The others are failed writes: `x`
+    /// under a healthy status, `r` reported, `o` without an operator, and `?` without a sample.
+    fn writes(writer: &str, timeline: &str) -> Vec<WriteSample> {
+        let (mut acknowledged, mut failed) = (0, 0);
+        let sample = |(second, mark)| {
+            acknowledged += u64::from(mark == '.');
+            failed += u64::from(!"._".contains(mark));
+            (mark != '?').then(|| WriteSample {
+                at_ms: second * 1_000,
+                writer: writer.to_owned(),
+                acknowledged,
+                failed,
+                is_reported_writable: mark != 'r',
+                has_operator: mark != 'o',
+            })
+        };
+        (0..).zip(timeline.chars()).filter_map(sample).collect()
+    }
+
+    #[test]
+    fn writes_may_fail_for_15_seconds_only_if_the_status_says_so() {
+        for (timeline, holds) in [
+            ("..xxxxxxxxxxxxxx..", true),
+            ("..xxxxxxxxxxxxxxx..", false),
+            ("..xxxxxxxxxxxxxxx", false),
+            ("..xxxxxxxxxxrrrrrrrrrrrrrrrrrrrrxxx..", true),
+            ("..rrrxxxxxxxxxxxxxxxx..", false),
+            ("..xxxxxxxxxx.xxxxxxxxxx..", true),
+            ("..xxoooooooooooooooooooxx..", true),
+            ("..xx???????????????????xx..", true),
+            ("..xx??xx??xx??xx??xx..", false),
+            ("..xx____________________", true),
+        ] {
+            let mut samples = [writes("a", timeline), writes("b", &".".repeat(40))].concat();
+            samples.sort_by_key(|sample| sample.at_ms);
+            assert_eq!(check(&samples, &[]).is_ok(), holds, "{timeline}");
+        }
+    }
+
+    #[test]
+    fn an_unrestorable_backup_must_be_withdrawn_within_its_limit() {
+        // `.` is a restore that works, `x` one that fails, and a space a time when the backup is not reported.
+        for (timeline, holds) in [("..xxxxx   ", true), ("..xxxxxx", false), ("xxxx.xxxx", true), ("xxx   xxx", true)] {
+            let sample = |(second, mark): (u64, char)| RestoreSample {
+                at_ms: second * 1_000,
+                claim: "backup nightly".to_owned(),
+                limit_ms: 4_000,
+                failure: (mark == 'x').then(|| "BackupNotFound".to_owned()),
+            };
+            let samples: Vec<_> = (0..).zip(timeline.chars()).filter(|(_, mark)| *mark != ' ').map(sample).collect();
+            assert_eq!(check(&[], &samples).is_ok(), holds, "{timeline}");
+        }
+    }
+}

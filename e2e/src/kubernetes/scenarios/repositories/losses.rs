@@ -1,0 +1,84 @@
+//! Stored backups disappear, as after a lifecycle rule or a mistake.
+
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+
+use super::super::common::{beside, warning};
+use super::SCHEDULE;
+use super::site::BackupSite;
+use crate::kubernetes::cluster::{Cluster, condition, text};
+
+const LAST_BACKUP: &str = "/lastVerifiedBackup/backupName";
+
+/// Waits until a schedule has replaced the last backup in `before`, and checks how it reported the loss.
+async fn replaced(site: &BackupSite, schedule: &str, before: &Value) -> Result<()> {
+    let lost = text(before, LAST_BACKUP);
+    let is_replaced = |status: &Value| condition(status, "Ready") == "True" && text(status, LAST_BACKUP) != lost;
+    site.until(schedule, |found| is_replaced(&found["status"])).await?;
+    for kind in ["ConsistentScheduledBackup", "ConsistentBackup"] {
+        let note = warning(&site.cluster, &format!("involvedObject.kind={kind}"), "BackupMissing").await?;
+        ensure!(note.contains(&lost), "{note}");
+    }
+    Ok(())
+}
+
+/// The archiver notices an empty bucket. It does not take one that hangs for empty.
+pub async fn bucket_emptied(suite: &Cluster) -> Result<String> {
+    let site = BackupSite::start(suite, "emptied").await?;
+    let [_, schedule] = site.example("backups/gitops.yaml")?;
+    site.apply(&[&beside("orders", 1, json!({}))]).await?;
+    site.connect("orders").await?;
+    site.apply(&[&schedule]).await?;
+    let before = site.reason(SCHEDULE, "Ready", "Verified").await?;
+    let revision = site.archived(SCHEDULE, &["put", "order/1", "before the loss"]).await?;
+
+    site.empty_bucket()?;
+    let since = Instant::now();
+    replaced(&site, SCHEDULE, &before).await?;
+    let seconds = since.elapsed().as_secs();
+    let after = site.reason(SCHEDULE, "Archiving", "ResumedAfterGap").await?;
+    ensure!(after["window"]["fromRevision"].as_i64() > Some(revision), "{after}");
+    warning(&site.cluster, "involvedObject.name=orders", "ResumedAfterGap").await?;
+
+    site.s3.freeze();
+    let unknown = site.reason(SCHEDULE, "Ready", "StorageUnreachable").await?;
+    site.s3.resume();
+    ensure!(condition(&unknown, "Ready") == "Unknown", "{unknown}");
+    let last = site.reason(SCHEDULE, "Ready", "Verified").await?;
+    ensure!(text(&last, LAST_BACKUP) == text(&after, LAST_BACKUP), "an outage started a backup: {last}");
+    let restores = site.check_restores()?;
+    ensure!(restores > 0, "nothing that the status reported was restored");
+    site.delete_namespace().await?;
+    Ok(format!("replaced {seconds} s after the deletion; {restores} restores of what was reported"))
+}
+
+/// Pods notice the losses that no archiver sees: of a schedule on a volume, and of a single backup whose cluster is gone.
+pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
+    const ON_VOLUME: &str = "consistentscheduledbackups/orders-volume";
+    let site = BackupSite::start(suite, "scanned").await?;
+    let ([claim, mut schedule], [once]) = (site.example("backups/volume.yaml")?, site.example("backups/once.yaml")?);
+    schedule["spec"]["pointInTime"] = json!(false);
+    site.apply(&[&beside("orders", 1, json!({})), &claim, &schedule, &once]).await?;
+    let single = format!("consistentbackups/{}", text(&once, "/metadata/name"));
+    site.reason(&single, "Ready", "Verified").await?;
+    let before = site.reason(ON_VOLUME, "Ready", "Verified").await?;
+
+    let volume = site.cluster.mine(&["get", "pvc/backups", "-o", "jsonpath={.spec.volumeName}"]).await?;
+    let volume = suite.api.get(&format!("/api/v1/persistentvolumes/{volume}")).await?;
+    let node = text(&volume, "/spec/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0");
+    let path = ["hostPath", "local"].iter().find_map(|kind| volume["spec"][kind]["path"].as_str());
+    let folder = format!("{}/{}", path.context("the volume is not on a node")?, site.cluster.args.namespace);
+    suite.node(&["exec", &node, "rm", "-r", &folder]).await?;
+    let since = Instant::now();
+    replaced(&site, ON_VOLUME, &before).await?;
+    let seconds = since.elapsed().as_secs();
+
+    site.cluster.mine(&["delete", ON_VOLUME, "consistentclusters/orders", "--timeout=120s"]).await?;
+    site.empty_bucket()?;
+    let status = site.reason(&single, "Ready", "BackupMissing").await?;
+    ensure!(status["phase"] == "Completed", "{status}");
+    site.delete_namespace().await?;
+    Ok(format!("replaced {seconds} s after the deletion"))
+}
