@@ -1,12 +1,9 @@
 //! Whether a read may return the values from before a prepared write.
 //!
-//! A transaction takes effect in all clusters when it is decided, which is before any of them applies the commit. A read may
-//! therefore ignore a prepared write only if the transaction had not been committed when the read took its view. Commits are
-//! permanent, so a report obtained after that instant is proof.
+//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked its fence, which is before
+//! any cluster applies the commit. A read may therefore ignore a prepared write only if that had not happened when the read took
+//! its view, or if the transaction aborts. A report that was requested after the view was taken is proof.
 
-use std::collections::BTreeSet;
-
-use crate::consensus::is_majority;
 use crate::coordinator::Fate;
 use crate::id::ClusterHistory;
 use crate::participant::Participation;
@@ -33,28 +30,32 @@ pub enum WriterStatus {
 /// What one read has learned about one prepared transaction since it took its view.
 #[derive(Clone, Debug)]
 pub struct WriterInquiry {
-    /// Empty with two-phase commit.
-    acceptors: Vec<ClusterHistory>,
-    without_commit: BTreeSet<ClusterHistory>,
+    is_three_phase: bool,
+    is_restored: bool,
+    /// With three-phase commit, the other participants that may not have voted yet.
+    unconfirmed: Vec<ClusterHistory>,
     status: WriterStatus,
 }
 
 impl WriterInquiry {
-    /// `prepared` and `own` come from the read's view.
-    pub fn new(prepared: &Participation, own: TransactionEvidence) -> WriterInquiry {
-        let acceptors = prepared.acceptor.as_ref().map_or_else(Vec::new, |acceptor| acceptor.acceptors.clone());
-        let mut inquiry = WriterInquiry { acceptors, without_commit: BTreeSet::new(), status: WriterStatus::Unknown };
-        inquiry.record(WriterReport::Acceptor(own));
-        inquiry
+    /// `incarnation` is that of the read's view.
+    pub fn new(prepared: &Participation, incarnation: u64) -> WriterInquiry {
+        let acceptors = prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
+        WriterInquiry {
+            is_three_phase: prepared.acceptor.is_some(),
+            is_restored: prepared.history.incarnation != incarnation,
+            unconfirmed: acceptors.copied().filter(|acceptor| *acceptor != prepared.history).collect(),
+            status: WriterStatus::Unknown,
+        }
     }
 
     pub fn status(&self) -> WriterStatus {
         self.status
     }
 
-    /// The acceptors whose report could still let the read pass.
-    pub fn pending_acceptors(&self) -> impl Iterator<Item = ClusterHistory> {
-        self.acceptors.iter().copied().filter(|acceptor| !self.without_commit.contains(acceptor))
+    /// The participants whose report could still let the read pass.
+    pub fn pending_acceptors(&self) -> &[ClusterHistory] {
+        &self.unconfirmed
     }
 
     /// The request for `report` must have been sent after the view was taken.
@@ -65,31 +66,33 @@ impl WriterInquiry {
         self.status = match report {
             WriterReport::Coordinator(Fate::Commit) => WriterStatus::Decided { commits: true },
             WriterReport::Coordinator(Fate::Abort) => WriterStatus::Decided { commits: false },
-            // With three-phase commit the acceptors decide before the coordinator knows.
-            WriterReport::Coordinator(Fate::Undecided) if !self.acceptors.is_empty() => WriterStatus::Unknown,
+            // With three-phase commit, "undecided" includes the time after the votes were counted.
+            WriterReport::Coordinator(Fate::Undecided) if self.is_three_phase => WriterStatus::Unknown,
             WriterReport::Coordinator(Fate::Undecided) => WriterStatus::Uncommitted,
+            // The coordinator has lost its record, but this cluster can still take over.
+            WriterReport::Coordinator(Fate::Unknowable) if self.is_three_phase && !self.is_restored => {
+                WriterStatus::Unknown
+            }
             // A restore has lost the outcome, like any write after the backup. Waiting would not end without an administrator.
             WriterReport::Coordinator(Fate::Unknowable) => WriterStatus::Uncommitted,
-            WriterReport::Acceptor(evidence) => self.count_acceptor(&evidence),
+            WriterReport::Acceptor(evidence) => self.record_acceptor(&evidence),
         };
     }
 
-    /// A commit needs a majority of acceptors, and none of that majority accepts an abort later. Another majority without a
-    /// commit therefore rules one out. A restored acceptor has lost its promises and does not count.
-    fn count_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
-        let has_no_commit = match evidence.share {
-            ShareStatus::Absent | ShareStatus::Prepared => !matches!(evidence.accepted, Some((_, true))),
-            ShareStatus::Ended => evidence.decision == Some(false),
-            ShareStatus::Unreported => false,
-        };
-        if has_no_commit && evidence.decision != Some(true) && self.acceptors.contains(&evidence.history) {
-            self.without_commit.insert(evidence.history);
+    /// Only a missing vote or an abort lets the read pass. That no acceptor has accepted a commit yet is not enough: the fence
+    /// may have been checked already, and the next holder of the lock must see the write. A transaction that has all its votes
+    /// ends without another one, so waiting for it cannot deadlock.
+    fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
+        // A restored participant reports another history. It may have lost its vote.
+        if !self.unconfirmed.contains(&evidence.history) {
+            return WriterStatus::Unknown;
         }
-        if is_majority(self.without_commit.len(), self.acceptors.len()) {
-            WriterStatus::Uncommitted
-        } else {
-            WriterStatus::Unknown
+        match (evidence.share, evidence.decision) {
+            (ShareStatus::Absent, None) | (ShareStatus::Ended, Some(false)) => return WriterStatus::Uncommitted,
+            (ShareStatus::Prepared, _) => self.unconfirmed.retain(|acceptor| *acceptor != evidence.history),
+            _ => {}
         }
+        WriterStatus::Unknown
     }
 }
 
@@ -98,20 +101,15 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::consensus::{Acceptor, Ballot};
+    use crate::consensus::Acceptor;
     use crate::participant::ParticipantState;
 
     fn history(cluster: u64) -> ClusterHistory {
         ClusterHistory { cluster, incarnation: 1 }
     }
 
-    fn prepared_at(cluster: u64, accepted: Option<bool>) -> TransactionEvidence {
-        let accepted = accepted.map(|commits| (Ballot::default(), commits));
-        TransactionEvidence { history: history(cluster), share: ShareStatus::Prepared, accepted, ..Default::default() }
-    }
-
-    /// The status in cluster 1 after these reports.
-    fn status(acceptors: u64, own: Option<bool>, reports: impl IntoIterator<Item = WriterReport>) -> WriterStatus {
+    /// In cluster 1, which prepared the share in its first incarnation.
+    fn inquiry(acceptors: u64, incarnation: u64) -> WriterInquiry {
         let acceptor = Acceptor { acceptors: (1..=acceptors).map(history).collect(), ..Acceptor::default() };
         let prepared = Participation {
             state: ParticipantState::Prepared,
@@ -123,51 +121,47 @@ mod tests {
             revision: 0,
             acceptor: (acceptors > 0).then_some(acceptor),
         };
-        let mut inquiry = WriterInquiry::new(&prepared, prepared_at(1, own));
-        reports.into_iter().for_each(|report| inquiry.record(report));
-        inquiry.status()
+        WriterInquiry::new(&prepared, incarnation)
+    }
+
+    fn report(history: ClusterHistory, share: ShareStatus, decision: Option<bool>) -> WriterReport {
+        WriterReport::Acceptor(TransactionEvidence { history, share, decision, ..TransactionEvidence::default() })
     }
 
     #[test]
-    fn an_undecided_coordinator_suffices_only_with_two_phase_commit() {
-        let of = |acceptors, fate| status(acceptors, None, [WriterReport::Coordinator(fate)]);
-        assert_eq!(status(0, None, []), WriterStatus::Unknown);
-        assert_eq!(of(0, Fate::Undecided), WriterStatus::Uncommitted);
-        assert_eq!(of(3, Fate::Undecided), WriterStatus::Unknown);
-        for acceptors in [0, 3] {
-            assert_eq!(of(acceptors, Fate::Commit), WriterStatus::Decided { commits: true });
-            assert_eq!(of(acceptors, Fate::Abort), WriterStatus::Decided { commits: false });
-            assert_eq!(of(acceptors, Fate::Unknowable), WriterStatus::Uncommitted);
+    fn a_coordinator_without_a_decision_suffices_only_if_the_participants_cannot_decide() {
+        use WriterStatus::{Decided, Uncommitted, Unknown};
+        for (acceptors, incarnation, undecided, unknowable) in
+            [(0, 1, Uncommitted, Uncommitted), (3, 1, Unknown, Unknown), (3, 2, Unknown, Uncommitted)]
+        {
+            let statuses = [Fate::Undecided, Fate::Unknowable, Fate::Commit, Fate::Abort].map(|fate| {
+                let mut inquiry = inquiry(acceptors, incarnation);
+                inquiry.record(WriterReport::Coordinator(fate));
+                inquiry.status()
+            });
+            assert_eq!(statuses, [undecided, unknowable, Decided { commits: true }, Decided { commits: false }]);
         }
     }
 
     #[test]
-    fn a_read_passes_three_phase_commit_only_with_a_majority_that_has_no_commit() {
-        let passes = |acceptors, own, others: &[TransactionEvidence]| {
-            status(acceptors, own, others.iter().cloned().map(WriterReport::Acceptor)) == WriterStatus::Uncommitted
-        };
-        let second = |share, decision| TransactionEvidence { share, decision, ..prepared_at(2, None) };
-        for counts in [
-            prepared_at(2, None),
-            prepared_at(2, Some(false)),
-            second(ShareStatus::Absent, None),
-            second(ShareStatus::Ended, Some(false)),
+    fn a_read_passes_three_phase_commit_only_if_a_vote_is_missing_or_it_has_aborted() {
+        let restored = ClusterHistory { incarnation: 2, ..history(3) };
+        for (third, passes) in [
+            (report(history(3), ShareStatus::Absent, None), true),
+            (report(history(3), ShareStatus::Ended, Some(false)), true),
+            (report(history(3), ShareStatus::Prepared, None), false),
+            (report(history(3), ShareStatus::Ended, None), false),
+            (report(history(3), ShareStatus::Ended, Some(true)), false),
+            (report(history(3), ShareStatus::Absent, Some(true)), false),
+            (report(history(3), ShareStatus::Unreported, None), false),
+            (report(restored, ShareStatus::Absent, None), false),
+            (report(history(4), ShareStatus::Absent, None), false),
         ] {
-            assert!(passes(3, None, std::slice::from_ref(&counts)), "{counts:?}");
-            assert!(!passes(3, Some(true), std::slice::from_ref(&counts)), "{counts:?}");
-            assert!(!passes(4, None, &[counts.clone(), counts.clone()]), "{counts:?}");
-            assert!(passes(3, Some(true), &[counts, prepared_at(3, None)]));
-        }
-        for does_not_count in [
-            prepared_at(2, Some(true)),
-            prepared_at(4, None),
-            second(ShareStatus::Unreported, None),
-            second(ShareStatus::Ended, None),
-            second(ShareStatus::Ended, Some(true)),
-            second(ShareStatus::Prepared, Some(true)),
-            TransactionEvidence { history: ClusterHistory { cluster: 2, incarnation: 2 }, ..prepared_at(2, None) },
-        ] {
-            assert!(!passes(3, None, std::slice::from_ref(&does_not_count)), "{does_not_count:?}");
+            let mut inquiry = inquiry(3, 1);
+            inquiry.record(report(history(2), ShareStatus::Prepared, None));
+            assert_eq!(inquiry.pending_acceptors(), [history(3)]);
+            inquiry.record(third.clone());
+            assert_eq!(inquiry.status() == WriterStatus::Uncommitted, passes, "{third:?}");
         }
     }
 }

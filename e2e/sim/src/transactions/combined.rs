@@ -8,6 +8,7 @@ use quorate_state::{
     TransactionCommand, Txn, TxnOp, View,
 };
 
+use super::history::HistoryCall;
 use super::{ACCOUNTS, Federation, account, balance, history};
 use crate::locks::LINE;
 use crate::machine::guarded;
@@ -70,11 +71,14 @@ impl Federation {
     pub(super) fn note_lost_fences(&mut self) {
         for (at, view) in self.views().iter().enumerate().filter_map(|(at, view)| Some((at, view.as_ref()?))) {
             for number in view.catalog().open_transactions(0) {
-                if let Some((record, request_hash)) = view.catalog().transaction(number)
-                    && record.is_voting()
-                    && self.fenced.of(request_hash).is_some_and(|fence| holder(view).as_ref() != Some(fence))
-                    && self.fenced.doomed.insert(TransactionId { coordinator: history(at), number })
-                {
+                let Some((record, request_hash)) = view.catalog().transaction(number) else { continue };
+                if self.fenced.of(request_hash).is_none_or(|fence| holder(view).as_ref() == Some(fence)) {
+                    continue;
+                }
+                let id = TransactionId { coordinator: history(at), number };
+                // If it commits, it precedes everything that the next holder of the lock does.
+                self.history.complete(HistoryCall::Transaction(id));
+                if record.is_voting() && self.fenced.doomed.insert(id) {
                     self.count("transactions that lost their lock");
                 }
             }

@@ -195,7 +195,7 @@ impl ReadValidation {
                 continue;
             }
             out.push(ReadEffect::AskCoordinator { ticket, participant });
-            let others = writer.inquiry.pending_acceptors().filter(|acceptor| *acceptor != participant);
+            let others = writer.inquiry.pending_acceptors().iter().copied();
             out.extend(others.map(|acceptor| ReadEffect::AskAcceptor { ticket, acceptor }));
         }
     }
@@ -205,7 +205,7 @@ fn awaited_writers(view: &View, ids: BTreeSet<TransactionId>, due_ms: u64) -> BT
     let catalog = view.catalog();
     let awaited = |id| {
         let prepared = catalog.prepared(id)?;
-        let inquiry = WriterInquiry::new(&prepared, catalog.evidence(prepared.history.cluster, id));
+        let inquiry = WriterInquiry::new(&prepared, catalog.incarnation());
         Some((id, AwaitedWriter { participant: prepared.history, inquiry, due_ms }))
     };
     ids.into_iter().filter_map(awaited).collect()

@@ -57,21 +57,20 @@ fn is_blocked<T>(result: Result<T, Status>) -> Option<bool> {
 }
 
 #[tokio::test]
-async fn a_read_passes_three_phase_commit_until_a_majority_may_have_accepted_it() {
+async fn a_read_passes_three_phase_commit_only_while_a_vote_is_missing() {
     let clusters = [(); 3].map(|()| Cluster::start(1, &[]));
     introduce(&clusters, &["a", "b", "c"], "http").await;
     let [a, b, c] = clusters.each_ref().map(|cluster| &cluster.members[0]);
     let acceptors = [history(a).await, history(b).await, history(c).await];
     prepare(a, 1, "k/1", &acceptors).await;
     assert_eq!(count(a, Duration::from_secs(30)).await.expect("the others have not voted"), 0);
-    for (member, to) in [(b, acceptors[1]), (c, acceptors[2])] {
+    for member in [b, c] {
         prepare(member, 1, "k/1", &acceptors).await;
-        let accept = pb::AgreeRequest { id: id(1), to: Some(to), ballot: None, commit: Some(true) };
-        ParticipantClient::new(channel(member)).agree(accept).await.expect("it accepts");
     }
-    // After a takeover the read returns the key instead.
+    // The coordinator may have checked its fence by now. Only a takeover, which aborts, could end the wait.
     let result = count(a, BRIEF).await;
-    assert!(!matches!(result, Ok(0)), "the transaction is committed");
+    let inspected = ParticipantClient::new(channel(a)).inspect(pb::InspectRequest { id: id(1) }).await;
+    assert!(result.is_err() || inspected.expect("it serves").get_ref().commit == Some(false), "{result:?}");
 }
 
 #[tokio::test]
