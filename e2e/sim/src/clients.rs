@@ -15,6 +15,7 @@ use crate::locks::LOCKERS;
 use crate::machine::{self, AppliedCommand};
 use crate::oracle::{BrokenPromise, hold};
 use crate::process::TokenPurpose;
+use crate::replicas::UnreportedWrites;
 use crate::rng::Rng;
 use crate::transactions::FederationAnswer;
 use crate::world::{World, WorldEvent};
@@ -83,6 +84,7 @@ pub struct Calls {
     acknowledged: Vec<(u64, i64)>,
     /// Authentication may be enabled during this run. See [`World::as_system`].
     pub(crate) has_users: bool,
+    pub(crate) unreported: UnreportedWrites,
 }
 
 impl Calls {
@@ -337,7 +339,7 @@ impl World {
                 return Ok(());
             }
             Some((_, TokenPurpose::Transaction(call))) => {
-                self.answered_calls.push((call, FederationAnswer::Applied(Box::new(applied.into_outcome()))));
+                self.answered_calls.push((call, FederationAnswer::Applied(Box::new(applied.outcome().clone()))));
                 return Ok(());
             }
             Some((_, TokenPurpose::Remainders)) => {
@@ -354,6 +356,9 @@ impl World {
             return Ok(());
         };
         let (client, call) = (operation.client, operation.call.clone());
+        if let Some(command) = self.calls.open.get(&ticket).and_then(|open| open.command.clone()) {
+            self.report_outcome(id, &command, &applied)?;
+        }
         let revision = applied.revision();
         match applied.into_answer() {
             // A locker's session is its lease.

@@ -40,10 +40,8 @@ impl AppliedCommand {
         self.outcome.is_ok()
     }
 
-    /// # Errors
-    /// The store refused the command.
-    pub fn into_outcome(self) -> Result<Response, StateError> {
-        self.outcome
+    pub fn outcome(&self) -> &Result<Response, StateError> {
+        &self.outcome
     }
 
     /// # Errors

@@ -1,15 +1,18 @@
 //! Writes under a replication policy, and checks of what their clients are told.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use quorate_audit::Answer;
+use quorate_member::replication::{ExecutedWrite, WriteOutcome, WriteProgress, after_apply};
 use quorate_member::{
     CallError, MemberInput, ReplicationDemand, ReplicationPolicy, ReplicationReport, encode_proposal,
 };
 use quorate_raft::types::{Index, MemberId, Membership, Payload, Token};
-use quorate_state::{ClusterVersion, Command, PendingWrite};
+use quorate_state::{ClusterVersion, Command, PendingWrite, Response, StateError};
 
+use crate::machine::AppliedCommand;
 use crate::oracle::{BrokenPromise, hold};
 use crate::process::TokenPurpose;
 use crate::world::{SimMember, World};
@@ -31,6 +34,37 @@ fn demand(number: u64) -> ReplicationDemand {
         needs_applied: number.is_multiple_of(7),
         may_degrade: number.is_multiple_of(2),
     }
+}
+
+/// What an attempt of a write really did.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AttemptResult {
+    Written,
+    /// A `Txn` whose compare failed. The clients' failure branches only read.
+    OnlyRead,
+    RolledBack,
+    Refused,
+}
+
+/// Executed writes whose outcome depends on the leader's report, by member and log index.
+#[derive(Debug, Default)]
+pub(crate) struct UnreportedWrites(BTreeMap<(MemberId, Index), (ExecutedWrite, AttemptResult)>);
+
+/// I10: a client is told that its write is applied but not replicated only if it wrote, and of success only if its policy is met
+/// or it wrote nothing.
+fn check_outcome(outcome: &WriteOutcome, result: AttemptResult, is_met: bool) -> Result<(), BrokenPromise> {
+    let is_true = match outcome {
+        WriteOutcome::Done { .. } | WriteOutcome::ResponseLost { .. } => {
+            result == AttemptResult::OnlyRead || (result == AttemptResult::Written && is_met)
+        }
+        WriteOutcome::NotReplicated { effect, .. } => {
+            result == AttemptResult::Written && effect.has_written == Some(true) && !is_met
+        }
+        WriteOutcome::RolledBack(_) => result == AttemptResult::RolledBack,
+        WriteOutcome::Refused(_) => result == AttemptResult::Refused,
+    };
+    hold!(is_true, "I10 a client is told {outcome:?} of a write that was {result:?}; policy met: {is_met}");
+    Ok(())
 }
 
 impl SimMember {
@@ -83,6 +117,37 @@ impl World {
         }
     }
 
+    /// Runs the member's decision about a write that was just applied, if that write is under a replication policy.
+    pub(crate) fn report_outcome(
+        &mut self,
+        id: MemberId,
+        command: &Command,
+        applied: &AppliedCommand,
+    ) -> Result<(), BrokenPromise> {
+        let index = self.process(id).map_or(0, |process| process.machine.applied());
+        let is_met = match applied.outcome() {
+            Ok(Response::Decided(decided)) => {
+                ReplicationReport::decode(&mut decided.report.clone()).is_some_and(|report| report.is_met())
+            }
+            _ if index.is_multiple_of(ASKED_EVERY) => false,
+            _ => return Ok(()),
+        };
+        let result = match applied.clone().into_answer() {
+            Ok(Answer::Txn { succeeded: false, .. }) => AttemptResult::OnlyRead,
+            Ok(_) => AttemptResult::Written,
+            Err(StateError::RolledBack) => AttemptResult::RolledBack,
+            Err(_) => AttemptResult::Refused,
+        };
+        let demand = ReplicationDemand { needs_applied: false, ..demand(applied.token.0) };
+        match after_apply(command, Some(&demand), applied.outcome().clone()) {
+            WriteProgress::Finished(outcome) => check_outcome(&outcome, result, is_met),
+            WriteProgress::AwaitReplicas(write) => {
+                self.calls.unreported.0.insert((id, index), (write, result));
+                Ok(())
+            }
+        }
+    }
+
     /// Asks for the replicas of some of the entries that were just applied.
     pub(crate) fn ask_replicas(&mut self, id: MemberId, entries: Vec<Index>) -> Result<(), BrokenPromise> {
         for index in entries.into_iter().filter(|index| index.is_multiple_of(ASKED_EVERY)) {
@@ -105,6 +170,10 @@ impl World {
         let Some((_, TokenPurpose::Replicas(index))) = asked else {
             return Err(BrokenPromise(format!("I2 {id} answers {token:?} twice: replicas")));
         };
+        if let Some((write, result)) = self.calls.unreported.0.remove(&(id, index)) {
+            let is_met = report.as_ref().is_some_and(ReplicationReport::is_met);
+            check_outcome(&write.after_replicas(report.clone()), result, is_met)?;
+        }
         let Some(report) = report else {
             self.count("replicas unknown");
             return Ok(());

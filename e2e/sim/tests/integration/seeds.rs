@@ -1,7 +1,7 @@
 //! A few seeds of every profile, in every `cargo test`: no promise is broken, and equal seeds give equal runs.
 
 use quorate_sim::faults::Profile;
-use quorate_sim::run::{Options, run};
+use quorate_sim::run::{Options, run, run_contended};
 
 fn options(profile: Option<Profile>) -> Options {
     Options { profile, ..Options::default() }
@@ -43,11 +43,25 @@ fn seeds_that_found_something_stay_green() {
 #[test]
 fn transactions_between_clusters_are_whole() {
     let options = Options { transactions: true, ..Options::default() };
+    let mut unseen = vec!["reads that met a prepared write", "votes held back for a read", "calls denied"];
     for seed in 1..=6 {
         let outcome = run(seed, &options);
         assert_eq!(outcome.violation, None, "seed {seed}");
         assert!(outcome.counts.get("transactions committed").is_some_and(|count| *count > 0), "seed {seed}");
         assert_eq!(outcome.trace_hash, run(seed, &options).trace_hash, "seed {seed}");
+        unseen.retain(|event| !outcome.counts.contains_key(event));
+    }
+    assert!(unseen.is_empty(), "no seed had {unseen:?}");
+}
+
+/// All times are simulated. A read needs a few round trips between clusters, however long the transactions go on.
+#[test]
+fn neither_reads_nor_transactions_starve_on_a_contended_range() {
+    for (link_delay_us, duration_us, limit_us) in [(0, 2_000_000, 1_000_000), (100_000, 3_500_000, 2_500_000)] {
+        let outcome = run_contended(1, link_delay_us, duration_us);
+        assert_eq!(outcome.violation, None);
+        assert!(outcome.slowest_read_us < limit_us, "{outcome:?}");
+        assert_eq!(outcome.counts["transactions committed"], outcome.operations, "{outcome:?}");
     }
 }
 

@@ -3,13 +3,18 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_patterns::{Addressed, ClusterHistory, TransactionId};
 use quorate_state::auth::AuthError;
 use quorate_state::request::access::{
     AccessRule, CallAdmission, Freshness, PresentedCredentials, TokenRefusal, WriteAdmission, admit_write,
     lacked_caller, token_caller,
 };
-use quorate_state::request::delegation::{delegated_caller, exported_roles};
-use quorate_state::{AuthCommand, Caller, ClusterVersion, Command, Machine, Overview, Put};
+use quorate_state::request::delegation::{
+    DecisionAdmission, admit_unrecognized_decision, delegated_caller, exported_roles,
+};
+use quorate_state::{
+    AuthCommand, Caller, ClusterVersion, Command, Machine, Overview, Put, TransactionCommand, Txn, TxnOp,
+};
 
 fn add_user(user: &'static str) -> AuthCommand {
     AuthCommand::AddUser { user: user.into(), password: None }
@@ -158,4 +163,28 @@ fn remote_roles_are_qualified_by_their_cluster() {
     assert_eq!(exported_roles(&Caller::System, &machine([]).overview()), names(&[]));
     let roles = BTreeSet::from_iter(names(&["root@b", "*@b"]));
     assert_eq!(delegated_caller("b", &names(&["root", "admin@c"])), Caller::Delegated { roles });
+}
+
+#[test]
+fn an_unrecognized_coordinator_can_only_repeat_a_decision() {
+    use DecisionAdmission::{Acknowledge, Deny, Propose};
+    let own = ClusterHistory { cluster: 1, incarnation: 1 };
+    let message = Addressed { id: TransactionId { coordinator: own, number: 7 }, to: own, own };
+    let share = Txn { success: vec![TxnOp::Put(Put { key: "k".into(), ..Put::default() })], ..Txn::default() };
+    let prepare =
+        TransactionCommand::Prepare { message, now_ms: 0, began_ms: 0, waits: false, share, acceptors: vec![] };
+    for (mut state, commands, commit_and_abort) in [
+        (machine([]), vec![prepare.clone()], [Propose, Propose]),
+        (enabled([]), vec![], [Deny, Acknowledge]),
+        (enabled([]), vec![prepare.clone()], [Deny, Deny]),
+        (enabled([]), vec![prepare.clone(), TransactionCommand::Commit(message)], [Propose, Deny]),
+        (enabled([]), vec![prepare, TransactionCommand::Abort(message)], [Deny, Acknowledge]),
+    ] {
+        for command in commands {
+            let command = Command::Transaction(command).on_behalf_of(Caller::System);
+            state.apply(state.applied_index() + 1, 1, Some(&command)).outcome.unwrap();
+        }
+        let admitted = [true, false].map(|commits| admit_unrecognized_decision(&state.overview(), message.id, commits));
+        assert_eq!(admitted, commit_and_abort);
+    }
 }
