@@ -21,6 +21,7 @@ Benchmarks:
   backup         Put latency and member memory during a backup
   archive        The cost and lag of log archiving, and the speed of replay
   clients        The put rate of the Rust and Go clients
+  transactions   Range reads while transactions across clusters write to their keys
   failover       The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:

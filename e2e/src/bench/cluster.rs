@@ -29,6 +29,12 @@ impl BenchCluster {
         BenchCluster::launch((0..size).map(member).collect(), None, dir, flags)
     }
 
+    /// Starts quorate-node with an admin port.
+    pub fn with_admin(program: &Path, dir: &Path, size: u8) -> Result<BenchCluster> {
+        let member = |n| TestbedMember::new(program, dir, &format!("m{n}"), LOOPBACK, MemberPorts::free());
+        BenchCluster::launch((0..size).map(member).collect(), None, dir, &[])
+    }
+
     /// Starts the members `zone-a`, `zone-b` and so on, behind a relay that gives each one its one-way delay.
     pub fn in_zones(programs: &BenchPrograms, dir: &Path, delays_us: &[u64], flags: &[&str]) -> Result<BenchCluster> {
         let (mut members, mut routes) = (Vec::new(), Vec::new());

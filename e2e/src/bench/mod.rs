@@ -14,6 +14,7 @@ pub mod prepare;
 mod programs;
 pub mod put_load;
 pub mod relay;
+mod transactions;
 
 use std::path::{Path, PathBuf};
 
@@ -61,6 +62,8 @@ enum Subject {
     Clients(clients::ClientBenchOptions),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
+    /// The latency of range reads while transactions across clusters write to their keys
+    Transactions(transactions::TransactionBenchOptions),
 }
 
 /// The server on the other side of a comparison.
@@ -90,6 +93,7 @@ pub fn run(args: &BenchmarkArgs) -> Result<()> {
         Some(Subject::Auth(options)) => auth::run(options, programs),
         Some(Subject::Clients(options)) => clients::run(options, programs),
         Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
+        Some(Subject::Transactions(options)) => transactions::run(options, programs),
         None if args.costs.redraw => costs::redraw(&args.costs),
         None if args.costs.policies || args.costs.levels => {
             if args.costs.policies {
