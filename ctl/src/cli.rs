@@ -21,7 +21,8 @@ Exit status:
   1  the request was not applied, or a condition was false
   2  invalid usage
   3  the request may have been applied
-  4  the request was applied, but its replication policy was not met or its result was lost
+  4  the request was applied, but its replication policy was not met, its result was lost,
+     or a participant had not applied it when the wait ended
 backup, check-history, and lock or elect with a command have their own statuses.";
 
 /// Read, write and manage a Quorate cluster
@@ -121,7 +122,9 @@ impl CtlCommand {
 }
 
 fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
-    let (reason, outcome) = match (error.downcast_ref::<quorate_client::Error>(), error.downcast_ref()) {
+    let failed_call = error.downcast_ref::<quorate_client::Error>();
+    let succeeded = failed_call.and_then(quorate_client::Error::succeeded);
+    let (reason, outcome) = match (failed_call, error.downcast_ref()) {
         (Some(error), _) => (error.reason().as_str(), error.outcome()),
         // A reader such as `head` has seen enough.
         (_, Some(OutputFailed(cause))) if cause.kind() == ErrorKind::BrokenPipe => return ExitCode::SUCCESS,
@@ -131,10 +134,19 @@ fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     quorate_process::note(&match format {
         OutputFormat::Simple => format!("quoratectl: {error:#}"),
         OutputFormat::Json => {
-            json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome.as_str()}).to_string()
+            let mut json = json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome.as_str()});
+            if let Some(succeeded) = succeeded {
+                json["succeeded"] = succeeded.into();
+            }
+            if let Some(revision) = failed_call.and_then(quorate_client::Error::revision) {
+                json["revision"] = revision.into();
+            }
+            json.to_string()
         }
     });
     match outcome {
+        // A script must not take the writes of the `else` branch for those that it asked for.
+        _ if succeeded == Some(false) => ExitCode::FAILURE,
         Outcome::NotApplied => ExitCode::FAILURE,
         Outcome::Unknown => EXIT_UNKNOWN.into(),
         Outcome::Applied => EXIT_APPLIED.into(),

@@ -71,8 +71,10 @@ wire_enum! {
         RolledBack = "ROLLED_BACK",
         /// The write is committed but missed its replication policy.
         NotReplicated = "NOT_REPLICATED",
-        /// The write is committed but its response is not available.
+        /// The request was executed but its response is not available.
         ResponseLost = "RESPONSE_LOST",
+        /// A cross-cluster transaction is committed, but a participant has not applied it yet.
+        Committing = "COMMITTING",
         /// A cross-cluster transaction aborted.
         Aborted = "ABORTED",
         Unauthenticated = "UNAUTHENTICATED",
@@ -111,6 +113,7 @@ const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::Unknown, "the write is committed", Reason::NotReplicated),
     (Code::Unknown, "the write was applied", Reason::ResponseLost),
     (Code::Unknown, "the request was executed", Reason::ResponseLost),
+    (Code::Unknown, "a participant has not applied it", Reason::Committing),
     (Code::Unknown, "election: not leader", Reason::LockLost),
     (Code::Unknown, "session is expired", Reason::LeaseNotFound),
     (Code::InvalidArgument, "user name is empty", Reason::Unauthenticated),
@@ -137,6 +140,7 @@ impl Error {
             Reason::Unavailable => Code::Unavailable,
             Reason::Configuration | Reason::InvalidArgument => Code::InvalidArgument,
             Reason::Aborted => Code::Aborted,
+            Reason::Committing => Code::Unknown,
             _ => Code::FailedPrecondition,
         };
         Error { reason, outcome: Outcome::NotApplied, status: Status::new(code, message) }
@@ -187,12 +191,13 @@ impl Error {
         &self.status
     }
 
-    /// With [`Reason::ResponseLost`], the revision of the write, if known.
+    /// With [`Reason::NotReplicated`] or [`Reason::ResponseLost`], the revision of the write, if known.
     pub fn revision(&self) -> Option<i64> {
         trailer(&self.status, "quorate-revision")?.parse().ok()
     }
 
-    /// With [`Reason::ResponseLost`], whether the conditions of the `Txn` held, if known.
+    /// With [`Reason::NotReplicated`] or [`Reason::ResponseLost`], whether the conditions of the `Txn` held, if known.
+    /// If they did not, [`Outcome::Applied`] refers to the writes of the other branch.
     pub fn succeeded(&self) -> Option<bool> {
         trailer(&self.status, "quorate-succeeded")?.parse().ok()
     }
@@ -227,7 +232,7 @@ fn classify(status: &Status) -> (Reason, Outcome) {
     let row = FALLBACK.iter().find(|(code, text, _)| *code == status.code() && status.message().contains(text));
     let reason = row.map_or(Reason::Other, |(_, _, reason)| *reason);
     let outcome = match reason {
-        Reason::NotReplicated | Reason::ResponseLost => Outcome::Applied,
+        Reason::NotReplicated | Reason::ResponseLost | Reason::Committing => Outcome::Applied,
         Reason::Other if matches!(status.code(), Code::FailedPrecondition | Code::NotFound) => Outcome::NotApplied,
         Reason::Other | Reason::Unavailable => Outcome::Unknown,
         _ => Outcome::NotApplied,
@@ -255,6 +260,9 @@ impl fmt::Display for Error {
         f.write_str(if self.message().is_empty() { self.status.code().description() } else { self.message() })?;
         f.write_str(match self.outcome {
             Outcome::NotApplied => "",
+            Outcome::Applied if self.succeeded() == Some(false) => {
+                " (outcome: a condition was false; the other branch was applied)"
+            }
             Outcome::Applied => " (outcome: applied)",
             Outcome::Unknown if let Some(id) = self.client_id() => {
                 return write!(f, " (outcome: unknown; client ID: {id})");

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, TxnRequest,
-    TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, TxnResponse,
 };
 use tokio::time::Instant;
 use tonic::Response;
@@ -115,9 +115,8 @@ impl Client {
     pub async fn txn(&self, request: impl Into<TxnRequest>) -> Result<Written<TxnResponse>> {
         const PATH: &str = "/etcdserverpb.KV/Txn";
         let request = request.into();
-        let writes = contains(&request, |op| matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_)));
-        if writes || self.fence.is_some() {
-            return self.write(PATH, &request).await;
+        if contains(&request, is_write) || self.fence.is_some() {
+            return self.write(PATH, &request).await.map_err(|error| by_branch(&request, error));
         }
         let is_serializable = contains(&request, |op| matches!(op, Request::RequestRange(range) if range.serializable));
         self.read(PATH, &request, is_serializable).await.map(Written::from)
@@ -176,8 +175,28 @@ fn is_full(error: &Error) -> bool {
     error.outcome() == Outcome::NotApplied && matches!(error.reason(), Reason::NoSpace | Reason::TooManySessions)
 }
 
+/// Members before 0.4 report every executed `Txn` as applied, even if it wrote nothing, and may omit which branch ran.
+fn by_branch(txn: &TxnRequest, error: Error) -> Error {
+    let outcome = match error.succeeded().or(txn.compare.is_empty().then_some(true)) {
+        _ if error.outcome() != Outcome::Applied => return error,
+        Some(true) if branch_contains(&txn.success, is_write) => Outcome::Applied,
+        Some(false) if branch_contains(&txn.failure, is_write) => Outcome::Applied,
+        Some(_) => Outcome::NotApplied,
+        None => Outcome::Unknown,
+    };
+    error.with_outcome(outcome)
+}
+
+fn is_write(op: &Request) -> bool {
+    matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_))
+}
+
 fn contains(txn: &TxnRequest, matches: fn(&Request) -> bool) -> bool {
-    txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()).any(|op| match op {
+    branch_contains(&txn.success, matches) || branch_contains(&txn.failure, matches)
+}
+
+fn branch_contains(ops: &[RequestOp], matches: fn(&Request) -> bool) -> bool {
+    ops.iter().filter_map(|op| op.request.as_ref()).any(|op| match op {
         Request::RequestTxn(nested) => contains(nested, matches),
         other => matches(other),
     })
@@ -186,6 +205,25 @@ fn contains(txn: &TxnRequest, matches: fn(&Request) -> bool) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Txn;
+
+    #[test]
+    fn a_false_condition_at_an_older_member_is_not_reported_as_applied() {
+        let create = || Txn::new().if_absent("k").put("k", "");
+        for (txn, succeeded, outcome) in [
+            (create().otherwise(Txn::new().get("k")), Some("false"), Outcome::NotApplied),
+            (create().otherwise(Txn::new().delete("k")), Some("false"), Outcome::Applied),
+            (create().into(), Some("true"), Outcome::Applied),
+            (create().into(), None, Outcome::Unknown),
+            (Txn::new().put("k", "").into(), None, Outcome::Applied),
+        ] {
+            let mut status = tonic::Status::unknown("replication: the write is committed");
+            if let Some(succeeded) = succeeded {
+                status.metadata_mut().insert("quorate-succeeded", succeeded.parse().unwrap());
+            }
+            assert_eq!(by_branch(&txn, status.into()).outcome(), outcome, "{txn:?} {succeeded:?}");
+        }
+    }
 
     #[test]
     fn prefixes_may_be_empty_or_end_in_the_highest_byte() {

@@ -32,7 +32,7 @@ mod watch;
 
 pub use client::{Client, OnTimeout, Replication};
 pub use config::{ClientConfig, Pem, decode_text};
-pub use connection::Connection;
+pub use connection::{Connection, Isolation};
 pub use error::{Error, Outcome, Reason, Result};
 pub use kv::{Keys, Written};
 pub use lease::Lease;
@@ -40,7 +40,7 @@ pub use lock::{LeaderObserver, Leadership, Lock};
 pub use quorate_proto as proto;
 pub use quorate_proto::mvccpb::{Event, KeyValue};
 pub use session::{Consistency, SessionToken};
-pub use transaction::{Transaction, transaction_outcome};
+pub use transaction::{Transaction, all_applied, transaction_outcome};
 pub use txn::Txn;
 pub use watch::Watcher;
 

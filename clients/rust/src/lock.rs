@@ -140,10 +140,18 @@ impl Client {
                     Err(error) if error.is_transient() => delay.wait().await,
                     result => return result,
                 },
-                // A partitioned member would never see the lock become free. Lease renewals detect that.
                 // The old call stays open while the new one takes over its key, which keeps the place in the queue.
-                () = self.connection.failed_over() => drop(previous.replace(call)),
+                () = self.member_left() => drop(previous.replace(call)),
             }
+        }
+    }
+
+    /// A partitioned member would never see the lock become free.
+    async fn member_left(&self) {
+        let isolated = async { Some(self.connection.isolation().await.ok()?.detected().await) };
+        tokio::select! {
+            () = self.connection.failed_over() => {}
+            Some(_) = isolated => {}
         }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::{Connection, Error, Outcome, Reason, Result};
+use crate::{Connection, Error, Isolation, Outcome, Reason, Result};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CallKind {
@@ -21,7 +21,7 @@ impl CallKind {
     /// The outcome of a call whose earlier attempts had the outcome `before`.
     fn outcome(self, before: Outcome, error: &Error) -> Outcome {
         // These errors are stored under the request ID, so no other attempt can have a different result.
-        let is_stored = matches!(error.reason(), Reason::LockLost | Reason::LeaseNotFound);
+        let is_stored = matches!(error.reason(), Reason::LockLost | Reason::LeaseNotFound | Reason::ResponseLost);
         match (self, error.outcome()) {
             (CallKind::Read, _) => Outcome::NotApplied,
             (CallKind::Deduplicated, outcome) if is_stored => outcome,
@@ -57,11 +57,21 @@ impl Connection {
         let (mut delay, mut last) = (RetryDelay::default(), None::<Error>);
         loop {
             let before = last.as_ref().map_or(Outcome::NotApplied, Error::outcome);
+            let monitored = |mut isolation: Isolation| {
+                let attempt = &attempt;
+                async move {
+                    tokio::select! {
+                        biased;
+                        result = attempt() => result,
+                        error = isolation.detected(), if kind != CallKind::Unrepeatable => Err(error),
+                    }
+                }
+            };
             // An earlier error explains more than the timeout does.
-            let error = match timeout_at(deadline, self.prepare()).await {
+            let error = match timeout_at(deadline, self.isolation()).await {
                 Err(_) => last.unwrap_or_else(|| timed_out("a connection")),
                 Ok(Err(error)) => error,
-                Ok(Ok(())) => match timeout_at(deadline, attempt()).await {
+                Ok(Ok(isolation)) => match timeout_at(deadline, monitored(isolation)).await {
                     Ok(Ok(value)) => return Ok(value),
                     Ok(Err(error)) => error,
                     Err(_) => {
@@ -92,6 +102,7 @@ mod tests {
     fn only_a_stored_result_settles_an_earlier_attempt() {
         for (kind, reason, expected) in [
             (CallKind::Deduplicated, Reason::LockLost, Outcome::NotApplied),
+            (CallKind::Deduplicated, Reason::ResponseLost, Outcome::NotApplied),
             (CallKind::Deduplicated, Reason::SessionExpired, Outcome::Unknown),
             (CallKind::Deduplicated, Reason::Restored, Outcome::Unknown),
             (CallKind::Deduplicated, Reason::RolledBack, Outcome::Unknown),

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use quorate_proto::quorate::v1 as pb;
+use tokio::time::{Instant, timeout_at};
+use tonic::metadata::{MetadataMap, MetadataValue};
 
-use crate::retry::CallKind;
+use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Error, Outcome, Reason, Result, Txn};
 
 /// An atomic change in several clusters, by two-phase commit unless [`Transaction::three_phase`] is set.
@@ -65,26 +67,87 @@ pub fn transaction_outcome(transaction: &pb::Transaction) -> Outcome {
     }
 }
 
+/// Whether every participant has applied the commit. Only then does a later write get a higher revision in each of them.
+pub fn all_applied(transaction: &pb::Transaction) -> bool {
+    transaction.state() == pb::TransactionState::Committed && !transaction.participants.iter().any(|one| one.abandoned)
+}
+
+fn aborted(transaction: &pb::Transaction) -> Error {
+    Error::new(Reason::Aborted, format!("transaction {} aborted: {}", transaction.id, transaction.message))
+}
+
 impl Client {
     /// Commits a transaction with this cluster as the coordinator. An abort is an error with [`Reason::Aborted`].
+    ///
+    /// It returns when all participants have applied the commit, or else after about 15 seconds or shortly before the timeout. See
+    /// [`all_applied`] and [`Client::wait_applied`].
     pub async fn execute(&self, transaction: impl Into<pb::ExecuteRequest>) -> Result<pb::Transaction> {
         let mut request = transaction.into();
         let is_new = request.client_id.is_empty();
         if is_new {
             request.client_id = uuid::Uuid::now_v7().to_string();
         }
-        let (path, headers) = ("/quorate.v1.Transactions/Execute", self.write_headers()?);
+        let (path, mut headers) = ("/quorate.v1.Transactions/Execute", self.write_headers()?);
+        headers.insert("allow-committing", MetadataValue::from_static("true"));
         let response = self.call(CallKind::Idempotent, path, &request, &headers, self.deadline()).await;
         let response = response.map_err(|error| if is_new { error } else { error.under_caller_id() });
         let response = response.map_err(|error| error.with_client_id(&request.client_id))?;
         let result: pb::Transaction = response.into_inner();
-        let outcome = transaction_outcome(&result);
-        let (reason, state) = match outcome {
-            Outcome::Applied => return Ok(result),
-            Outcome::NotApplied => (Reason::Aborted, "aborted"),
-            Outcome::Unknown => (Reason::Unavailable, "is undecided"),
-        };
-        Err(Error::new(reason, format!("transaction {} {state}: {}", result.id, result.message)).with_outcome(outcome))
+        match transaction_outcome(&result) {
+            Outcome::Applied => Ok(result),
+            Outcome::NotApplied => Err(aborted(&result)),
+            Outcome::Unknown => {
+                let message = format!("transaction {} is undecided: {}", result.id, result.message);
+                Err(Error::new(Reason::Unavailable, message).with_outcome(Outcome::Unknown))
+            }
+        }
+    }
+
+    /// Waits until [all participants have applied](all_applied) a transaction that this cluster coordinates, and returns it with
+    /// their revisions. At the client's timeout, a committed transaction fails with [`Reason::Committing`].
+    pub async fn wait_applied(&self, transaction: &pb::Transaction) -> Result<pb::Transaction> {
+        let (path, request) =
+            ("/quorate.v1.Transactions/Get", pb::GetTransactionRequest { id: transaction.id.clone() });
+        let (deadline, mut delay) = (self.deadline(), RetryDelay::default());
+        let (mut latest, mut outcome) = (transaction.clone(), transaction_outcome(transaction));
+        while outcome != Outcome::NotApplied && latest.state() != pb::TransactionState::Committed {
+            if timeout_at(deadline, delay.wait()).await.is_err() || Instant::now() >= deadline {
+                let (reason, state) = match outcome {
+                    Outcome::Applied => (Reason::Committing, "is committed, but a participant has not applied it yet"),
+                    _ => (Reason::Unavailable, "is undecided"),
+                };
+                return Err(Error::new(reason, format!("transaction {} {state}", request.id)).with_outcome(outcome));
+            }
+            match self.call(CallKind::Read, path, &request, &MetadataMap::new(), deadline).await {
+                Ok(response) => latest = response.into_inner(),
+                // The coordinator forgets only finished transactions.
+                Err(error)
+                    if outcome == Outcome::Applied && error.message().contains("every participant has ended") =>
+                {
+                    latest.set_state(pb::TransactionState::Committed);
+                    latest.message.clear();
+                }
+                Err(error) if error.is_transient() => {}
+                Err(error) => return Err(error.with_outcome(outcome)),
+            }
+            if outcome == Outcome::Unknown {
+                outcome = transaction_outcome(&latest);
+            }
+        }
+        if outcome == Outcome::NotApplied {
+            return Err(aborted(&latest));
+        }
+        if let Some(one) = latest.participants.iter().find(|one| one.abandoned) {
+            let message = format!("transaction {} is committed, but {} was abandoned", latest.id, one.participant);
+            return Err(Error::new(Reason::Other, message).with_outcome(outcome));
+        }
+        // `Get` shows the reads only to root.
+        for (now, before) in latest.participants.iter_mut().zip(&transaction.participants) {
+            if now.kvs.is_empty() {
+                now.kvs.clone_from(&before.kvs);
+            }
+        }
+        Ok(latest)
     }
 }
 

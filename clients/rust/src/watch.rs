@@ -11,7 +11,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
 use crate::retry::{CallKind, RetryDelay};
-use crate::{Client, Error, Event, Keys, Outcome, Reason, Result};
+use crate::{Client, Error, Event, Isolation, Keys, Outcome, Reason, Result};
 
 /// Delivers each change once, in order. Dropping it cancels the watch.
 #[derive(Debug)]
@@ -28,6 +28,7 @@ pub struct Watcher {
 #[derive(Debug)]
 struct EventStream {
     responses: Streaming<WatchResponse>,
+    isolation: Isolation,
     /// Dropping it ends the request body, so that HTTP/2 can release the stream.
     _open: oneshot::Sender<()>,
 }
@@ -87,7 +88,8 @@ impl Client {
         // A partitioned member then ends the stream instead of staying silent.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut stub = WatchClient::new(self.connection()).max_decoding_message_size(usize::MAX);
-        let mut stream = EventStream { responses: stub.watch(request).await?.into_inner(), _open: open };
+        let isolation = self.connection.isolation().await?;
+        let mut stream = EventStream { responses: stub.watch(request).await?.into_inner(), isolation, _open: open };
         let created = stream.receive().await?;
         Ok((stream, created))
     }
@@ -95,7 +97,12 @@ impl Client {
 
 impl EventStream {
     async fn receive(&mut self) -> Result<WatchResponse> {
-        match self.responses.message().await {
+        let message = tokio::select! {
+            biased;
+            message = self.responses.message() => message,
+            error = self.isolation.detected() => return Err(error.with_outcome(Outcome::NotApplied)),
+        };
+        match message {
             Ok(Some(response)) if response.canceled => Err(cancellation(&response)),
             Ok(Some(response)) => Ok(response),
             Ok(None) => Err(Error::new(Reason::Unavailable, "the member closed the watch")),

@@ -3,21 +3,29 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_client::{Client, Error};
+use quorate_client::{Client, Error, Isolation};
 use quorate_proto::quorate::v1 as pb;
 use tonic::{Code, Status, Streaming};
 
 use super::{print, stub};
 use crate::OutputFormat;
 
+type StateStream = (Streaming<pb::Transaction>, Isolation);
+
 const RESUME_DELAY: Duration = Duration::from_millis(200);
 
 /// Prints states until the transaction `id` finishes. An empty `id` means all transactions, and never finishes.
 pub(super) async fn run(client: &Client, id: String, format: OutputFormat) -> Result<()> {
     let request = pb::WatchTransactionsRequest { id };
-    let mut states = open(client, &request).await?;
+    let (mut states, mut isolation) = open(client, &request).await?;
     loop {
-        match states.message().await {
+        let message = tokio::select! {
+            biased;
+            message = states.message() => Some(message),
+            _ = isolation.detected() => None,
+        };
+        let has_moved = message.is_none();
+        match message.unwrap_or(Ok(None)) {
             Ok(Some(transaction)) => {
                 print::transaction(&transaction, format)?;
                 if !request.id.is_empty() && is_finished(&transaction) {
@@ -28,8 +36,10 @@ pub(super) async fn run(client: &Client, id: String, format: OutputFormat) -> Re
             // A member that stops may also end the stream without an error.
             Ok(None) | Err(_) => {
                 quorate_process::note("quoratectl: the watch was interrupted; changes until it resumes are not shown");
-                client.connection().fail_over();
-                states = reopen(client, &request).await?;
+                if !has_moved {
+                    client.connection().fail_over();
+                }
+                (states, isolation) = reopen(client, &request).await?;
             }
         }
     }
@@ -50,12 +60,13 @@ fn is_interruption(status: &Status) -> bool {
 }
 
 /// The stream begins with the current states.
-async fn open(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<Streaming<pb::Transaction>, Error> {
-    client.call_read(|via| async { stub(via).watch(request.clone()).await }).await
+async fn open(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<StateStream, Error> {
+    let states = client.call_read(|via| async { stub(via).watch(request.clone()).await }).await?;
+    Ok((states, client.connection().isolation().await?))
 }
 
 /// Like a key watch, it waits for the cluster for as long as necessary.
-async fn reopen(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<Streaming<pb::Transaction>, Error> {
+async fn reopen(client: &Client, request: &pb::WatchTransactionsRequest) -> Result<StateStream, Error> {
     loop {
         tokio::time::sleep(RESUME_DELAY).await;
         match open(client, request).await {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::{Subcommand, ValueEnum};
-use quorate_client::{Connection, Error, Outcome, transaction_outcome};
+use quorate_client::{Connection, Error, Outcome, all_applied, transaction_outcome};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::resolve_request::Decision;
 use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
@@ -40,6 +40,9 @@ pub(crate) enum TxCommand {
         /// A version 7 UUID that makes it safe to run this command again
         #[arg(long, value_name = "UUID")]
         client_id: Option<String>,
+        /// Succeed only once every participant has applied the commit
+        #[arg(long)]
+        wait: bool,
         #[command(flatten)]
         fence: FenceArg,
     },
@@ -55,6 +58,8 @@ pub(crate) enum TxCommand {
     /// Show a transaction, with its operations while it is open
     #[command(visible_alias = "get")]
     Show { id: String },
+    /// Wait until every participant has applied a transaction, for at most --command-timeout
+    Wait { id: String },
     /// Follow the state of one transaction, or of all
     Watch { id: Option<String> },
     /// Abort an undecided transaction, or apply the coordinator's decision to one in doubt
@@ -82,14 +87,30 @@ fn stub(connection: Connection) -> TransactionsClient<Connection> {
     TransactionsClient::new(connection).max_decoding_message_size(usize::MAX)
 }
 
+fn warn_if_unapplied(program: &str, transaction: &pb::Transaction) {
+    if transaction_outcome(transaction) == Outcome::Applied && !all_applied(transaction) {
+        quorate_process::note(&format!(
+            "{program}: warning: a participant has not applied the commit, so a later write there may come first; \
+             use --wait to wait for it"
+        ));
+    }
+}
+
 impl TxCommand {
     pub async fn run(self, invocation: &Invocation) -> Result<()> {
         let (client, format) = (invocation.client(), invocation.format);
         let transaction = match self {
-            TxCommand::Execute { words, three_phase, lock_wait, client_id, fence } => {
+            TxCommand::Execute { words, three_phase, lock_wait, client_id, wait, fence } => {
                 let request =
                     operations::transaction(&words)?.lock_wait(lock_wait).client_id(client_id.unwrap_or_default());
-                fence.apply(client.await?).execute(if three_phase { request.three_phase() } else { request }).await?
+                let client = fence.apply(client.await?);
+                let committed = client.execute(if three_phase { request.three_phase() } else { request }).await?;
+                if wait {
+                    client.wait_applied(&committed).await?
+                } else {
+                    warn_if_unapplied("quoratectl", &committed);
+                    committed
+                }
             }
             TxCommand::List { all, limit } => {
                 let request = pb::ListTransactionsRequest { over: all, limit };
@@ -101,6 +122,9 @@ impl TxCommand {
             TxCommand::Show { id } => {
                 let request = pb::GetTransactionRequest { id };
                 client.await?.call_read(|via| async { stub(via).get(request.clone()).await }).await?
+            }
+            TxCommand::Wait { id } => {
+                client.await?.wait_applied(&pb::Transaction { id, ..pb::Transaction::default() }).await?
             }
             TxCommand::Watch { id } => {
                 return follow::run(client.await?, id.unwrap_or_default(), format).await;

@@ -1,7 +1,7 @@
 //! Prints transactions. Scripts parse the text form of `quorate-tx`, so it must not change.
 
 use anyhow::Result;
-use quorate_client::transaction_outcome;
+use quorate_client::{all_applied, transaction_outcome};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::quorate::v1 as pb;
 use serde_json::{Value, json};
@@ -62,6 +62,7 @@ fn to_json(transaction: &pb::Transaction) -> Value {
     json!({
         "id": transaction.id, "state": transaction.state().as_str_name(), "message": transaction.message,
         "outcome": transaction_outcome(transaction).as_str(), "age_ms": transaction.age_ms,
+        "all_applied": all_applied(transaction),
         "participants": transaction.participants.iter().map(participant).collect::<Value>(),
     })
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Parser;
-use quorate_client::{Error, Outcome, transaction_outcome};
+use quorate_client::{Client, Error, Outcome, transaction_outcome};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::resolve_request::Decision;
 use tonic::metadata::AsciiMetadataValue;
 
-use super::{print, stub, watch};
+use super::{print, stub, warn_if_unapplied, watch};
 use crate::OutputFormat::Simple;
 use crate::{ConnectionArgs, operations};
 
@@ -27,6 +27,7 @@ COMMAND is one of
   --gone NAME resolve ID [commit|abort]
       at the coordinator: stops waiting for a participant that was destroyed or restored without the transaction
 Exits with 0 if the transaction is committed, 1 if it was aborted, 2 if it is undecided or the request failed.
+The state COMMITTED means that every participant has applied the commit, unless one is marked as abandoned.
 
 quorate-tx --endpoint http://10.0.1.1:2379 stock: if apples=5 put apples=4  billing: unless bill/7 put bill/7=apple";
 
@@ -58,10 +59,13 @@ pub struct QuorateTx {
     /// Commit only while this lock of the coordinating cluster is held: the value of the lock's quorate-fence trailer.
     #[arg(long, value_name = "FENCE")]
     fence: Option<AsciiMetadataValue>,
-    /// With resolve: the cluster that coordinates will never answer again. Refused if it answers.
+    /// Wait, without a time limit, until every participant has applied the commit.
+    #[arg(long)]
+    wait: bool,
+    /// With resolve: declare the coordinating cluster destroyed. Rejected if it responds.
     #[arg(long)]
     coordinator_is_gone: bool,
-    /// With resolve: a participant that was destroyed for good, as the settings call it. May be given again.
+    /// With resolve: declare a participant destroyed. May be repeated.
     #[arg(long, value_name = "NAME")]
     gone: Vec<String>,
     #[arg(required = true, value_name = "COMMAND")]
@@ -113,10 +117,18 @@ impl QuorateTx {
                 if let Some(fence) = self.fence {
                     request.metadata_mut().insert("quorate-fence", fence);
                 }
-                stub.execute(request).await
+                request.metadata_mut().insert("allow-committing", AsciiMetadataValue::from_static("true"));
+                stub.execute(request).await.inspect(|response| {
+                    if !self.wait {
+                        warn_if_unapplied("quorate-tx", response.get_ref());
+                    }
+                })
             }
         };
-        let transaction = response.map_err(Error::from)?.into_inner();
+        let mut transaction = response.map_err(Error::from)?.into_inner();
+        if self.wait && transaction_outcome(&transaction) == Outcome::Applied {
+            transaction = Client::from(connection).with_timeout(Duration::MAX).wait_applied(&transaction).await?;
+        }
         print::transaction(&transaction, Simple)?;
         Ok(Some(transaction_outcome(&transaction)))
     }

@@ -12,10 +12,12 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, lookup_host};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::body::Body;
 
+use super::probe::QuorumProbe;
 use crate::config::{LoadedConfig, url};
 use crate::{ClientConfig, Error, Outcome, Reason, Result};
 
@@ -33,6 +35,10 @@ pub(super) struct MemberLink {
     sender: http2::SendRequest<Body>,
     endpoint: Uri,
     pub config: Arc<LoadedConfig>,
+    /// The position of the endpoint in the rotation.
+    pub turn: usize,
+    /// Set when the member is left because it cannot reach its peers. Each open call has a receiver.
+    pub is_isolated: watch::Sender<bool>,
 }
 
 impl MemberLink {
@@ -40,23 +46,27 @@ impl MemberLink {
         self.sender.is_closed()
     }
 
-    pub async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>> {
-        let mut uri = self.endpoint.clone().into_parts();
-        uri.path_and_query = request.uri().path_and_query().cloned();
-        *request.uri_mut() = Uri::from_parts(uri).map_err(|error| Error::configuration(error.to_string()))?;
-        match self.sender.clone().try_send_request(request).await {
-            Ok(response) => Ok(response.map(Body::new)),
-            Err(mut error) => {
-                let outcome = if error.take_message().is_some() { Outcome::NotApplied } else { Outcome::Unknown };
-                let message = format!("endpoint {}: {}", url(&self.endpoint), root_cause(&error.into_error()));
-                Err(Error::new(Reason::Unavailable, message).with_outcome(outcome))
-            }
+    pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>> {
+        send(&self.sender, &self.endpoint, request).await
+    }
+}
+
+async fn send(sender: &http2::SendRequest<Body>, endpoint: &Uri, mut request: Request<Body>) -> Result<Response<Body>> {
+    let mut uri = endpoint.clone().into_parts();
+    uri.path_and_query = request.uri().path_and_query().cloned();
+    *request.uri_mut() = Uri::from_parts(uri).map_err(|error| Error::configuration(error.to_string()))?;
+    match sender.clone().try_send_request(request).await {
+        Ok(response) => Ok(response.map(Body::new)),
+        Err(mut error) => {
+            let outcome = if error.take_message().is_some() { Outcome::NotApplied } else { Outcome::Unknown };
+            let message = format!("endpoint {}: {}", url(endpoint), root_cause(&error.into_error()));
+            Err(Error::new(Reason::Unavailable, message).with_outcome(outcome))
         }
     }
 }
 
-/// Starts at the endpoint with index `next`, and leaves `next` after the one that responded.
-pub(super) async fn any(options: &ClientConfig, next: &mut usize) -> Result<MemberLink> {
+/// Starts at the endpoint with index `next`, and leaves `next` after the one that responded and passed `probe`.
+pub(super) async fn any(options: &ClientConfig, next: &mut usize, probe: Option<&QuorumProbe>) -> Result<MemberLink> {
     let config = Arc::new(options.load()?);
     let uses_tls = config.endpoints.iter().any(is_https);
     let tls = uses_tls.then(|| super::tls::connector(&config, options.insecure_skip_verify)).transpose()?;
@@ -69,7 +79,7 @@ pub(super) async fn any(options: &ClientConfig, next: &mut usize) -> Result<Memb
             let (count, tls) = (config.endpoints.len(), tls.as_ref());
             let endpoint = config.endpoints[turn % count].clone();
             attempts.push(async move {
-                let result = timeout(options.dial_timeout, one(options, &endpoint, tls, turn / count)).await;
+                let result = timeout(options.dial_timeout, one(options, &endpoint, tls, turn / count, probe)).await;
                 let silent = |_| Err(unavailable(format!("no response within {:?}", options.dial_timeout)));
                 (turn, endpoint, result.unwrap_or_else(silent))
             });
@@ -78,7 +88,7 @@ pub(super) async fn any(options: &ClientConfig, next: &mut usize) -> Result<Memb
             finished = attempts.next() => match finished {
                 Some((turn, endpoint, Ok(sender))) => {
                     *next = turn + 1;
-                    return Ok(MemberLink { sender, endpoint, config });
+                    return Ok(MemberLink { sender, endpoint, config, turn, is_isolated: watch::Sender::new(false) });
                 }
                 Some((_, endpoint, Err(error))) => failures.push((url(&endpoint), error)),
                 None => break,
@@ -104,12 +114,13 @@ async fn one(
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     round: usize,
+    probe: Option<&QuorumProbe>,
 ) -> Result<http2::SendRequest<Body>> {
     let resolved = lookup_host((host(endpoint), endpoint.port_u16().unwrap_or_default())).await;
     let mut addresses: Vec<SocketAddr> = resolved.map_err(unavailable)?.collect();
     let first = round % addresses.len().max(1);
     addresses.rotate_left(first);
-    any_address(options, endpoint, tls, addresses).await
+    any_address(options, endpoint, tls, addresses, probe).await
 }
 
 /// A headless Service resolves to all members, including frozen and unreachable ones.
@@ -118,12 +129,19 @@ async fn any_address(
     endpoint: &Uri,
     tls: Option<&TlsConnector>,
     addresses: Vec<SocketAddr>,
+    probe: Option<&QuorumProbe>,
 ) -> Result<http2::SendRequest<Body>> {
     let mut untried = addresses.into_iter();
     let (mut attempts, mut causes, mut reason) = (FuturesUnordered::new(), Vec::<String>::new(), Reason::Unavailable);
     loop {
         if let Some(address) = untried.next() {
-            attempts.push(one_address(options, endpoint, tls, address));
+            attempts.push(async move {
+                let sender = one_address(options, endpoint, tls, address).await?;
+                if let Some(probe) = probe {
+                    probe.run(|request| send(&sender, endpoint, request)).await?;
+                }
+                Ok::<_, Error>(sender)
+            });
         }
         let has_more = !untried.as_slice().is_empty();
         tokio::select! {
@@ -246,7 +264,7 @@ mod tests {
         let options = ClientConfig { keepalive_timeout: Duration::from_secs(600), ..ClientConfig::default() };
         let endpoint = Uri::from_static("http://members:2379");
         let is_reached = tokio::select! {
-            _ = any_address(&options, &endpoint, None, addresses) => false,
+            _ = any_address(&options, &endpoint, None, addresses, None) => false,
             accepted = timeout(Duration::from_secs(60), other.accept()) => accepted.is_ok(),
         };
         assert!(is_reached);

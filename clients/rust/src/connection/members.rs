@@ -1,6 +1,6 @@
 //! Chooses the member for each call and authenticates it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -14,6 +14,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::dial::{self, MemberLink};
+use super::isolation::{self, Isolation, PROBE_INTERVAL};
+use super::probe::QuorumProbe;
 use super::unary;
 use crate::{ClientConfig, Error, Outcome, Reason, Result, locked};
 
@@ -21,6 +23,7 @@ use crate::{ClientConfig, Error, Outcome, Reason, Result, locked};
 type AuthToken = Option<HeaderValue>;
 
 pub(super) struct MemberSelector {
+    this: Weak<MemberSelector>,
     config: ClientConfig,
     link: watch::Sender<Option<Arc<MemberLink>>>,
     /// `None` if a login is due. A token outlives its link, because logging in needs a leader.
@@ -30,15 +33,62 @@ pub(super) struct MemberSelector {
 }
 
 impl MemberSelector {
-    pub async fn open(config: ClientConfig) -> Result<MemberSelector> {
+    pub async fn open(config: ClientConfig) -> Result<Arc<MemberSelector>> {
         let mut next = 0;
-        let link = watch::Sender::new(Some(Arc::new(dial::any(&config, &mut next).await?)));
-        let members = MemberSelector { config, link, token: Mutex::new(None), next: next.into() };
+        let link = dial::any(&config, &mut next, None).await?;
+        let members = Arc::new_cyclic(|this| MemberSelector {
+            this: this.clone(),
+            config,
+            link: watch::Sender::new(None),
+            token: Mutex::new(None),
+            next: next.into(),
+        });
+        members.adopt(link);
         // Report a wrong password now. If there is no leader, the first call logs in.
-        match tokio::time::timeout(members.config.dial_timeout, members.prepare()).await {
+        let login = tokio::time::timeout(members.config.dial_timeout, members.prepare()).await;
+        match login {
             Ok(Err(error)) if !error.is_transient() => Err(error),
             _ => Ok(members),
         }
+    }
+
+    /// Sends later calls through `link`.
+    fn adopt(&self, link: MemberLink) -> Arc<MemberLink> {
+        let link = Arc::new(link);
+        // Subscribers are notified only when a link is given up.
+        self.link.send_if_modified(|current| current.replace(link.clone()).is_some());
+        tokio::spawn(MemberSelector::watch_quorum(self.this.clone(), Arc::downgrade(&link)));
+        link
+    }
+
+    /// Probes a link while it has open calls, which can outlast its use for new ones. Boxed because it starts its successor.
+    fn watch_quorum(members: Weak<MemberSelector>, link: Weak<MemberLink>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                let Some((members, link)) = members.upgrade().zip(link.upgrade()) else { return };
+                if link.is_closed() {
+                    return;
+                }
+                if link.is_isolated.receiver_count() == 0 {
+                    continue;
+                }
+                let probe = QuorumProbe { token: members.token().flatten() };
+                if let Some(other) = isolation::replacement(&members.config, &link, &probe).await {
+                    let is_needed = members.open_link().is_none_or(|current| Arc::ptr_eq(&current, &link));
+                    let turn = is_needed.then(|| members.adopt(other).turn);
+                    link.is_isolated.send_replace(true);
+                    if let Some(turn) = turn {
+                        *members.next.lock().await = turn + 1;
+                    }
+                    return;
+                }
+            }
+        })
+    }
+
+    pub async fn isolation(&self) -> Result<Isolation> {
+        Ok(isolation_of(&self.prepare().await?.0))
     }
 
     pub fn fail_over(&self) {
@@ -74,7 +124,7 @@ impl MemberSelector {
         locked(&self.token).clone()
     }
 
-    pub async fn prepare(&self) -> Result<(Arc<MemberLink>, AuthToken)> {
+    async fn prepare(&self) -> Result<(Arc<MemberLink>, AuthToken)> {
         match self.open_link().zip(self.token()) {
             Some(ready) => Ok(ready),
             // Boxed to keep the future of every call small.
@@ -88,17 +138,18 @@ impl MemberSelector {
             Some(link) => link,
             None => {
                 // This configuration has worked before, so a certificate error may be a rotation in progress.
-                let dialed = dial::any(&self.config, &mut next).await;
-                let link = Arc::new(dialed.map_err(|error| Error::new(Reason::Unavailable, error.message()))?);
-                // Subscribers are notified only when a link is given up.
-                self.link.send_if_modified(|current| current.replace(link.clone()).is_some());
-                link
+                let dialed = dial::any(&self.config, &mut next, None).await;
+                self.adopt(dialed.map_err(|error| Error::new(Reason::Unavailable, error.message()))?)
             }
         };
         if let Some(token) = self.token() {
             return Ok((link, token));
         }
-        let token = self.log_in(link.clone()).await.inspect_err(|error| self.note_failure(&link, error))?;
+        let mut isolation = isolation_of(&link);
+        let token = tokio::select! {
+            token = self.log_in(link.clone()) => token.inspect_err(|error| self.note_failure(&link, error))?,
+            error = isolation.detected() => return Err(error.with_outcome(Outcome::NotApplied)),
+        };
         *locked(&self.token) = Some(token.clone());
         Ok((link, token))
     }
@@ -207,6 +258,10 @@ impl MemberSelector {
         locked(&self.token).take_if(|current| current == sent);
         true
     }
+}
+
+fn isolation_of(link: &MemberLink) -> Isolation {
+    Isolation(Some(link.is_isolated.subscribe()))
 }
 
 /// Returns the contents of a body that is already complete, as that of a unary call is, or else an equivalent body.

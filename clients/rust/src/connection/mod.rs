@@ -1,7 +1,9 @@
 //! The transport for generated stubs.
 
 mod dial;
+mod isolation;
 mod members;
+mod probe;
 mod tls;
 mod unary;
 
@@ -16,6 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 use tower::{Service, ServiceExt};
 
+pub use self::isolation::Isolation;
 use self::members::MemberSelector;
 pub(crate) use self::unary::UnaryCall;
 use crate::{ClientConfig, Result};
@@ -36,7 +39,7 @@ enum Route {
 impl Connection {
     /// Connects and logs in. If no endpoint responds, the error names the cause for each.
     pub async fn open(config: ClientConfig) -> Result<Connection> {
-        Ok(Connection(Route::Members(Arc::new(MemberSelector::open(config).await?))))
+        Ok(Connection(Route::Members(MemberSelector::open(config).await?)))
     }
 
     /// Sends later calls to the next member. Calls in progress continue.
@@ -53,11 +56,11 @@ impl Connection {
         }
     }
 
-    /// Connects and logs in if necessary.
-    pub(crate) async fn prepare(&self) -> Result<()> {
+    /// Monitors the member that the next call will use, for streams of generated stubs. Connects and logs in if necessary.
+    pub async fn isolation(&self) -> Result<Isolation> {
         match &self.0 {
-            Route::Members(members) => members.prepare().await.map(drop),
-            Route::Channel(_) => Ok(()),
+            Route::Members(members) => members.isolation().await,
+            Route::Channel(_) => Ok(Isolation(None)),
         }
     }
 

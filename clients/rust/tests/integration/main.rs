@@ -3,9 +3,11 @@
 
 mod authentication;
 mod connecting;
+mod isolation;
 mod locks;
 mod proxy;
 mod reads;
+mod transactions;
 mod writes;
 
 use std::time::Duration;

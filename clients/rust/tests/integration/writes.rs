@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use quorate_client::proto::etcdserverpb as pb;
+use quorate_client::proto::etcdserverpb::kv_client::KvClient;
 use quorate_client::proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_client::{Client, Keys, OnTimeout, Outcome, Reason, Replication, Transaction, Txn};
@@ -116,6 +117,40 @@ async fn a_missed_policy_says_whether_the_write_stays() {
         assert_fails(client.with_replication(policy).put("k", "").await, reason, outcome);
         assert_eq!(version(&client, "k").await, writes);
     }
+}
+
+#[tokio::test]
+async fn a_false_condition_is_never_reported_as_the_write() {
+    let (cluster, client) = single().await;
+    let created = client.put("k", [1; 1000]).await.unwrap().header.unwrap().revision;
+    let create_or = |other| Txn::new().if_absent("k").put("k", "mine").otherwise(other);
+    let missing = |action| {
+        let timeout = Some(Duration::from_millis(50));
+        client.with_replication(Replication { timeout, on_timeout: Some(action), .."ANY 1 (nowhere)".into() })
+    };
+    let lost = missing(OnTimeout::Report).txn(create_or(Txn::new())).await.unwrap();
+    assert_eq!((lost.succeeded, lost.degraded.as_deref()), (false, Some("nowhere")));
+    let other = missing(OnTimeout::Report).txn(create_or(Txn::new().put("other", ""))).await.unwrap_err();
+    assert_eq!((other.outcome(), other.succeeded()), (Outcome::Applied, Some(false)));
+    assert_eq!(other.revision(), Some(created + 1));
+
+    // The response is too large to store, so each retry reads it from history.
+    let lease = connect(cluster.endpoints()).await.lease(Duration::from_secs(60)).await.unwrap();
+    let (id, request) = (format!("{:x}.1", lease.id()), create_or(Txn::new().get("k")));
+    let first = client.with_request_id(&id).txn(request.clone()).await.unwrap();
+    let changed = client.put("k", "changed").await.unwrap().header.unwrap().revision;
+    for retrying in [client.clone(), missing(OnTimeout::Report), missing(OnTimeout::Rollback)] {
+        assert_eq!(retrying.with_request_id(&id).txn(request.clone()).await.unwrap().response, first.response);
+    }
+    KvClient::new(client.connection())
+        .compact(pb::CompactionRequest { revision: changed, physical: false })
+        .await
+        .unwrap();
+    let error = client.with_request_id(&id).txn(request).await.unwrap_err();
+    assert_eq!(
+        (error.reason(), error.outcome(), error.succeeded()),
+        (Reason::ResponseLost, Outcome::NotApplied, Some(false))
+    );
 }
 
 #[tokio::test]

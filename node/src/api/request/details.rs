@@ -3,6 +3,7 @@
 //! They are not `google.rpc.Status` details, because grpc-go includes those when it compares errors. etcd's client
 //! would stop recognizing errors such as "rpc not supported for learner", and would not fail over.
 
+use quorate_member::replication::WriteEffect;
 use quorate_raft::io::Refusal;
 use quorate_state::{AuthError, StateError};
 use tonic::metadata::MetadataValue;
@@ -11,7 +12,9 @@ use tonic::{Code, Status};
 use super::headers;
 use crate::replica::handle::CallError;
 
-pub(crate) const REVISION: &str = "quorate-revision";
+const REVISION: &str = "quorate-revision";
+const SUCCEEDED: &str = "quorate-succeeded";
+pub(crate) const TRANSACTION: &str = "quorate-transaction";
 
 /// Adds a reason from `docs/reference/errors.md`, and the outcome of this attempt.
 pub(crate) trait ErrorDetails: Sized {
@@ -28,6 +31,20 @@ pub(crate) trait ErrorDetails: Sized {
 
     fn outcome_unknown(self, reason: &'static str) -> Status {
         self.with_details(reason, "UNKNOWN")
+    }
+
+    /// For a request that was executed. The outcome is `APPLIED` only if it is known to have written.
+    fn executed(self, reason: &'static str, effect: WriteEffect) -> Status {
+        let mut status = match effect.has_written {
+            Some(true) => self.applied(reason),
+            Some(false) => self.not_applied(reason),
+            None => self.outcome_unknown(reason),
+        };
+        headers::tell(status.metadata_mut(), REVISION, effect.revision.to_string());
+        if let Some(succeeded) = effect.succeeded {
+            headers::tell(status.metadata_mut(), SUCCEEDED, succeeded.to_string());
+        }
+        status
     }
 }
 
@@ -56,7 +73,7 @@ pub(super) fn of_state(error: StateError, mut status: Status) -> Status {
     let reason = match error {
         StateError::AttemptPending => return status.outcome_unknown("UNAVAILABLE"),
         StateError::KeyLocked(id) => {
-            headers::tell(status.metadata_mut(), "quorate-transaction", id.to_string());
+            headers::tell(status.metadata_mut(), TRANSACTION, id.to_string());
             "KEY_LOCKED"
         }
         StateError::Compacted => "COMPACTED",
@@ -98,7 +115,21 @@ mod tests {
     use crate::api::request::status;
 
     #[test]
+    fn the_outcome_of_an_executed_txn_says_whether_it_wrote() {
+        for (succeeded, has_written, outcome) in [
+            (Some(true), Some(true), Outcome::Applied),
+            (Some(false), Some(true), Outcome::Applied),
+            (Some(false), Some(false), Outcome::NotApplied),
+            (None, None, Outcome::Unknown),
+        ] {
+            let error = Error::from(status::done_before(WriteEffect { revision: 7, succeeded, has_written }));
+            assert_eq!((error.outcome(), error.succeeded(), error.revision()), (outcome, succeeded, Some(7)));
+        }
+    }
+
+    #[test]
     fn clients_reach_the_same_result_with_and_without_details() {
+        let put = WriteEffect { revision: 7, succeeded: None, has_written: Some(true) };
         for (status, reason, outcome) in [
             (status::of_call(CallError::NoLeader), Reason::NoLeader, Outcome::NotApplied),
             (status::of_call(CallError::Timeout), Reason::Unavailable, Outcome::Unknown),
@@ -113,8 +144,8 @@ mod tests {
             (status::no_space(), Reason::NoSpace, Outcome::NotApplied),
             (status::not_for_learner(), Reason::NotServing, Outcome::NotApplied),
             (status::session_expired(), Reason::LeaseNotFound, Outcome::NotApplied),
-            (status::replication_unknown(), Reason::NotReplicated, Outcome::Applied),
-            (status::done_before(7, None), Reason::ResponseLost, Outcome::Applied),
+            (status::replication_unknown(put), Reason::NotReplicated, Outcome::Applied),
+            (status::done_before(put), Reason::ResponseLost, Outcome::Applied),
         ] {
             assert!(status.details().is_empty() && status.metadata().contains_key("quorate-outcome"), "{status:?}");
             for error in [Status::new(status.code(), status.message()), status].map(Error::from) {

@@ -1,4 +1,4 @@
-//! Writes with a fence or a request id: see `quorate_state::guard`, where both are checked.
+//! Parses the fence and the request ID of a write. The state machine checks both; see `quorate_state::guard`.
 
 use quorate_member::{fence_text, parse_fence, parse_request_id};
 use quorate_state::{Command, Feature, Fence, Guard, Overview};
@@ -9,14 +9,14 @@ use crate::api::Api;
 use crate::api::request::headers::{self, FENCE, REQUEST_ID};
 use crate::api::request::status;
 
-/// Libraries refuse headers beyond some kilobytes, and with them the whole answer. Whoever gives a lock such a name writes its fence
-/// alone.
+/// gRPC libraries reject a whole response if its headers exceed a few kilobytes. For a lock with a longer name, the client must build
+/// the fence itself.
 const FENCE_BYTES_MAX: usize = 4 << 10;
 
 impl Api {
-    /// What the headers say must hold for a write.
+    /// The conditions that the headers put on a write.
     pub(crate) fn guard(&self, metadata: &MetadataMap) -> Result<Option<Guard>, Status> {
-        // The answer will hold all that the client has seen, if it comes from the same history.
+        // A write sees everything that the session token covers, provided that the token is from this history.
         self.seen_by(metadata)?;
         let own = self.handle().incarnation();
         let fence = headers::text(metadata, FENCE)?.map(|text| parse_fence(text, own)).transpose();
@@ -28,7 +28,7 @@ impl Api {
         Ok(Some(guard).filter(|guard| *guard != Guard::default()))
     }
 
-    /// The write behind its guard, if it has one.
+    /// Wraps the write in its guard, if it has one.
     pub(crate) fn guarded(overview: &Overview, write: Command, guard: Option<Guard>) -> Result<Command, Status> {
         let Some(guard) = guard else { return Ok(write) };
         if overview.require(Feature::GuardedWrites).is_err() {
@@ -38,7 +38,7 @@ impl Api {
         Ok(Command::Guarded { guard, write: Box::new(write) })
     }
 
-    /// The answer to whoever has got a lock, with the fence for its writes.
+    /// Adds the fence to the response that grants a lock.
     pub(crate) fn with_fence<T>(&self, answer: T, fence: &Fence) -> Response<T> {
         let mut response = Response::new(answer);
         let text = fence_text(fence, self.handle().incarnation());

@@ -1,7 +1,7 @@
-//! Request headers of ours, by which any client of etcd can ask for more than etcd's API has words for.
+//! Quorate's request headers, with which any etcd client can use features that etcd's API lacks.
 //!
-//! A header that a call cannot honour is refused before anything happens. Whoever sends one counts on it: a fence that nobody
-//! checks lets through exactly the write it should have stopped. What we answer in headers of ours comes as trailers.
+//! A call rejects a header that it cannot honor before it does anything. The sender relies on the header: an unchecked fence would
+//! admit the write that it should have stopped. Quorate's response headers are sent as trailers.
 
 use std::time::Duration;
 
@@ -11,29 +11,29 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 
 pub(crate) const PREFIX: &str = "quorate-";
 
-/// How fresh the state must be that a read is answered from.
+/// The consistency level of a read.
 pub(crate) const CONSISTENCY: &str = "quorate-consistency";
-/// What a client has seen. Each answer about keys, leases, locks and elections carries it, and a call that sends it back sees at least that
-/// much.
+/// The session token. Every response about keys, leases, locks and elections has one, and a call that sends it back sees at least
+/// the same state.
 pub(crate) const SESSION: &str = "quorate-session";
-/// The lock that must be held for a write. Whoever gets a lock is told it.
+/// The lock that must be held for a write. The response that grants a lock contains the value.
 pub(crate) const FENCE: &str = "quorate-fence";
-/// Under which a write is executed at most once.
+/// Makes a write execute at most once.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
 
-/// Who must hold a write before it is acknowledged, how long that is waited for, and what becomes of it otherwise.
+/// The replication policy of a write, its timeout, and the action at the timeout.
 pub(crate) const ACK: &str = "quorate-ack";
 pub(crate) const ACK_TIMEOUT: &str = "quorate-ack-timeout";
 pub(crate) const ON_TIMEOUT: &str = "quorate-on-timeout";
 
-/// Who acknowledged a write, and how long after the leader appended it; and who was not waited for.
+/// The replicas that acknowledged a write, with the time since the leader's append, and the replicas that were skipped.
 pub(crate) const ACKED: &str = "quorate-acked";
 pub(crate) const DEGRADED: &str = "quorate-degraded";
 
-/// Whether the compares of a repeated `Txn` held, if its response was too large to keep.
-pub(crate) const SUCCEEDED: &str = "quorate-succeeded";
+/// Lets `Execute` return a commit that a participant has yet to apply. It lacks the prefix so that older members, which always
+/// behave this way, ignore it.
+pub(crate) const ALLOW_COMMITTING: &str = "allow-committing";
 
-/// gRPC's own: how long a client waits.
 pub(crate) const GRPC_TIMEOUT: &str = "grpc-timeout";
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -45,7 +45,7 @@ const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub(crate) const EXECUTE: &str = "/quorate.v1.Transactions/Execute";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
-/// The calls that honour each header. Whether it fits the request itself is for the call to say.
+/// The calls that honor each header. The handler checks whether the header suits the request.
 const HONOURED_BY: &[(&str, &[&str])] = &[
     (CONSISTENCY, &[RANGE, RANGE_STREAM, TXN, SNAPSHOT]),
     (SESSION, &[RANGE, RANGE_STREAM, PUT, DELETE_RANGE, TXN, COMPACT, EXECUTE]),
@@ -56,7 +56,7 @@ const HONOURED_BY: &[(&str, &[&str])] = &[
     (ON_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
 ];
 
-/// Why a call with these headers is not carried out.
+/// The error for a call with an unknown, unsupported or repeated header.
 pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
     headers.keys().filter(|name| is_ours(name)).find_map(|name| {
         let is_doubled = headers.get_all(name).iter().nth(1).is_some();
@@ -66,13 +66,13 @@ pub(crate) fn refusal(path: &str, headers: &HeaderMap) -> Option<Status> {
     })
 }
 
-/// The text of a header, which [`refusal`] has found to be there once at most.
+/// The text of a header. [`refusal`] has checked that it is not repeated.
 pub(crate) fn text<'a>(metadata: &'a MetadataMap, name: &str) -> Result<Option<&'a str>, Status> {
     let text = metadata.get(name).map(|value| value.to_str()).transpose();
     text.map_err(|_| Status::invalid_argument(format!("{name}: use printable ASCII characters")))
 }
 
-/// How long a client waits, as gRPC writes it: up to eight digits and a unit.
+/// Parses gRPC's timeout format: up to eight digits and a unit.
 pub(crate) fn grpc_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number = digits.parse::<u32>().ok().filter(|_| digits.len() <= 8)?;
@@ -110,7 +110,7 @@ fn is_ours(name: &HeaderName) -> bool {
     name.as_str().starts_with(PREFIX)
 }
 
-/// Puts one into an answer. What is not plain text cannot stand there as it is.
+/// Adds a response header, escaping characters that are not ASCII.
 pub(crate) fn tell(metadata: &mut MetadataMap, name: &'static str, text: String) {
     let text = if text.is_ascii() { text } else { text.escape_default().to_string() };
     if let Ok(value) = MetadataValue::try_from(text) {
@@ -118,7 +118,7 @@ pub(crate) fn tell(metadata: &mut MetadataMap, name: &'static str, text: String)
     }
 }
 
-/// Takes our headers out of an answer: they belong into its trailers.
+/// Removes Quorate's headers from a response, so that they can be sent as trailers.
 pub(crate) fn take_ours(headers: &mut HeaderMap) -> HeaderMap {
     let names: Vec<HeaderName> = headers.keys().filter(|name| is_ours(name)).cloned().collect();
     names.into_iter().filter_map(|name| Some((name.clone(), headers.remove(&name)?))).collect()
@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_header_that_a_call_does_not_honour_is_refused_by_name() {
+    fn an_unsupported_header_is_rejected_by_name() {
         let asking = |name: &'static str| HeaderMap::from_iter([(HeaderName::from_static(name), "x".parse().unwrap())]);
         assert!(refusal(RANGE, &asking(CONSISTENCY)).is_none());
         assert!(refusal("/etcdserverpb.Lease/LeaseGrant", &asking("authorization")).is_none());
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_patience_of_a_client_is_read_as_grpc_writes_it() {
+    fn grpc_timeouts_are_parsed() {
         for (text, expected) in [
             ("4999958u", Some(Duration::from_micros(4_999_958))),
             ("250m", Some(Duration::from_millis(250))),

@@ -1,25 +1,26 @@
-//! Writes of clients that wait for more than a commit: what they ask for, and what they are told.
+//! Runs a client's write under its replication policy. `quorate_member::replication` decides the outcome.
 
 use std::collections::BTreeSet;
 
 use quorate_member::monitoring::ReplicaLag;
-use quorate_member::replication::{FailureDomains, ReplicaState, is_lock_recipe, is_there};
+use quorate_member::replication::{
+    FailureDomains, ReplicaState, WriteOutcome, WriteProgress, after_apply, is_lock_recipe, is_there,
+};
 use quorate_member::{ReplicationDemand, ReplicationPolicy, ReplicationReport};
 use quorate_proto::admin::v1 as pb;
 use quorate_raft::RoleName;
 use quorate_raft::types::MemberId;
-use quorate_state::{Applied, Command, Feature, Guard, Overview, Response as Answer, StateError};
+use quorate_state::{Applied, Command, Feature, Guard, Overview, Response as Answer};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 use crate::api::Api;
-use crate::api::etcd::kv::mismatch;
 use crate::api::request::headers::{self, ACK, ACK_TIMEOUT, ACKED, DEGRADED, ON_TIMEOUT};
 use crate::api::request::status;
 use crate::config::synchronous::{self, MeaninglessTerm, OwnTerms, UnmetPolicy, WriteTerms};
 use crate::system::clock;
 
-/// The machine's answer to a write, and who holds it if more than a commit was asked for.
+/// The result of a write, and its replicas if it has a replication policy.
 #[derive(Debug)]
 pub(crate) struct Written {
     pub answer: Answer,
@@ -27,7 +28,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
-    /// The trailers tell who acknowledged.
+    /// Lists the replicas in the trailers.
     pub(crate) fn respond<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
         if let Some(report) = self.report {
@@ -40,7 +41,7 @@ impl Written {
     }
 }
 
-/// What the headers of a request say.
+/// Parses the replication headers of a request.
 pub(crate) fn own_terms(metadata: &MetadataMap) -> Result<OwnTerms, Status> {
     fn header<T>(
         metadata: &MetadataMap,
@@ -72,7 +73,7 @@ fn meaningless(term: MeaninglessTerm) -> Status {
     ))
 }
 
-/// Refuses a transaction that asks for acknowledgements of what it does not write.
+/// Rejects replication headers on a read-only transaction.
 pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
     match [ACK, ACK_TIMEOUT, ON_TIMEOUT].into_iter().find(|name| metadata.contains_key(*name)) {
         Some(name) => Err(Status::invalid_argument(format!(
@@ -83,7 +84,7 @@ pub(crate) fn check_reads_only(metadata: &MetadataMap) -> Result<(), Status> {
 }
 
 impl Api {
-    /// None: the write waits for its commit only. Read before anything happens.
+    /// Returns `None` if the write waits only for its commit.
     fn write_terms(overview: &Overview, own: OwnTerms) -> Result<Option<WriteTerms>, Status> {
         if let Some(why) = own.forbidden_override(overview.catalog()) {
             return Err(Status::permission_denied(format!(
@@ -99,80 +100,67 @@ impl Api {
         Ok(terms)
     }
 
-    /// Commits a write as its own headers and the settings ask, and waits for the replicas that it wants.
+    /// Commits a write and waits for the replicas that its headers or the settings require.
     pub(crate) async fn write(&self, command: Command, guard: Option<Guard>, own: OwnTerms) -> Result<Written, Status> {
         let (command, terms) = {
-            // Not held while the write waits: who holds a view last has the work of taking it apart.
+            // Released before the write waits, because the last holder of a view pays for freeing it.
             let overview = self.current_overview().await?;
             let has_headers = own.policy.is_some() || own.timeout.is_some() || own.on_timeout.is_some();
             let terms = Api::write_terms(&overview, own)?;
             let terms = terms.filter(|_| has_headers || !is_lock_recipe(&command, overview.leases()));
             (Api::guarded(&overview, command, guard)?, terms)
         };
-        let written = self.write_on(command, terms).await?;
-        match written.answer {
-            Answer::NotKept { revision, succeeded } => Err(status::done_before(revision, succeeded)),
-            _ => Ok(written),
-        }
-    }
-
-    async fn write_on(&self, command: Command, terms: Option<WriteTerms>) -> Result<Written, Status> {
-        let Some(terms) = terms else {
-            return Ok(Written { answer: self.propose(&command).await?, report: None });
-        };
-        let (applied, report) = match terms.on_timeout {
-            // Of the settings: a request that asks for this is refused.
-            UnmetPolicy::Rollback if terms.demand.policy != ReplicationPolicy::Majority => {
-                self.write_or_roll_back(command, &terms).await?
+        match self.write_on(&command, terms).await? {
+            WriteOutcome::Done { response, report } => Ok(Written { answer: response, report }),
+            // Boxed to keep the future of every write small.
+            WriteOutcome::ResponseLost { effect, report } => match Box::pin(self.read_again(&command, effect)).await {
+                Some(answer) => Ok(Written { answer, report }),
+                None => Err(status::done_before(effect)),
+            },
+            WriteOutcome::NotReplicated { effect, report: Some(report) } => {
+                Err(status::not_replicated(effect, &report, &self.hint_at_names(&report)))
             }
-            UnmetPolicy::Report | UnmetPolicy::Rollback => (self.propose_applied(&command).await?, None),
-        };
-        let answer = applied.outcome.map_err(status::of_state)?;
-        let WriteTerms { demand, timeout, .. } = terms;
-        // This attempt was dropped, and the answer is that of an earlier attempt with the same request ID.
-        if let Some(report) = report.as_ref().filter(|report| !report.is_met()) {
-            return Err(status::not_replicated(report, &self.hint_at_names(report)));
-        }
-        if report.is_some() && !demand.needs_applied {
-            return Ok(Written { answer, report });
-        }
-        match self.handle().replicas(applied.index, demand, timeout).await {
-            Ok(Some(report)) if report.is_met() => Ok(Written { answer, report: Some(report) }),
-            Ok(Some(report)) => Err(status::not_replicated(&report, &self.hint_at_names(&report))),
-            Ok(None) | Err(_) => Err(status::replication_unknown()),
+            WriteOutcome::NotReplicated { effect, report: None } => Err(status::replication_unknown(effect)),
+            WriteOutcome::RolledBack(report) => Err(status::rolled_back(&report, &self.hint_at_names(&report))),
+            WriteOutcome::Refused(error) => Err(status::of_state(error)),
         }
     }
 
-    /// Executed once it is held as demanded, and then only does anybody see it.
-    async fn write_or_roll_back(
-        &self,
-        command: Command,
-        terms: &WriteTerms,
-    ) -> Result<(Applied, Option<ReplicationReport>), Status> {
+    async fn write_on(&self, command: &Command, terms: Option<WriteTerms>) -> Result<WriteOutcome, Status> {
+        let applied = match &terms {
+            // The settings may combine Rollback with MAJORITY, which every commit meets.
+            Some(terms @ WriteTerms { on_timeout: UnmetPolicy::Rollback, demand, .. })
+                if demand.policy != ReplicationPolicy::Majority =>
+            {
+                self.write_or_roll_back(command, terms).await?
+            }
+            _ => self.propose_applied(command).await?,
+        };
+        Ok(match (after_apply(command, terms.as_ref().map(|terms| &terms.demand), applied.outcome), terms) {
+            (WriteProgress::Finished(outcome), _) => outcome,
+            (WriteProgress::AwaitReplicas(write), Some(WriteTerms { demand, timeout, .. })) => {
+                write.after_replicas(self.handle().replicas(applied.index, demand, timeout).await.ok().flatten())
+            }
+            (WriteProgress::AwaitReplicas(_), None) => unreachable!("only a write with a policy waits for replicas"),
+        })
+    }
+
+    /// Proposes a pending write and returns the entry that executes or drops it.
+    async fn write_or_roll_back(&self, command: &Command, terms: &WriteTerms) -> Result<Applied, Status> {
         command.validate(self.options().limits).map_err(status::of_state)?;
-        // Nothing can serve it before it is executed; that is waited for afterwards.
+        // Replicas can apply the write only after the decision, so that wait comes later.
         let demand = ReplicationDemand { needs_applied: false, ..terms.demand.clone() };
-        let applied = loop {
-            let write = self.with_caller(&command).await?.unwrap_or_else(|| command.clone());
+        loop {
+            let write = self.with_caller(command).await?.unwrap_or_else(|| command.clone());
             let applied =
                 self.handle().propose_pending(write.clone(), &demand, terms.timeout).await.map_err(status::of_call)?;
             if !self.lacked_caller(&write, &applied) {
-                break applied;
+                return Ok(applied);
             }
-        };
-        let Applied { index, outcome, events, revision } = applied;
-        let decided = match outcome.map_err(status::of_state)? {
-            Answer::Decided(decided) => *decided,
-            _ => return Err(mismatch()),
-        };
-        let report = ReplicationReport::decode(&mut decided.report.clone()).unwrap_or_default();
-        if decided.outcome == Err(StateError::RolledBack) {
-            return Err(status::rolled_back(&report, &self.hint_at_names(&report)));
         }
-        Ok((Applied { index, outcome: decided.outcome, events, revision }, Some(report)))
     }
 
-    /// Names the failure domains that were waited for though no member is in them. Empty if there are none.
+    /// Names the missing failure domains that have no member, which suggests a typo. Empty if there are none.
     fn hint_at_names(&self, report: &ReplicationReport) -> String {
         let (status, overview) = (self.handle().status(), self.handle().overview());
         let config = &status.raft.committed_config.config;
@@ -189,7 +177,7 @@ impl Api {
 }
 
 impl Api {
-    /// Who is there of those that the cluster's own policy asks for. Only a leader knows.
+    /// Whether the cluster's policy can be met now. Only the leader knows.
     pub(crate) fn standing(&self) -> Option<pb::Replication> {
         let (status, overview) = (self.handle().status(), self.handle().overview());
         let raft = &status.raft;
@@ -197,13 +185,13 @@ impl Api {
             return None;
         }
         let (config, demand) = (&raft.committed_config.config, synchronous::demand(overview.catalog()));
-        // A new leader has not heard of everybody yet.
+        // A new leader may not have heard from every member yet.
         let led_us = clock::now().0.saturating_sub(status.led_since_us);
         let is_early = u128::from(led_us) < self.options().election_timeout.as_micros();
         let patience_us = synchronous::set_timeout(overview.catalog()).as_micros();
         let state_of = |id: MemberId| {
             let is_there = id == raft.id || raft.progress.iter().any(|peer| peer.id == id && is_there(peer, is_early));
-            // It answers, and its disk does not: writes wait for it in vain.
+            // A member that responds but has a stalled disk also makes writes time out.
             let is_late = |lag: &ReplicaLag| u128::from(lag.behind_us) > patience_us;
             let has_it = is_there && !status.monitored.replicas.get(&id).is_some_and(is_late);
             ReplicaState { has_it, is_there, after_us: None }
@@ -241,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_are_refused_with_their_name_the_value_and_what_is_wrong() {
+    fn header_errors_name_the_header_the_value_and_the_problem() {
         assert_eq!(own_terms(&with(&[])).expect("nothing"), OwnTerms::default());
         let terms = own_terms(&with(&[(ACK, "any 1 (a)"), (ACK_TIMEOUT, "300ms"), (ON_TIMEOUT, "rollback")]));
         assert!(terms.expect("all are right").policy.is_some());

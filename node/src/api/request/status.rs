@@ -1,8 +1,9 @@
-//! The one table from our refusals to what clients of etcd recognise.
+//! Maps errors to the codes and messages that etcd's clients recognize.
 //!
-//! Go clients map errors by message text, others by code, so both are part of the interface. Texts of our own appear
-//! only where etcd has none.
+//! Go clients match the message and others the code, so both are part of the interface. Quorate has its own messages only for
+//! errors that etcd lacks.
 
+use quorate_member::replication::WriteEffect;
 use quorate_member::{CarriedError, ReplicationReport};
 use quorate_raft::io::Refusal;
 use quorate_state::{AuthError, ClusterVersion, Feature, StateError};
@@ -116,7 +117,7 @@ pub(crate) fn not_all_members_can(what: &str, feature: Feature, agreed: ClusterV
     .not_applied("UNSUPPORTED")
 }
 
-/// The lease of a contender for a lock or an election ended before its turn came.
+/// The lease of a lock waiter or election candidate ended while it waited.
 pub(crate) fn session_expired() -> Status {
     Status::unknown("mutex: session is expired").not_applied("LEASE_NOT_FOUND")
 }
@@ -129,29 +130,28 @@ pub(crate) fn nobody_elected() -> Status {
     Status::unknown("election: no leader")
 }
 
-/// Names what is not there, so that a person knows that retrying is in vain.
 pub(crate) fn unimplemented(what: &str) -> Status {
     Status::unimplemented(format!("etcdserver: {what} is not implemented by this server"))
 }
 
-/// A request that is sent again was executed at this revision. It has a code of its own, as nothing is wrong with that.
-pub(crate) fn done_before(revision: i64, succeeded: Option<bool>) -> Status {
-    let result = match succeeded {
-        Some(true) => "its compares held (succeeded=true); read what it wrote",
-        Some(false) => "its compares failed (succeeded=false)",
-        None => "read what it wrote",
+/// An earlier attempt of the request was executed, and its response is not available.
+pub(crate) fn done_before(effect: WriteEffect) -> Status {
+    let result = match (effect.succeeded, effect.has_written) {
+        (Some(true), Some(false)) => "its compares held (succeeded=true), and it wrote nothing",
+        (Some(true), _) => "its compares held (succeeded=true); read what it wrote",
+        (Some(false), Some(false)) => "its compares failed (succeeded=false), and it wrote nothing",
+        (Some(false), _) => "its compares failed (succeeded=false), so its failure branch ran",
+        (None, Some(true)) => "read what it wrote",
+        (None, _) => "read the keys to learn whether its compares held",
     };
-    let mut status = Status::already_exists(format!(
-        "request id: this request was executed at revision {revision}, and its answer was too large to keep: {result}"
-    ));
-    headers::tell(status.metadata_mut(), details::REVISION, revision.to_string());
-    if let Some(succeeded) = succeeded {
-        headers::tell(status.metadata_mut(), headers::SUCCEEDED, succeeded.to_string());
-    }
-    status.applied("RESPONSE_LOST")
+    Status::already_exists(format!(
+        "request id: this request was executed at revision {}, and its answer was too large to keep: {result}",
+        effect.revision
+    ))
+    .executed("RESPONSE_LOST", effect)
 }
 
-/// What a client carried here in a header is not to be used.
+/// A session token, fence or request ID in a header is unusable.
 pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
     let (code, reason) = match error {
         CarriedError::NoSessionToken(_) | CarriedError::NoFence(_) | CarriedError::NoRequestId(_) => {
@@ -165,33 +165,37 @@ pub(crate) fn of_carried(header: &str, error: &CarriedError) -> Status {
     Status::new(code, format!("{header}: {error}")).not_applied(reason)
 }
 
-/// The write is committed, and not all replicas that were asked for have it yet.
+/// The write is committed, but some replicas of its policy lack it.
 ///
-/// `Unknown`, for want of a better code: this is neither success nor failure, and only the text and details say what is true. It must not be
-/// `DeadlineExceeded` or `Unavailable`: some clients, etcd's own for Go among them, take these for a lost connection and write again and
-/// again until their own time is over, and nobody reads the text.
-pub(crate) fn not_replicated(report: &ReplicationReport, hint: &str) -> Status {
-    with_acked(Status::unknown(format!("replication: {report}; the write is committed{hint}")), report)
-        .applied("NOT_REPLICATED")
+/// The code is `Unknown` because this is neither success nor failure. Some clients, including etcd's for Go, treat `Unavailable` and
+/// `DeadlineExceeded` as a lost connection and would repeat the write until their deadline.
+pub(crate) fn not_replicated(effect: WriteEffect, report: &ReplicationReport, hint: &str) -> Status {
+    let message = format!("replication: {report}; the write is committed{}{hint}", branch_note(effect));
+    with_acked(Status::unknown(message), report).executed("NOT_REPLICATED", effect)
 }
 
-/// `Aborted`: the write was certainly not executed, and may be tried again by whoever knows why it should succeed then.
+pub(crate) fn replication_unknown(effect: WriteEffect) -> Status {
+    Status::unknown(format!(
+        "replication: unknown, as no leader said in time who has the write; the write is committed by a majority{}",
+        branch_note(effect)
+    ))
+    .executed("NOT_REPLICATED", effect)
+}
+
+/// For clients that show only the message.
+pub(crate) fn branch_note(effect: WriteEffect) -> &'static str {
+    if effect.succeeded == Some(false) { " (the compares failed, so only the failure branch ran)" } else { "" }
+}
+
+/// The code is `Aborted` because the write was certainly not executed, and a later attempt may succeed.
 pub(crate) fn rolled_back(report: &ReplicationReport, hint: &str) -> Status {
     with_acked(Status::aborted(format!("replication: {report}; the write was rolled back{hint}")), report)
         .not_applied("ROLLED_BACK")
 }
 
-/// Who has it is worth most where not all have.
 fn with_acked(mut status: Status, report: &ReplicationReport) -> Status {
     headers::tell(status.metadata_mut(), headers::ACKED, report.acked_text());
     status
-}
-
-pub(crate) fn replication_unknown() -> Status {
-    Status::unknown(
-        "replication: unknown, as no leader said in time who has the write; the write is committed by a majority",
-    )
-    .applied("NOT_REPLICATED")
 }
 
 pub(crate) fn of_state(error: StateError) -> Status {
@@ -244,7 +248,7 @@ fn call_status(error: CallError) -> Status {
     match error {
         CallError::NoLeader => no_leader(),
         CallError::NotLeader => not_leader(),
-        // The words tell a person that it may have taken effect.
+        // In etcd, this message means that the write may have taken effect.
         CallError::Unknown => Status::unavailable(TIMEOUT_LEADER_FAILED),
         CallError::Timeout => Status::unavailable(TIMEOUT),
         error @ CallError::Behind { .. } => Status::unavailable(error.to_string()),
@@ -292,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_find_the_code_and_the_text_of_etcd() {
+    fn codes_and_messages_match_etcd() {
         let compacted = of_state(StateError::Compacted);
         assert_eq!(compacted.code(), Code::OutOfRange);
         assert_eq!(compacted.message(), "etcdserver: mvcc: required revision has been compacted");
@@ -306,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_of_the_state_begins_as_in_etcd() {
+    fn state_errors_have_the_prefix_of_etcd() {
         for error in [StateError::EmptyKey, StateError::TooManyOps, StateError::DuplicateKey, StateError::LeaseNotFound]
         {
             assert!(of_state(error).message().starts_with("etcdserver: "), "{error:?}");

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
+use quorate_member::replication::WriteEffect;
 use quorate_proto::etcdserverpb as pb;
 use quorate_state::{KeyValue, Response as StoreResult};
 use tokio::task::JoinSet;
@@ -14,8 +15,8 @@ use super::wire::{LazyMessage, MESSAGE_BYTES_MAX};
 use super::{ResponseChunks, StreamedResponse, json};
 use crate::api::etcd::kv::mismatch;
 use crate::api::middleware::budgeted::ClientContext;
-use crate::api::request::convert;
 use crate::api::request::details::ErrorDetails;
+use crate::api::request::{convert, status};
 use crate::system::memory::budget::{BudgetKind, Reservation};
 
 /// The fixed charge for a call covers a result of this size, and tonic encodes it.
@@ -79,12 +80,14 @@ fn fit(room: usize, result: &StoreResult) -> Option<usize> {
 pub(crate) struct KvResponder {
     client: ClientContext,
     memory: Reservation,
+    /// Reported if the response of a write cannot be sent.
+    effect: Option<WriteEffect>,
 }
 
 impl KvResponder {
     pub(crate) fn new(extensions: &http::Extensions) -> Result<KvResponder, Status> {
         let client = ClientContext::of(extensions)?;
-        Ok(KvResponder { memory: client.account.open(BudgetKind::Responses), client })
+        Ok(KvResponder { memory: client.account.open(BudgetKind::Responses), client, effect: None })
     }
 
     /// Reserves memory for a result that is about to be computed.
@@ -119,15 +122,20 @@ impl KvResponder {
         header: pb::ResponseHeader,
         result: StoreResult,
     ) -> Result<Response<T>, Status> {
+        let effect = WriteEffect::of_response(&result);
         if fit(MESSAGE_BYTES_MAX, &result).is_none() {
+            let (what, remedy) = match effect.has_written {
+                Some(false) => ("the transaction wrote nothing", "read the keys in pages"),
+                _ => ("the write was applied", "do not repeat it; read the keys in pages"),
+            };
             return Err(Status::unknown(format!(
-                "etcdserver: the write was applied at revision {}, but its response exceeds {MESSAGE_BYTES_MAX} bytes: \
-                 do not repeat it; read the keys in pages",
-                header.revision
+                "etcdserver: {what} at revision {}{}, but its response exceeds {MESSAGE_BYTES_MAX} bytes: {remedy}",
+                header.revision,
+                status::branch_note(effect)
             ))
-            .applied("RESPONSE_LOST"));
+            .executed("RESPONSE_LOST", effect));
         }
-        self.respond(header, result)
+        KvResponder { effect: Some(effect), ..self }.respond(header, result)
     }
 
     fn respond<T: KvMessage>(self, header: pb::ResponseHeader, result: StoreResult) -> Result<Response<T>, Status> {
@@ -138,7 +146,7 @@ impl KvResponder {
         let chunks = if self.client.wants_json {
             let mut body = ChunkedBody::default();
             json::write_result(&mut body, header, result);
-            until_stalled(body, self.memory, STALL_TIMEOUT)
+            until_stalled(body, self.memory, self.effect, STALL_TIMEOUT)
         } else {
             self.stream(vec![LazyMessage::of_result(Some(header), result)])
         };
@@ -151,7 +159,7 @@ impl KvResponder {
         let encoding = self.client.response_encoding.filter(|_| may_compress).inspect(|_| self.memory.force(length));
         let mut body = ChunkedBody::default();
         messages.into_iter().for_each(|message| message.write(&mut body, encoding));
-        until_stalled(body, self.memory, STALL_TIMEOUT)
+        until_stalled(body, self.memory, self.effect, STALL_TIMEOUT)
     }
 }
 
@@ -162,7 +170,12 @@ struct UnreadBody {
 }
 
 /// A stalled response is not polled, so a separate task has to release it.
-fn until_stalled(body: ChunkedBody, memory: Reservation, timeout: Duration) -> ResponseChunks {
+fn until_stalled(
+    body: ChunkedBody,
+    memory: Reservation,
+    effect: Option<WriteEffect>,
+    timeout: Duration,
+) -> ResponseChunks {
     let unread = Arc::new(Mutex::new(Some(UnreadBody { body, was_read: false, _memory: memory })));
     let mut watchdog = JoinSet::new();
     watchdog.spawn(release_if_stalled(Arc::downgrade(&unread), timeout));
@@ -173,10 +186,15 @@ fn until_stalled(body: ChunkedBody, memory: Reservation, timeout: Duration) -> R
                 unread.was_read = true;
                 unread.body.next().map(Ok)
             }
-            None => Some(Err(Status::unknown(format!(
-                "etcdserver: the request was executed, but the client did not read its response for {timeout:?}"
-            ))
-            .applied("RESPONSE_LOST"))),
+            None => {
+                let lost = Status::unknown(format!(
+                    "etcdserver: the request was executed, but the client did not read its response for {timeout:?}"
+                ));
+                Some(Err(match effect {
+                    Some(effect) => lost.executed("RESPONSE_LOST", effect),
+                    None => lost.not_applied("RESPONSE_LOST"),
+                }))
+            }
         }
     });
     futures::stream::iter(chunks).boxed()
@@ -202,10 +220,14 @@ mod tests {
     async fn an_unread_response_releases_its_memory_and_fails() {
         let account = Arc::new(ClientAccount::default());
         let memory = account.reserve(BudgetKind::Responses, 100).unwrap();
-        let mut chunks = until_stalled(ChunkedBody::default(), memory, Duration::from_millis(1));
+        let failed_compare = WriteEffect { revision: 7, succeeded: Some(false), has_written: Some(false) };
+        let mut chunks = until_stalled(ChunkedBody::default(), memory, Some(failed_compare), Duration::from_millis(1));
         while account.budgets.usage().iter().any(|(_, used, _)| *used > 0) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert_eq!(chunks.next().await.unwrap().unwrap_err().code(), tonic::Code::Unknown);
+        let lost = chunks.next().await.unwrap().unwrap_err();
+        assert_eq!(lost.code(), tonic::Code::Unknown);
+        assert_eq!(lost.metadata().get("quorate-outcome").unwrap(), "NOT_APPLIED");
+        assert_eq!(lost.metadata().get("quorate-succeeded").unwrap(), "false");
     }
 }

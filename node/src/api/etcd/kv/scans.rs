@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_state::{Range, RangeResult, Txn, TxnOp, View};
+use quorate_member::replication::WriteEffect;
+use quorate_state::{Command, Range, RangeResult, Response, Txn, TxnOp, TxnResult, View};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -81,6 +82,22 @@ impl Api {
             Ok((txn, responder))
         };
         self.scan(is_brief, admit).await
+    }
+
+    /// Rebuilds the response of a retried `Txn` whose branch only read. Returns `None` if the revision is compacted.
+    ///
+    /// The retry was authorized when it was applied, and [`Api::admit_write`] has reserved the memory.
+    pub(crate) async fn read_again(&self, command: &Command, effect: WriteEffect) -> Option<Response> {
+        let (reads, revision, succeeded) = (effect.repeatable_reads(command)?, effect.revision, effect.succeeded?);
+        let view = self.handle().view();
+        let reading = self.scan(is_brief(&view, &reads), move |_| view.txn(&reads).map_err(status::of_state));
+        let mut responses = reading.await.ok()?.responses;
+        for response in &mut responses {
+            if let Response::Range(range) = response {
+                range.revision = revision;
+            }
+        }
+        Some(Response::Txn(TxnResult { revision, succeeded, responses }))
     }
 }
 

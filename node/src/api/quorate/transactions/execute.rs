@@ -17,7 +17,8 @@ use super::messages::{client_id, protocol, share, summary};
 use super::why_refused;
 use crate::api::Api;
 use crate::api::etcd::kv;
-use crate::api::request::{details, headers, status};
+use crate::api::request::details::{self, ErrorDetails};
+use crate::api::request::{headers, status};
 use crate::features::transactions::wire::ShareCaller;
 use crate::features::transactions::{PREPARE_TIMEOUT, unix_ms};
 use crate::replica::handle::{CallError, TransactionNews};
@@ -31,13 +32,52 @@ fn hash_of(shares: &[pb::Share]) -> u64 {
     context.finish().as_ref()[..8].iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }
 
+/// What the caller gets for a commit that a participant has yet to apply.
+#[derive(Clone, Copy, Debug)]
+struct PartialCommit {
+    /// The transaction instead of an error.
+    is_allowed: bool,
+    /// Shortly before the caller's deadline, at which it would not even learn of the commit.
+    report_by: Option<Instant>,
+}
+
+impl PartialCommit {
+    fn of(metadata: &MetadataMap) -> Result<PartialCommit, Status> {
+        let is_allowed = match headers::text(metadata, headers::ALLOW_COMMITTING)? {
+            None | Some("false") => false,
+            Some("true") => true,
+            Some(other) => {
+                let message = format!("{}: {other:?}: use true or false", headers::ALLOW_COMMITTING);
+                return Err(details::rejected(Status::invalid_argument(message)));
+            }
+        };
+        let timeout = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
+        Ok(PartialCommit { is_allowed, report_by: timeout.map(|timeout| Instant::now() + timeout * 9 / 10) })
+    }
+}
+
+fn naming(id: TransactionId, mut status: Status) -> Status {
+    headers::tell(status.metadata_mut(), details::TRANSACTION, id.to_string());
+    status
+}
+
+/// Each participant assigns its revision when it applies the commit, so a write that followed this response could come first.
+/// The code is `Unknown` because clients retry `Unavailable`, which would run a transaction without a client ID again.
+fn still_committing(id: TransactionId) -> Status {
+    let message = format!(
+        "etcdserver: transaction {id} is committed, but a participant has not applied it yet: do not repeat it; \
+         wait until Get reports COMMITTED before a write that must follow it"
+    );
+    naming(id, Status::unknown(message).applied("COMMITTING"))
+}
+
 impl Api {
     pub(super) async fn execute_transaction(
         &self,
         metadata: &MetadataMap,
         request: pb::ExecuteRequest,
     ) -> Result<pb::Transaction, Status> {
-        let protocol = protocol(&request)?;
+        let (protocol, partial) = (protocol(&request)?, PartialCommit::of(metadata)?);
         let pb::ExecuteRequest { client_id: given, shares, protocol: _, lock_wait_ms } = request;
         if lock_wait_ms >= PREPARE_TIMEOUT_MS {
             return Err(Status::invalid_argument(format!(
@@ -53,11 +93,11 @@ impl Api {
         let caller = self.authorize_shares(&shares).await?;
         let incarnation = overview.catalog().incarnation();
         let fence = self.guard(metadata)?.and_then(|guard| guard.fence);
-        // What became of it is told even if its participants are gone by now, or if nothing new is taken.
+        // A retry gets the outcome even if the participants are gone or new transactions are refused.
         if let Some(client_id) = client_id
             && let Some(number) = overview.catalog().begun(client_id, request_hash).map_err(status::of_state)?
         {
-            return self.report_outcome(&overview, number).await;
+            return self.report_outcome(&overview, number, partial).await;
         }
         if let Some(why) = why_refused(&overview) {
             return Err(details::rejected(Status::unavailable(why)));
@@ -78,10 +118,10 @@ impl Api {
                 "etcdserver: the cluster was restored while the transaction began, so its outcome is unknown: look for it with List",
             ));
         }
-        self.report_outcome(&overview, number).await
+        self.report_outcome(&overview, number, partial).await
     }
 
-    /// Each participant by its name, and which cluster that is now.
+    /// Validates the shares and resolves the name of each participant to its current cluster.
     async fn enlist(&self, shares: Vec<pb::Share>, caller: &ShareCaller) -> Result<Vec<Enlisted>, Status> {
         if shares.is_empty() || shares.len() > PARTICIPANTS_MAX {
             let count = shares.len();
@@ -109,28 +149,36 @@ impl Api {
     }
 
     /// `overview` is of the incarnation that `number` was read in.
-    async fn report_outcome(&self, overview: &Overview, number: u64) -> Result<pb::Transaction, Status> {
+    async fn report_outcome(
+        &self,
+        overview: &Overview,
+        number: u64,
+        partial: PartialCommit,
+    ) -> Result<pb::Transaction, Status> {
         let id = overview.catalog().transaction_id(self.transactions().cluster(), number);
-        let record = self.outcome(id).await?;
+        let record = self.outcome(id, partial.report_by).await?;
         if record.decision() == Some(false) {
-            // A participant may be another cluster by now, or was restored. The leader has heard that, and this member may have not.
+            // The abort may mean that a participant was replaced or restored, which only the leader has noticed.
             record.participants.iter().for_each(|one| self.transactions().links.forget_history(&one.name));
+        }
+        if record.decision() == Some(true) && !record.state.is_over() && !partial.is_allowed {
+            return Err(still_committing(id));
         }
         Ok(summary(overview.catalog(), id, &record))
     }
 
-    /// The record once it is over, or decided when the time is up. An abort is told as soon as it is decided.
-    async fn outcome(&self, id: TransactionId) -> Result<TransactionRecord, Status> {
+    /// Returns an abort as soon as it is decided, and a commit when all participants have applied it or at the deadline.
+    async fn outcome(&self, id: TransactionId, report_by: Option<Instant>) -> Result<TransactionRecord, Status> {
         let mut news = self.handle().transaction_news();
-        let deadline = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();
+        let limit = Instant::now() + PREPARE_TIMEOUT + self.handle().request_timeout();
         loop {
             let record = self.record(&self.handle().overview(), id).map_err(|_| status::of_call(CallError::Unknown))?;
+            let deadline = report_by.filter(|_| record.decision().is_some()).map_or(limit, |by| by.min(limit));
             match (record.decision(), Instant::now() >= deadline) {
                 (Some(commits), is_late) if !commits || is_late || record.state.is_over() => return Ok(record),
                 (None, true) => {
-                    return Err(Status::unavailable(format!(
-                        "etcdserver: transaction {id} is not decided yet, and goes on: ask for it by Get"
-                    )));
+                    let message = format!("etcdserver: transaction {id} is not decided yet: call Get for its outcome");
+                    return Err(naming(id, Status::unavailable(message).outcome_unknown("UNAVAILABLE")));
                 }
                 _ => {}
             }

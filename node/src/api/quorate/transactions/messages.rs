@@ -13,10 +13,10 @@ use crate::api::request::convert;
 use crate::features::transactions::unix_ms;
 use crate::features::transactions::wire::history_of;
 
-/// Clocks of clients may be ahead by this.
+/// How far a client's clock may be ahead.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
 
-/// A UUID of version 7 begins with the time when it was made.
+/// Requires a version 7 UUID, whose timestamp lets the coordinator reject IDs that it may have forgotten.
 pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status> {
     if text.is_empty() {
         return Ok(None);
@@ -33,7 +33,7 @@ pub(super) fn client_id(text: &str, now_ms: u64) -> Result<Option<u128>, Status>
     Ok(Some(id))
 }
 
-/// What one cluster is to do, as its machine knows it.
+/// Converts a participant's operations for its state machine.
 pub(super) fn share(share: pb::Share) -> Result<Txn, Status> {
     let pb::Share { participant, compare, operations } = share;
     let refused = |why: &str| Status::invalid_argument(format!("shares of {participant:?}: {why}"));
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_id_tells_its_age_or_is_refused_with_a_remedy() {
+    fn a_client_id_must_be_a_version_7_uuid_that_is_not_from_the_future() {
         let made = 0x0190_0000_0000;
         assert_eq!(client_id("", 0).unwrap(), None);
         let id = client_id("01900000-0000-7abc-8000-000000000001", made).unwrap().unwrap();

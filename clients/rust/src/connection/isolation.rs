@@ -1,0 +1,63 @@
+//! Detects a member that answers its clients but cannot reach its peers.
+//!
+//! Such a member may not notice: if it only cannot send, it still hears from the leader. The client therefore probes it while calls
+//! are open, and leaves it only for a member that passes the same probe. An election or a cluster-wide overload interrupts no call.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::dial::{self, MemberLink};
+use super::probe::{self, QuorumProbe};
+use crate::{ClientConfig, Error, Outcome, Reason};
+
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
+/// How long a probe may take before other members are tried.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// After an election, all members answer at about the same time. The current one gets this long to do so.
+const GRACE: Duration = Duration::from_millis(200);
+/// Limits one search, so that the next one tries members that were down.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+const REPROBE_DELAY: Duration = Duration::from_millis(50);
+
+/// Reports that a member was left because it is cut off from its peers. The member is probed while this value exists.
+#[derive(Debug)]
+pub struct Isolation(pub(super) Option<watch::Receiver<bool>>);
+
+impl Isolation {
+    /// Completes once later calls go to another member. Streams on the old one should then be reopened.
+    ///
+    /// This method is cancel safe.
+    pub async fn detected(&mut self) -> Error {
+        if let Some(signal) = &mut self.0
+            && signal.wait_for(|is_isolated| *is_isolated).await.is_ok()
+        {
+            return Error::new(Reason::Unavailable, "the member cannot reach its peers").with_outcome(Outcome::Unknown);
+        }
+        std::future::pending().await
+    }
+}
+
+/// Probes `link`. If it is isolated, returns a link to a member that is not.
+pub(super) async fn replacement(config: &ClientConfig, link: &MemberLink, probe: &QuorumProbe) -> Option<MemberLink> {
+    let passes = async {
+        while probe.run(|request| link.send(request)).await.is_err() {
+            sleep(REPROBE_DELAY).await;
+        }
+    };
+    let search = async {
+        sleep(PROBE_TIMEOUT).await;
+        // The probe may be queued behind a large transfer, which a failover would only restart. A later ping cannot overtake it.
+        link.send(probe::ping().ok()?).await.ok()?;
+        let other = dial::any(config, &mut (link.turn + 1), Some(probe)).await.ok()?;
+        sleep(GRACE).await;
+        Some(other)
+    };
+    tokio::select! {
+        biased;
+        () = passes => None,
+        other = search => other,
+        () = sleep(SEARCH_TIMEOUT) => None,
+    }
+}

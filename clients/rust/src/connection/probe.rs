@@ -1,0 +1,36 @@
+//! Calls that test a member.
+
+use http::{HeaderValue, Request, Response};
+use quorate_proto::etcdserverpb::MemberListRequest;
+use tonic::body::Body;
+
+use super::unary::{self, UnaryCall};
+use crate::{Error, Result};
+
+/// A linearizable read that needs no permission. A member can answer it only after an exchange with a quorum.
+pub(super) struct QuorumProbe {
+    /// Without a token the call is denied, but Quorate confirms a denial with a quorum too.
+    pub token: Option<HeaderValue>,
+}
+
+impl QuorumProbe {
+    pub async fn run<F>(&self, send: impl FnOnce(Request<Body>) -> F) -> Result<()>
+    where
+        F: Future<Output = Result<Response<Body>>>,
+    {
+        let call = UnaryCall::new("/etcdserverpb.Cluster/MemberList", &MemberListRequest { linearizable: true })?;
+        let mut request = call.request(None);
+        if let Some(token) = &self.token {
+            request.headers_mut().insert("token", token.clone());
+        }
+        match unary::read::<()>(send(request).await?).await.map_err(Error::from) {
+            Err(error) if error.needs_failover() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// A request that a member answers without its peers.
+pub(super) fn ping() -> Result<Request<Body>> {
+    Ok(UnaryCall::new("/grpc.health.v1.Health/Check", &())?.request(None))
+}

@@ -1,0 +1,58 @@
+//! A member that answers its clients but not its peers.
+
+use std::time::Duration;
+
+use quorate_client::Keys;
+use quorate_testbed::{Testbed, initial_cluster};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::{connect, until, version};
+
+/// Less than the first member needs to notice anything.
+const LIMIT: Duration = Duration::from_secs(25);
+
+/// After the task is aborted, the first member hears nothing from its peers. They still execute the writes that it forwards.
+async fn cluster_with_relay() -> (Testbed, JoinHandle<()>) {
+    let mut cluster = Testbed::configure(3, "http", &[]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = ("127.0.0.1", cluster.members[0].ports.peer);
+    cluster.members[0].peer_url = format!("http://{}", listener.local_addr().unwrap());
+    let initial = initial_cluster(&cluster.members);
+    for (member, election_ms) in cluster.members.iter_mut().zip([50_000, 1_000, 1_000]) {
+        member.set_flags(&initial, [format!("--election-timeout={election_ms}"), "--heartbeat-interval=100".into()]);
+    }
+    let relay = tokio::spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((mut near, _)) = listener.accept().await {
+            connections
+                .spawn(async move { copy_bidirectional(&mut near, &mut TcpStream::connect(target).await?).await });
+        }
+    });
+    (tokio::task::spawn_blocking(|| cluster.launch()).await.unwrap(), relay)
+}
+
+#[tokio::test]
+async fn every_kind_of_call_leaves_an_isolated_member_and_a_write_is_applied_once() {
+    let (cluster, relay) = cluster_with_relay().await;
+    let healthy = connect(&cluster.endpoints()[1..]).await;
+    let client = async || connect(cluster.endpoints()).await.with_timeout(LIMIT);
+    let (writer, reader, renewer) = (client().await, client().await, client().await);
+    writer.put("warm-up", "").await.unwrap();
+    let (lease, held) = (healthy.lease(LIMIT).await.unwrap(), healthy.lock("lock", LIMIT).await.unwrap());
+    let (mut watcher, waiter) = (client().await.watch("k").await.unwrap(), client().await);
+    let waiting = tokio::spawn(async move { waiter.lock("lock", 10 * LIMIT).await });
+    until(async || healthy.range(Keys::prefix("lock/")).await.unwrap().count == 2).await;
+
+    relay.abort();
+    relay.await.unwrap_err();
+    held.release().await.unwrap();
+    let calls = async {
+        tokio::try_join!(writer.put("k", ""), reader.get("k"), renewer.renew_lease(lease.id()), watcher.next(), async {
+            waiting.await.unwrap()
+        })
+    };
+    drop(tokio::time::timeout(LIMIT, calls).await.expect("every client fails over").unwrap());
+    assert_eq!(version(&healthy, "k").await, 1);
+}

@@ -1,0 +1,56 @@
+//! A commit that a participant has yet to apply.
+
+use std::time::Duration;
+
+use quorate_client::proto::quorate::v1 as pb;
+use quorate_client::proto::quorate::v1::transactions_client::TransactionsClient;
+use quorate_client::{Error, Outcome, Reason, Transaction, Txn, all_applied};
+
+use crate::{assert_fails, configure, single, soon, until};
+
+const SHORT: Duration = Duration::from_secs(1);
+
+#[tokio::test]
+async fn a_commit_shows_whether_all_participants_applied_it_and_can_be_awaited() {
+    let ((a, client), (b, _)) = (single().await, single().await);
+    for cluster in [&a, &b] {
+        configure(cluster, "participant/a", &a.endpoints()[0]).await;
+        configure(cluster, "participant/b", &b.endpoints()[0]).await;
+    }
+    let write = |key| Transaction::new().on("a", Txn::new().get("old").put(key, "")).on("b", Txn::new().put(key, ""));
+    assert!(all_applied(&client.execute(write("old")).await.unwrap()));
+
+    // `a` votes, and then gets a policy under which it cannot confirm the commit.
+    let (impatient, mut stub) = (client.with_timeout(SHORT), TransactionsClient::new(client.connection()));
+    b.members[0].freeze();
+    let undecided = impatient.execute(write("new")).await.unwrap_err();
+    let retry = write("new").client_id(undecided.client_id().unwrap());
+    until(async || !stub.list(pb::ListTransactionsRequest::default()).await.unwrap().get_ref().in_doubt.is_empty())
+        .await;
+    configure(&a, "synchronous-timeout", "100ms").await;
+    configure(&a, "synchronous", "ANY 1 (nowhere)").await;
+    b.members[0].resume();
+    let mut result = None;
+    until(async || {
+        result = impatient.execute(retry.clone()).await.ok();
+        result.is_some()
+    })
+    .await;
+    let committing = result.unwrap();
+    assert!(!all_applied(&committing));
+    assert_fails(client.with_timeout(SHORT / 10).wait_applied(&committing).await, Reason::Committing, Outcome::Applied);
+
+    // A caller that does not ask for such a result gets an error.
+    until(async || {
+        let mut request = tonic::Request::new(pb::ExecuteRequest::from(retry.clone()));
+        request.set_timeout(SHORT);
+        let error = Error::from(stub.execute(request).await.unwrap_err());
+        (error.reason(), error.outcome()) == (Reason::Committing, Outcome::Applied)
+    })
+    .await;
+
+    configure(&a, "synchronous", "MAJORITY").await;
+    let applied = soon(client.wait_applied(&committing)).await.unwrap();
+    assert!(all_applied(&applied) && applied.participants.iter().all(|one| one.revision > 0), "{applied:?}");
+    assert_eq!(applied.participants[0].kvs[0].key, "old");
+}
