@@ -78,7 +78,7 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 		if c.lock == nil && !anyOp(request, isWrite) {
 			return c.read(ctx, rpc, anyOp(request, isSerializable))
 		}
-		return c.write(ctx, rpc)
+		return byBranch(request, c.write(ctx, rpc))
 	case *pb.PutRequest, *pb.DeleteRangeRequest:
 		return c.write(ctx, rpc)
 	case *quoratepb.ExecuteRequest:
@@ -177,6 +177,24 @@ func (s *reportingStream) RecvMsg(message any) error {
 		return err
 	}
 	s.conn.report(s.route, classify(err))
+	return err
+}
+
+// byBranch corrects members before 0.4. They report every executed Txn as applied, even if it wrote nothing, and may
+// omit which branch ran.
+func byBranch(txn *pb.TxnRequest, err *Error) *Error {
+	if err == nil || err.Outcome != Applied {
+		return err
+	}
+	branch := txn.Success
+	if succeeded, known := err.Succeeded(); !known && len(txn.Compare) > 0 {
+		return err.withOutcome(Unknown)
+	} else if known && !succeeded {
+		branch = txn.Failure
+	}
+	if !anyOp(&pb.TxnRequest{Success: branch}, isWrite) {
+		return err.withOutcome(NotApplied)
+	}
 	return err
 }
 

@@ -31,10 +31,10 @@ type connection struct {
 	link         atomic.Pointer[link]
 	login        atomic.Pointer[login]
 	hasConnected atomic.Bool
+	next         atomic.Int64 // The member to dial first.
 
 	mu      sync.Mutex
 	pending *repair
-	next    int // The member to dial first. Only the running repair uses it.
 }
 
 type login struct {
@@ -99,13 +99,11 @@ func (c *connection) establish() (r route, err *Error) {
 	c.reload()
 	r = route{c.link.Load(), c.login.Load()}
 	if !c.isUsable(r.link) {
-		if r.link, err = dialAny(c.ctx, c.settings.Load(), c.next); err != nil {
+		if r.link, err = dialAny(c.ctx, c.settings.Load(), int(c.next.Load()), nil); err != nil {
 			return route{}, err
 		}
-		c.next = r.index + 1
 		c.link.Store(r.link)
-		c.hasConnected.Store(true)
-		go c.monitor(r.link)
+		c.adopt(r.link)
 	}
 	if r.login == nil || r.login.settings != r.settings {
 		if r.login, err = c.authenticate(r.link); err != nil {
@@ -119,6 +117,14 @@ func (c *connection) establish() (r route, err *Error) {
 	return r, nil
 }
 
+// adopt starts to monitor a link that has become the current one.
+func (c *connection) adopt(l *link) {
+	c.next.Store(int64(l.index + 1))
+	c.hasConnected.Store(true)
+	go c.monitor(l)
+	go c.watchQuorum(l)
+}
+
 func (c *connection) authenticate(l *link) (*login, *Error) {
 	if l.settings.username == "" {
 		return &login{settings: l.settings}, nil
@@ -126,7 +132,7 @@ func (c *connection) authenticate(l *link) (*login, *Error) {
 	ctx, cancel := context.WithTimeout(c.ctx, defaultTimeout)
 	defer cancel()
 	request := &pb.AuthenticateRequest{Name: l.settings.username, Password: l.settings.password}
-	response, err := pb.NewAuthClient(l).Authenticate(ctx, request)
+	response, err := pb.NewAuthClient(route{link: l}).Authenticate(ctx, request)
 	if err != nil && !errors.Is(rpctypes.Error(err), rpctypes.ErrAuthNotEnabled) {
 		return nil, classify(err).withOutcome(NotApplied)
 	}

@@ -35,7 +35,11 @@ type link struct {
 	settings *settings
 	index    int
 	opened   time.Time
+	activity activity
 }
+
+// linkCheck is a further test of a member that has responded. It may be nil.
+type linkCheck func(*link, context.Context) error
 
 // ping succeeds on any response, because a member without a leader still serves registers and weak reads.
 func (l *link) ping(ctx context.Context, timeout time.Duration) error {
@@ -52,7 +56,7 @@ func (l *link) ping(ctx context.Context, timeout time.Duration) error {
 }
 
 // dialEndpoint tries every address, because a headless Service resolves to all members, including frozen ones.
-func dialEndpoint(ctx context.Context, s *settings, index int) (*link, error) {
+func dialEndpoint(ctx context.Context, s *settings, index int, passes linkCheck) (*link, error) {
 	host, port, _ := net.SplitHostPort(s.members[index].address) // parseEndpoint has joined them.
 	resolving, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -61,7 +65,13 @@ func dialEndpoint(ctx context.Context, s *settings, index int) (*link, error) {
 		return nil, fmt.Errorf("%s: %w", s.members[index].address, err)
 	}
 	return firstToRespond(ctx, len(addresses), rand.N(max(len(addresses), 1)), func(ctx context.Context, i int) (*link, error) {
-		return dialAddress(ctx, s, index, net.JoinHostPort(addresses[i], port))
+		l, err := dialAddress(ctx, s, index, net.JoinHostPort(addresses[i], port))
+		if err == nil && passes != nil {
+			if err = passes(l, ctx); err != nil {
+				l.Close()
+			}
+		}
+		return l, err
 	})
 }
 
@@ -79,7 +89,7 @@ func dialAddress(ctx context.Context, s *settings, index int, address string) (*
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", member.address, err)
 	}
-	result := &link{conn, s, index, time.Now()}
+	result := &link{ClientConn: conn, settings: s, index: index, opened: time.Now()}
 	if err := result.ping(ctx, dialTimeout); err != nil {
 		conn.Close()
 		cause := status.Convert(err).Message()
@@ -92,9 +102,9 @@ func dialAddress(ctx context.Context, s *settings, index int, address string) (*
 }
 
 // dialAny connects to the first member that responds, beginning with the one at index first.
-func dialAny(ctx context.Context, s *settings, first int) (*link, *Error) {
+func dialAny(ctx context.Context, s *settings, first int, passes linkCheck) (*link, *Error) {
 	result, err := firstToRespond(ctx, len(s.members), first, func(ctx context.Context, index int) (*link, error) {
-		return dialEndpoint(ctx, s, index)
+		return dialEndpoint(ctx, s, index, passes)
 	})
 	if err != nil {
 		return nil, notApplied(ErrUnavailable, "cannot connect: %v", err)

@@ -32,6 +32,7 @@ func (r Reason) Error() string { return string(r) }
 // The reasons are described in the manual's error reference.
 const (
 	ErrAborted          Reason = "ABORTED"
+	ErrCommitting       Reason = "COMMITTING"
 	ErrCompacted        Reason = "COMPACTED"
 	ErrConfiguration    Reason = "CONFIGURATION"
 	ErrInvalidArgument  Reason = "INVALID_ARGUMENT"
@@ -72,6 +73,13 @@ func (e *Error) Error() string {
 
 // Is reports whether target is the error's Reason.
 func (e *Error) Is(target error) bool { return target == e.Reason }
+
+// Succeeded reports whether the compares of a Txn held, if it was executed and the member said so.
+// If they did not, the outcome Applied refers to the writes of the Else branch.
+func (e *Error) Succeeded() (succeeded, known bool) {
+	text, known := e.Details["succeeded"]
+	return text == "true", known
+}
 
 // Unwrap returns the etcd or context error, if there is one.
 func (e *Error) Unwrap() error { return e.cause }

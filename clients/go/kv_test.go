@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -160,6 +161,30 @@ func TestReplicationPolicies(t *testing.T) {
 	fails(t, errorOf(client.Put(WithReplication(ctx, unmet), "discarded", "")), ErrRolledBack, NotApplied)
 	equal(t, stored(t, client, "kept").Version, 1)
 	equal(t, stored(t, client, "discarded"), nil)
+}
+
+func TestFailedCompareIsNotReportedAsTheWrite(t *testing.T) {
+	ctx, client := t.Context(), connect(t, startMember(t).url)
+	must(client.Put(ctx, "k", ""))
+	unmet := WithReplication(ctx, Replication{Policy: "ANY 1 (elsewhere)", Timeout: 50 * time.Millisecond})
+	create := func() clientv3.Txn {
+		return client.Txn(unmet).If(clientv3.Compare(clientv3.Version("k"), "=", 0)).Then(clientv3.OpPut("k", "mine"))
+	}
+	equal(t, must(create().Commit()).Succeeded, false)
+	err := errorOf(create().Else(clientv3.OpPut("other", "")).Commit())
+	fails(t, err, ErrNotReplicated, Applied)
+	equal(t, fmt.Sprint(err.(*Error).Succeeded()), "false true")
+}
+
+func TestFailedCompareAtAnOlderMember(t *testing.T) {
+	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{}}}
+	create := &pb.TxnRequest{Compare: []*pb.Compare{{}}, Success: []*pb.RequestOp{put}}
+	reported := func(details map[string]string) Outcome {
+		return byBranch(create, &Error{Outcome: Applied, Details: details}).Outcome
+	}
+	equal(t, reported(map[string]string{"succeeded": "true"}), Applied)
+	equal(t, reported(map[string]string{"succeeded": "false"}), NotApplied)
+	equal(t, reported(nil), Unknown)
 }
 
 func TestRestoreInvalidatesTokensLocksAndWatches(t *testing.T) {

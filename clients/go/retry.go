@@ -25,7 +25,7 @@ const (
 
 // overall combines an attempt's outcome with whether any earlier one was unknown.
 func (s safety) overall(err *Error, inDoubt bool) Outcome {
-	isStored := s == deduplicated && (err.Is(ErrLockLost) || err.Is(ErrLeaseNotFound))
+	isStored := s == deduplicated && (err.Is(ErrLockLost) || err.Is(ErrLeaseNotFound) || err.Is(ErrResponseLost))
 	switch {
 	case s == readOnly:
 		return NotApplied

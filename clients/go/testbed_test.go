@@ -86,10 +86,18 @@ type member struct {
 	flags                     []string
 }
 
-func startCluster(t *testing.T, size int, scheme string, flags ...string) (members []*member) {
+func startCluster(t *testing.T, size int, scheme string, flags ...string) []*member {
+	addresses := make([]string, size)
+	for i := range addresses {
+		addresses[i] = freeAddress()
+	}
+	return launch(defineCluster(t, addresses, scheme, flags...))
+}
+
+func defineCluster(t *testing.T, peerAddresses []string, scheme string, flags ...string) (members []*member) {
 	var peers []string
-	for i := range size {
-		peers = append(peers, fmt.Sprintf("m%d=http://%s", i, freeAddress()))
+	for i, address := range peerAddresses {
+		peers = append(peers, fmt.Sprintf("m%d=http://%s", i, address))
 	}
 	for _, peer := range peers {
 		name, url, _ := strings.Cut(peer, "=")
@@ -102,9 +110,15 @@ func startCluster(t *testing.T, size int, scheme string, flags ...string) (membe
 			"--listen-admin-urls", "http://" + m.admin, "--listen-metrics-urls", "http://" + m.metrics,
 			"--election-timeout=1000", "--heartbeat-interval=100",
 		}, flags...)
-		m.start()
-		t.Cleanup(m.kill)
 		members = append(members, m)
+	}
+	return members
+}
+
+func launch(members []*member) []*member {
+	for _, m := range members {
+		m.start()
+		m.t.Cleanup(m.kill)
 	}
 	for _, m := range members {
 		m.waitReady()

@@ -15,6 +15,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/proto"
 
 	"quorate.dev/client/quoratepb"
 )
@@ -104,6 +106,13 @@ type Transaction struct {
 // Committed is the result of a transaction.
 type Committed struct{ *quoratepb.Transaction }
 
+// AllApplied reports whether every participant has applied the commit. Only then does a later write get a higher
+// revision in each of them.
+func (c *Committed) AllApplied() bool {
+	isAbandoned := (*quoratepb.ParticipantResult).GetAbandoned
+	return c.State == quoratepb.TransactionState_COMMITTED && !slices.ContainsFunc(c.Participants, isAbandoned)
+}
+
 // Participant returns a participant's reads, revision and session token, or nil if it took no part.
 func (c *Committed) Participant(name string) *quoratepb.ParticipantResult {
 	for _, result := range c.Participants {
@@ -135,6 +144,9 @@ func (c *Committed) Rows(participant, statement string, into any) error {
 }
 
 // Execute runs a transaction with this cluster as coordinator. An aborted transaction returns ErrAborted.
+//
+// It returns when all participants have applied the commit, or else after about 15 seconds or shortly before the
+// deadline. See [Committed.AllApplied] and [Client.WaitApplied].
 func (c *Client) Execute(ctx context.Context, tx Transaction) (*Committed, error) {
 	return channel{Client: c}.execute(ctx, tx)
 }
@@ -161,6 +173,7 @@ func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, error
 		request.Shares = append(request.Shares, encoded)
 	}
 	var result quoratepb.Transaction
+	ctx = metadata.AppendToOutgoingContext(ctx, "allow-committing", "true")
 	if err := c.Invoke(ctx, "/quorate.v1.Transactions/Execute", request, &result); err != nil {
 		failure := *classify(err)
 		if tx.ClientID != "" && failure.Outcome == NotApplied && !failure.Is(ErrInvalidArgument) {
@@ -175,4 +188,39 @@ func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, error
 		return nil, failure
 	}
 	return &Committed{&result}, nil
+}
+
+// WaitApplied waits until all participants have applied a transaction that this cluster coordinates, and returns it
+// with their revisions. If ctx ends first, the error is ErrCommitting. The outcome of every error is Applied.
+func (c *Client) WaitApplied(ctx context.Context, tx *Committed) (*Committed, error) {
+	ctx, cancel := c.withTimeout(ctx)
+	defer cancel()
+	failed := func(err *Error) (*Committed, error) {
+		err = err.withOutcome(Applied)
+		err.Details = map[string]string{"transaction": tx.Id}
+		return nil, err
+	}
+	latest := &Committed{proto.CloneOf(tx.Transaction)}
+	for backoff := minBackoff; latest.State != quoratepb.TransactionState_COMMITTED; backoff = min(2*backoff, maxBackoff) {
+		if !sleep(ctx, backoff) {
+			return failed(interrupted(ctx, notApplied(ErrCommitting, "a participant has not applied transaction %s", tx.Id)))
+		}
+		request, reply := &quoratepb.GetTransactionRequest{Id: tx.Id}, &quoratepb.Transaction{}
+		err := c.send(ctx, readOnly, &call{method: "/quorate.v1.Transactions/Get", request: request, reply: reply})
+		switch {
+		case err == nil:
+			latest.Transaction = reply
+		case strings.Contains(err.Message, "every participant has ended"): // Only finished transactions are forgotten.
+			latest.State, latest.Message = quoratepb.TransactionState_COMMITTED, ""
+		case !err.isTransient() && ctx.Err() == nil:
+			return failed(err)
+		}
+	}
+	for _, result := range latest.Participants {
+		if result.Abandoned {
+			return failed(notApplied(ErrOther, "transaction %s is committed, but %s was abandoned", tx.Id, result.Participant))
+		}
+		result.Kvs = tx.Participant(result.Participant).GetKvs() // Get shows the reads only to root.
+	}
+	return latest, nil
 }

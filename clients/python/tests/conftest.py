@@ -49,20 +49,20 @@ def fails(reason, kind=NotAppliedError, match=None):
 
 
 class Member:
-    def __init__(self, directory, name, peers, scheme, flags):
+    def __init__(self, directory, name, peers, scheme, flags, *, listen_peer: str = "", election_timeout: int = 1000):
         self.url, self.admin, self.metrics = f"{scheme}://{free_address()}", free_address(), free_address()
         self.data = directory / name
         self.flags = [
             f"--name={name}",
             f"--data-dir={self.data}",
             f"--initial-cluster={','.join(f'{name}={url}' for name, url in peers.items())}",
-            f"--listen-peer-urls={peers[name]}",
+            f"--listen-peer-urls={listen_peer or peers[name]}",
             f"--initial-advertise-peer-urls={peers[name]}",
             f"--listen-client-urls={self.url}",
             f"--advertise-client-urls={self.url}",
             f"--listen-admin-urls=http://{self.admin}",
             f"--listen-metrics-urls=http://{self.metrics}",
-            "--election-timeout=1000",
+            f"--election-timeout={election_timeout}",
             "--heartbeat-interval=100",
             *flags,
         ]

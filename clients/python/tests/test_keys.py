@@ -4,12 +4,15 @@ import pickle
 import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 
 import pytest
-from conftest import LossyRelay, fails, wait_for
-from quorate import AppliedError, Committed, Event, Reason, Replication, Share, UnknownOutcomeError, op
+from conftest import LossyRelay, Member, fails, wait_for
+from quorate import AppliedError, Client, Committed, Event, Reason, Replication, Share, UnknownOutcomeError, op
+from quorate._keys import _by_branch
+from quorate._proto.kv_pb2 import TxnRequest
 from quorate._proto.transactions_pb2 import ParticipantResult
 
 
@@ -123,6 +126,23 @@ def test_replication_policies(cluster, connect):
     with fails(Reason.ROLLED_BACK):
         client.put("discarded", "", replication=Replication("ANY 1 (elsewhere)", 0.1, "rollback"))
     assert [(kv.key, kv.version) for kv in client.get_prefix("").kvs] == [(b"all", 1), (b"kept", 1)]
+
+
+def test_a_failed_compare_is_not_reported_as_the_write(
+    cluster: Callable[[], list[Member]], connect: Callable[[Member], Client]
+) -> None:
+    client, unmet = connect(*cluster()), Replication("ANY 1 (elsewhere)", 0.05)
+    client.put("k", "")
+    assert not client.txn(op.put("k", "mine"), when=[op.absent("k")], replication=unmet)
+    with fails(Reason.NOT_REPLICATED, AppliedError) as caught:
+        client.txn(op.put("k", "mine"), when=[op.absent("k")], otherwise=[op.put("other", "")], replication=unmet)
+    assert caught.value.succeeded is False
+
+
+def test_a_failed_compare_at_an_older_member() -> None:
+    create = TxnRequest(compare=[op.absent("k")], success=[op.put("k", "")], failure=[op.get("k")])
+    reports = [AppliedError(Reason.RESPONSE_LOST, "", {"succeeded": text}) for text in ("true", "false", "")]
+    assert [_by_branch(create, error).outcome.name for error in reports] == ["APPLIED", "NOT_APPLIED", "UNKNOWN"]
 
 
 def test_restore_invalidates_tokens_locks_and_watches(cluster, connect):

@@ -11,6 +11,7 @@ import grpc
 
 from ._config import Config, Settings
 from ._errors import NEEDS_ANOTHER_MEMBER, NotAppliedError, Outcome, QuorateError, Reason, classify, with_outcome
+from ._isolation import PROBE_INTERVAL, replacement
 from ._link import Headers, Link, dial
 from ._proto.auth_pb2 import AuthenticateRequest, AuthenticateResponse
 
@@ -103,13 +104,18 @@ class Connection:
             link, login = self._usable_link(), self._login
             if link is None:
                 link = self._link = dial(self._settings, self._next)
-                self._next, self.has_connected = link.index + 1, True
-                threading.Thread(target=self._monitor, args=[link], name="quorate-ping", daemon=True).start()
+                self._adopt(link)
             if login is None or login.settings is not link.settings:
                 login = self._login = Login(link.settings, self._authenticate(link))
             repair.set_result(Route(link, login))
         except Exception as error:
             repair.set_exception(error)
+
+    def _adopt(self, link: Link) -> None:
+        """Start to monitor a link that has become the current one."""
+        self._next, self.has_connected = link.index + 1, True
+        threading.Thread(target=self._monitor, args=[link], name="quorate-ping", daemon=True).start()
+        threading.Thread(target=self._watch_quorum, args=[link], name="quorate-probe", daemon=True).start()
 
     def _authenticate(self, link: Link) -> Headers:
         if not link.settings.username:
@@ -127,7 +133,7 @@ class Connection:
 
     def _monitor(self, link: Link) -> None:
         """Close the link once it is silent or replaced. That makes its calls and streams move to the next link."""
-        with closing(link):
+        with closing(link), suppress(QuorateError):  # _watch_quorum may have closed it.
             while not self.closed.wait(PING_INTERVAL):
                 self._reload()
                 if self._usable_link() is not link:
@@ -135,3 +141,17 @@ class Connection:
                     return
                 if link.failure(link.ping(PING_TIMEOUT)):
                     return
+
+    def _watch_quorum(self, link: Link) -> None:
+        """Close the link if its member is isolated. That makes its calls and streams move to the replacement."""
+        while not self.closed.wait(PROBE_INTERVAL) and not link.is_closed:
+            login = self._login
+            if link.needs_probe() and (other := replacement(link, self._settings, login.headers if login else ())):
+                with self._mutex:
+                    if is_needed := self._link in (link, None):
+                        self._link = other
+                if is_needed:
+                    self._adopt(other)
+                else:
+                    other.close()
+                link.close()

@@ -20,6 +20,7 @@ class Reason(Enum):
     """Why a call failed. The manual's error reference describes each reason."""
 
     ABORTED = "ABORTED"
+    COMMITTING = "COMMITTING"
     COMPACTED = "COMPACTED"
     CONFIGURATION = "CONFIGURATION"
     INVALID_ARGUMENT = "INVALID_ARGUMENT"
@@ -59,6 +60,11 @@ class QuorateError(Exception):
         self.message = message
         self.details = dict(details or {})
 
+    @property
+    def succeeded(self) -> bool | None:
+        """Whether the compares of a txn held, if it was executed and the member said so."""
+        return {"true": True, "false": False}.get(self.details.get("succeeded", ""))
+
     def __str__(self) -> str:
         return f"{self.message} ({self.reason.name}, outcome {self.outcome.name})"
 
@@ -70,7 +76,10 @@ class NotAppliedError(QuorateError):
 
 
 class AppliedError(QuorateError):
-    """The write took effect, but its replication was not confirmed or its response was lost."""
+    """The write took effect, but its replication was not confirmed or its response was lost.
+
+    If `succeeded` is False, the write was that of a txn's `otherwise` branch.
+    """
 
     outcome = Outcome.APPLIED
 

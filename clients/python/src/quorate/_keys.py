@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from . import op
 from ._encoding import Data, to_bytes
-from ._errors import NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._errors import AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
 from ._lease import Lease
 from ._link import Headers
 from ._proto import kv_pb2 as pb
@@ -18,7 +18,7 @@ from ._proto.mvcc_pb2 import KeyValue
 from ._proto.transactions_pb2 import THREE_PHASE, TWO_PHASE, ExecuteRequest, Transaction
 from ._retry import REQUIRE_LEADER, Call, Reply, Safety
 from ._session import Session
-from ._transaction import Committed, Share, committed, uuid7
+from ._transaction import Committed, Share, committed, uuid7, wait_applied
 
 
 @dataclass(frozen=True)
@@ -64,6 +64,23 @@ class WriteResult:
 
 def _receipt(reply: Reply) -> tuple[str, str]:
     return reply.trailers.get("quorate-acked", ""), reply.trailers.get("quorate-degraded", "")
+
+
+def _writes(operations: Iterable[op.RequestOp]) -> bool:
+    return any(
+        _writes((*one.request_txn.success, *one.request_txn.failure))
+        if one.HasField("request_txn")
+        else not one.HasField("request_range")
+        for one in operations
+    )
+
+
+def _by_branch(request: pb.TxnRequest, error: AppliedError) -> QuorateError:
+    """Members before 0.4 report every executed txn as applied, even if it wrote nothing, and may omit the branch."""
+    if error.succeeded is None and request.compare:
+        return with_outcome(error, Outcome.UNKNOWN)
+    branch = request.failure if error.succeeded is False else request.success
+    return error if _writes(branch) else with_outcome(error, Outcome.NOT_APPLIED)
 
 
 class Keys:
@@ -137,7 +154,10 @@ class Keys:
                 call = Call("/etcdserverpb.KV/Txn", request, self._session.deadline(timeout))
                 reply = self._session.send(Safety.READ_ONLY, call)
             else:
-                reply = self._write("Txn", request, replication, timeout)
+                try:
+                    reply = self._write("Txn", request, replication, timeout)
+                except AppliedError as error:
+                    raise _by_branch(request, error) from None
         response = pb.TxnResponse.FromString(reply.data)
         deleted = sum(one.response_delete_range.deleted for one in response.responses)
         kvs = [kv for one in response.responses for kv in one.response_range.kvs]
@@ -155,6 +175,9 @@ class Keys:
 
         After UnknownOutcomeError, call again with `client_id=error.details["client_id"]` to learn the outcome without
         executing the transaction twice.
+
+        This returns when all participants have applied the commit, or else after about 15 seconds or shortly before the
+        timeout. See `Committed.all_applied` and `wait_applied`.
         """
         if lock_wait < 0:
             raise ValueError(f"lock_wait is {lock_wait}: pass zero or more seconds")
@@ -167,13 +190,21 @@ class Keys:
         call = Call("/quorate.v1.Transactions/Execute", request, self._session.deadline(timeout))
         try:
             with self._fenced() as fence:
-                reply = self._session.send(Safety.REPEATABLE, call._replace(headers=[REQUIRE_LEADER, *fence]))
+                headers = [REQUIRE_LEADER, ("allow-committing", "true"), *fence]
+                reply = self._session.send(Safety.REPEATABLE, call._replace(headers=headers))
         except QuorateError as error:
             error.details["client_id"] = request.client_id
             if client_id and isinstance(error, NotAppliedError) and error.reason is not Reason.INVALID_ARGUMENT:
                 raise with_outcome(error, Outcome.UNKNOWN) from None  # An earlier call may have used the ID.
             raise
         return committed(Transaction.FromString(reply.data))
+
+    def wait_applied(self, transaction: Committed, *, timeout: float | None = None) -> Committed:
+        """Wait until all participants have applied a result of `execute`, and return it with their revisions.
+
+        At the timeout, this raises AppliedError with reason COMMITTING.
+        """
+        return wait_applied(self._session.connection, transaction, self._session.deadline(timeout))
 
     @contextmanager
     def _fenced(self) -> Iterator[Headers]:

@@ -6,7 +6,7 @@ import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -14,7 +14,7 @@ import grpc
 from google.protobuf.message import Message
 
 from ._config import Settings
-from ._errors import NotAppliedError, Reason
+from ._errors import NEEDS_ANOTHER_MEMBER, NotAppliedError, Reason, classify
 
 Headers = Sequence[tuple[str, str]]
 
@@ -22,6 +22,8 @@ DIAL_TIMEOUT = 5.0
 # How long one endpoint or address may be silent before the next is tried as well.
 DIAL_STAGGER = 0.25
 _SILENT = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+# MemberListRequest(linearizable=True)
+_LINEARIZABLE = b"\x08\x01"
 
 
 class Link:
@@ -32,6 +34,8 @@ class Link:
         self.index = index
         self.opened = time.monotonic()
         self.is_closed = False
+        self._open_calls: set[object] = set()
+        self._has_timed_out = False
         self._endpoint = settings.endpoints[index]
         # A shared pool would give the next link the same frozen socket.
         options: list[tuple[str, Any]] = [
@@ -63,14 +67,41 @@ class Link:
             raise
 
     def call(self, method: str, request: Message, headers: Headers, timeout: float | None) -> tuple[bytes, Any]:
-        with self._starting() as channel:
-            data, call = channel.unary_unary(method).with_call(request.SerializeToString(), timeout, tuple(headers))
+        self._open_calls.add(marker := object())
+        try:
+            with self._starting() as channel:
+                data, call = channel.unary_unary(method).with_call(request.SerializeToString(), timeout, tuple(headers))
+        except grpc.RpcError as error:
+            self._has_timed_out |= error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+            raise
+        finally:
+            self._open_calls.discard(marker)
         return data, call
 
     def stream(self, method: str, request: Message, headers: Headers, timeout: float | None = None) -> Any:
         """Send one request and return a cancellable iterator of responses."""
         with self._starting() as channel:
-            return channel.unary_stream(method)(request.SerializeToString(), timeout, tuple(headers))
+            responses = channel.unary_stream(method)(request.SerializeToString(), timeout, tuple(headers))
+        self._open_calls.add(marker := object())
+        # The callback must not refer to `responses`, which is cancelled when its last reference is dropped.
+        if not responses.add_callback(lambda: self._open_calls.discard(marker)):
+            self._open_calls.discard(marker)
+        return responses
+
+    def needs_probe(self) -> bool:
+        """Whether a call is open, or one has timed out since the last check."""
+        has_timed_out, self._has_timed_out = self._has_timed_out, False
+        return has_timed_out or bool(self._open_calls)
+
+    def probe(self, headers: Headers, timeout: float) -> Any:
+        """Start a linearizable read that needs no permission, which a member can answer only with a quorum.
+
+        Without a token the call is denied, but Quorate confirms a denial with a quorum too.
+        """
+        with self._starting() as channel:
+            return channel.unary_unary("/etcdserverpb.Cluster/MemberList").future(
+                _LINEARIZABLE, timeout, tuple(headers)
+            )
 
     def ping(self, timeout: float) -> Any:
         with self._starting() as channel:
@@ -85,6 +116,11 @@ class Link:
             secure = self._endpoint.secure
             cause += " (check the scheme, the CA and the client certificate)" if secure else " (for TLS, use https://)"
         return f"{self._endpoint.address}: {cause}"
+
+
+def has_quorum(probe: Any) -> bool:
+    """Wait for the result of `Link.probe`."""
+    return probe.code() is grpc.StatusCode.OK or classify(probe).reason not in NEEDS_ANOTHER_MEMBER
 
 
 class _Resolved(NamedTuple):
@@ -107,8 +143,8 @@ def _resolve(settings: Settings, index: int, finished: queue.SimpleQueue[Any]) -
     finished.put(_Resolved(index, random.sample(targets, len(targets))))
 
 
-def dial(settings: Settings, first: int) -> Link:
-    """Connect to the first member that responds, beginning with the endpoint at index `first`."""
+def dial(settings: Settings, first: int, probe: Callable[[Link], Any] | None = None) -> Link:
+    """Connect to the first member that responds, or that passes `probe`, beginning with the endpoint at `first`."""
     count = len(settings.endpoints)
     # An empty target stands for a name that is not resolved yet.
     untried = deque(((first + offset) % count, "") for offset in range(count))
@@ -122,7 +158,7 @@ def dial(settings: Settings, first: int) -> Link:
                 index, target = untried.popleft()
                 if target:
                     link = Link(settings, index, target)
-                    ping = link.ping(DIAL_TIMEOUT)
+                    ping = probe(link) if probe else link.ping(DIAL_TIMEOUT)
                     links[ping] = link
                     ping.add_done_callback(finished.put)
                 else:
@@ -139,10 +175,10 @@ def dial(settings: Settings, first: int) -> Link:
                 resolving.remove(event.endpoint)
                 untried.extendleft((event.endpoint, target) for target in event.targets)
                 causes += filter(None, [event.failure])
-            elif (cause := links[event].failure(event)) is None:
+            elif (cause := links[event].failure(event)) is None and (not probe or has_quorum(event)):
                 return links.pop(event)
             else:
-                causes.append(cause)
+                causes += filter(None, [cause])
                 links.pop(event).close()
     finally:
         for link in links.values():

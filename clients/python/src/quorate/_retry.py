@@ -21,6 +21,8 @@ MAX_BACKOFF = 1.0
 MAX_LOGINS = 2
 # Makes a partitioned member fail a call at once.
 REQUIRE_LEADER = ("hasleader", "true")
+# These results are stored under the request ID, so no other attempt can have a different one.
+_STORED = {Reason.LOCK_LOST, Reason.LEASE_NOT_FOUND, Reason.RESPONSE_LOST}
 
 
 class Deadline:
@@ -54,7 +56,7 @@ class Safety(Enum):
     def overall(self, error: QuorateError, *, in_doubt: bool) -> Outcome:
         if self is Safety.READ_ONLY:
             return Outcome.NOT_APPLIED
-        is_stored = self is Safety.DEDUPLICATED and error.reason in (Reason.LOCK_LOST, Reason.LEASE_NOT_FOUND)
+        is_stored = self is Safety.DEDUPLICATED and error.reason in _STORED
         if in_doubt and error.outcome is Outcome.NOT_APPLIED and not is_stored:
             return Outcome.UNKNOWN
         return error.outcome

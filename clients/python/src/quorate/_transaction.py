@@ -6,13 +6,15 @@ import os
 import time
 import uuid
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import Any
 
 from . import op
-from ._errors import NotAppliedError, Reason
+from ._connection import Connection
+from ._errors import TRANSIENT, AppliedError, NotAppliedError, QuorateError, Reason
 from ._proto import transactions_pb2 as pb
+from ._retry import MAX_BACKOFF, MIN_BACKOFF, Call, Deadline, Safety, send
 
 
 class Share:
@@ -43,6 +45,13 @@ class Committed:
 
     id: str
     participants: Mapping[str, pb.ParticipantResult]
+    state: str = "COMMITTED"
+    """Another state, such as "COMMITTING", means that a participant has yet to apply the commit."""
+
+    @property
+    def all_applied(self) -> bool:
+        """Whether every participant has applied the commit, so that a later write gets a higher revision in each."""
+        return self.state == "COMMITTED" and not any(one.abandoned for one in self.participants.values())
 
     def rows(self, participant: str, statement: str) -> list[dict[str, Any]]:
         """Return the rows of all calls of a statement. Fractions are Decimals."""
@@ -56,7 +65,33 @@ def committed(result: pb.Transaction) -> Committed:
     if result.state in (pb.ABORTING, pb.ABORTED):
         message = f"transaction {result.id} was aborted: {result.message}"
         raise NotAppliedError(Reason.ABORTED, message, {"transaction": result.id})
-    return Committed(result.id, {one.participant: one for one in result.participants})
+    participants = {one.participant: one for one in result.participants}
+    return Committed(result.id, participants, pb.TransactionState.Name(result.state))
+
+
+def wait_applied(connection: Connection, transaction: Committed, deadline: Deadline) -> Committed:
+    call = Call("/quorate.v1.Transactions/Get", pb.GetTransactionRequest(id=transaction.id), deadline)
+    latest, backoff, details = transaction, MIN_BACKOFF, {"transaction": transaction.id}
+    while latest.state != "COMMITTED":
+        connection.closed.wait(min(backoff, deadline.left))
+        backoff = min(2 * backoff, MAX_BACKOFF)
+        if deadline.left == 0:
+            message = f"transaction {transaction.id} is committed, but a participant has not applied it yet"
+            raise AppliedError(Reason.COMMITTING, message, details)
+        try:
+            latest = committed(pb.Transaction.FromString(send(connection, Safety.READ_ONLY, call).data))
+        except QuorateError as error:
+            if "every participant has ended" in error.message:  # Only finished transactions are forgotten.
+                latest = replace(latest, state="COMMITTED")
+            elif error.reason not in TRANSIENT:
+                raise AppliedError(error.reason, error.message, details) from None
+    for name, result in latest.participants.items():
+        if result.abandoned:
+            message = f"transaction {transaction.id} is committed, but {name} was abandoned"
+            raise AppliedError(Reason.OTHER, message, details)
+        if not result.kvs:  # Get shows the reads only to root.
+            result.kvs.extend(transaction.participants[name].kvs)
+    return latest
 
 
 def uuid7() -> str:
