@@ -1,0 +1,33 @@
+//! Runs the Porcupine check in `e2e/porcupine`.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::cmd::{self, Programs};
+use crate::tools;
+
+fn go(program: &str) -> Result<Command> {
+    tools::require_go()?;
+    let mut command = Command::new(program);
+    command.current_dir(cmd::root().join("e2e/porcupine")).envs([("CGO_ENABLED", "0"), ("GOWORK", "off")]);
+    // As for the Go client, so that Go reuses the compiled dependencies.
+    command.env("GOFLAGS", format!("-trimpath -buildvcs=false '{}'", tools::QUICK_GO_FLAGS));
+    Ok(command)
+}
+
+/// Compiles the check and tests its model, without starting members.
+pub fn check_model() -> Result<()> {
+    let unformatted = cmd::output(go("gofmt")?.args(["-l", "."]))?;
+    ensure!(unformatted.is_empty(), "run gofmt -w in e2e/porcupine on: {unformatted}");
+    cmd::run(go("go")?.args(["test", "-short", "-count=1", "."]))
+}
+
+/// The members' logs and any history that fails stay in the reports directory.
+pub fn suite(programs: &Programs) -> Result<()> {
+    let reports = cmd::report_path("linearizability")?;
+    std::fs::create_dir_all(&reports)?;
+    let mut test = go("go")?;
+    test.args(["test", "-v", "-count=1", "-timeout=30m", "-artifacts", "-outputdir"]).arg(reports).arg(".");
+    cmd::run(test.env("QUORATE_PROGRAMS", &programs.dir))
+}
