@@ -1,4 +1,4 @@
-//! The part of the member that took a write: it asks whoever leads until somebody answers or the time is over.
+//! The member that received a write asks the current leader for its replicas until it gets an answer or times out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,12 +10,15 @@ use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{CallError, MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// What a client of this member waits for, besides its write.
+/// The leader answers at the timeout, so a member waits at least this much longer. It covers the round trip of a distant follower.
+const ANSWER_GRACE_US: u64 = 1_000_000;
+
+/// What a client of this member waits for after its proposal.
 #[derive(Debug)]
 enum Wanted {
-    /// That its write, which is committed, is held as it demands.
+    /// The replicas of a committed write.
     Replicas { index: Index, demand: Arc<ReplicationDemand> },
-    /// That its write is executed or dropped. `kept`: the token of the command that brings it into the log.
+    /// The decision on a pending write. `kept` is the token of the command that logs it.
     Decision { kept: Token },
 }
 
@@ -23,17 +26,17 @@ enum Wanted {
 struct ReplicaQuestion {
     wanted: Wanted,
     until: Time,
-    /// When it is put again, or given up.
+    /// When the question is repeated or abandoned.
     due: Time,
 }
 
 /// # Invariants
-/// - Each question stands once in `due`, and each that wants a decision once in `kept`.
+/// - Each question has one entry in `due`, and each that waits for a decision has one in `kept`.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaQuestions {
     questions: BTreeMap<Token, ReplicaQuestion>,
     due: BTreeSet<(Time, Token)>,
-    /// By the command that brings the write into the log.
+    /// Indexed by the token of the command that logs the write.
     kept: BTreeMap<Token, Token>,
 }
 
@@ -67,12 +70,12 @@ impl ReplicaQuestions {
         Some(question)
     }
 
-    /// The command that brings a write into the log has failed. That is the answer: there is no decision to wait for.
+    /// Called when the command that logs a pending write has failed, so that no decision will follow.
     pub(crate) fn remove_kept(&mut self, kept: Token) {
         self.kept.get(&kept).copied().into_iter().for_each(|token| drop(self.take(token)));
     }
 
-    /// Another one leads: it is asked at once.
+    /// Repeats all questions now, because the leader has changed.
     pub(crate) fn hurry(&mut self, now: Time) {
         for (token, question) in &mut self.questions {
             if let Wanted::Replicas { .. } = question.wanted {
@@ -83,7 +86,7 @@ impl ReplicaQuestions {
         }
     }
 
-    /// Nobody will answer any more.
+    /// Fails all questions, because the member stops.
     pub(crate) fn end(&mut self, out: &mut Vec<MemberEffect>) {
         let unanswered = std::mem::take(self).questions;
         out.extend(unanswered.into_iter().map(|(token, question)| question.wanted.unanswered(token)));
@@ -118,16 +121,15 @@ impl Member {
         self.asking.add(token, ReplicaQuestion { wanted: Wanted::Decision { kept }, until, due: until });
     }
 
-    /// Puts every question whose time has come, and gives up those that nobody answers.
+    /// Sends the questions that are due, and abandons those that have timed out.
     pub(crate) fn ask_leader(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         while let Some((_, token)) = self.asking.due.first().copied().filter(|(due, _)| *due <= now) {
-            let question = self.asking.take(token).expect("each question stands in both");
+            let question = self.asking.take(token).expect("every due token has a question");
             let ReplicaQuestion { wanted: Wanted::Replicas { index, demand }, until, .. } = &question else {
                 out.push(question.wanted.unanswered(token));
                 continue;
             };
-            // Whoever leads answers when the time is over; that may take a moment longer.
-            let given_up = until.after(self.settings.election_us);
+            let given_up = until.after(self.settings.election_us.max(ANSWER_GRACE_US));
             if given_up <= now {
                 out.push(question.wanted.unanswered(token));
                 continue;
@@ -153,12 +155,12 @@ impl Member {
                 let message = PeerMessage::ReplicasAsked { number: token.0, index, demand, within_us };
                 out.push(MemberEffect::Tell { to, message });
             }
-            // It is put again when somebody leads.
+            // It is repeated when there is a leader.
             None => {}
         }
     }
 
-    /// A leader's answer, to a client of this member or of another one.
+    /// Sends the leader's report to the member that asked, which may be this one.
     pub(super) fn answer_replicas(
         &mut self,
         to: MemberId,
@@ -173,15 +175,15 @@ impl Member {
         }
     }
 
-    /// Nobody waits for it if the client gave up, or if an earlier leader answered already.
+    /// Ignores the report if the client has given up or an earlier leader has answered.
     pub(crate) fn on_replicas_answer(&mut self, token: Token, report: ReplicationReport, out: &mut Vec<MemberEffect>) {
         if self.asking.remove(token) {
             out.push(MemberEffect::Replicated { token, report: Some(report) });
         }
     }
 
-    /// The state was replaced by a snapshot's. A write that was kept before and is not pending any more was decided on in between, and
-    /// nobody here can tell how.
+    /// Called after a snapshot is installed. A logged write that is no longer pending was decided within the snapshot, so its
+    /// outcome is unknown.
     pub(crate) fn close_decisions(&mut self, out: &mut Vec<MemberEffect>) {
         if self.asking.is_empty() {
             return;

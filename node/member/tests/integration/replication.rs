@@ -101,6 +101,18 @@ fn asked_of(told: &Told) -> Vec<(u64, u64)> {
 }
 
 #[test]
+fn a_distant_follower_waits_for_the_report_that_is_sent_at_the_timeout() {
+    let mut bench = Bench::new(MemberSettings::default());
+    bench.follow(LEADER, 1);
+    bench.commit_from(LEADER, 1, 3);
+    ask(&mut bench, 3, demand("ALL"), SECOND_US);
+    bench.pass(SECOND_US + 400_000);
+    let report = ReplicationReport { needed: 3, held: 2, ..ReplicationReport::default() };
+    let told = bench.hear(LEADER, PeerMessage::ReplicasAnswer { number: QUESTION.0, report });
+    assert_eq!(said(&told).as_deref(), Some("2/3 replicas acknowledged"));
+}
+
+#[test]
 fn whoever_leads_next_is_asked_again() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
@@ -115,11 +127,11 @@ fn whoever_leads_next_is_asked_again() {
     assert!(said(&told).as_deref() == Some("3/3 replicas acknowledged"), "{told:?}");
     assert!(bench.hear(LEADER, answer).replicated.is_empty(), "the former leader comes too late");
     ask(&mut bench, 3, demand("ALL"), SECOND_US);
-    let told = bench.pass(2 * SECOND_US);
+    let told = bench.pass(3 * SECOND_US);
     assert!(said(&told).as_deref() == Some("unknown"), "nobody answers: {told:?}");
     ask(&mut bench, 3, demand("ALL"), SECOND_US);
     bench.step(MemberInput::GiveUp { token: QUESTION });
-    assert!(bench.pass(2 * SECOND_US).replicated.is_empty(), "its client is gone");
+    assert!(bench.pass(3 * SECOND_US).replicated.is_empty(), "its client is gone");
 }
 
 #[test]
