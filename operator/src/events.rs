@@ -4,21 +4,16 @@
 
 use std::collections::BTreeMap;
 
-use quorate_api::{ConditionStatus, ConsistentClusterStatus, DataOrigin, LeaderStatus};
+use quorate_api::{Condition, ConditionStatus, ConsistentClusterStatus, DataOrigin, EventReason, LeaderStatus};
 use quorate_plan::recovery::RecoveryStep;
-use quorate_plan::{Blocked, Decision, MemberStep, ObjectStep, Operation, RetireReason, Step, Waiting};
+use quorate_plan::{Blocked, Decision, MemberStep, ObjectStep, Operation, Report, RetireReason, Step, Waiting};
 
 use crate::reconcile::{Acted, PassResult};
-
-const LEADER_CHANGED: &str = "LeaderChanged";
-const UPGRADE_STARTED: &str = "UpgradeStarted";
-const UPGRADE_FINISHED: &str = "UpgradeFinished";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventDraft {
     pub severity: Severity,
-    /// A stable word.
-    pub reason: &'static str,
+    pub reason: EventReason,
     pub text: String,
 }
 
@@ -28,11 +23,11 @@ pub enum Severity {
     Warning,
 }
 
-fn normal(reason: &'static str, text: impl Into<String>) -> EventDraft {
-    EventDraft { severity: Severity::Normal, reason, text: text.into() }
-}
-fn warning(reason: &'static str, text: impl Into<String>) -> EventDraft {
-    EventDraft { severity: Severity::Warning, reason, text: text.into() }
+impl EventDraft {
+    pub fn new(reason: EventReason, text: impl Into<String>) -> EventDraft {
+        let severity = if reason.tags() == ["Warning"] { Severity::Warning } else { Severity::Normal };
+        EventDraft { severity, reason, text: text.into() }
+    }
 }
 
 /// Of what was published, so much is remembered until the status says it.
@@ -69,7 +64,7 @@ impl Published {
         news.extend(upgrade_note(&self.told, &self.found, pass));
         news.retain(|note| !self.ahead.contains(note));
         let done = match &pass.acted {
-            Acted::Done(step) => step_note(step),
+            Acted::Done(step) => step_note(step, &pass.plan.report),
             Acted::Nothing | Acted::Refused(..) => None,
         };
         done.into_iter().chain(news).collect()
@@ -78,8 +73,8 @@ impl Published {
     /// It has arrived.
     pub fn is_published(&mut self, note: EventDraft) {
         match note.reason {
-            LEADER_CHANGED => self.told.leader.clone_from(&self.found.leader),
-            UPGRADE_STARTED | UPGRADE_FINISHED => self.told.upgrading = self.found.upgrading,
+            EventReason::LeaderChanged => self.told.leader.clone_from(&self.found.leader),
+            EventReason::UpgradeStarted | EventReason::UpgradeFinished => self.told.upgrading = self.found.upgrading,
             _ => {}
         }
         self.ahead.truncate(AHEAD_MAX - 1);
@@ -99,41 +94,50 @@ fn changes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraf
     notes.extend(transactions_notes(before, pass));
     if pass.plan.report.operation != Some(Operation::Delete) {
         notes.extend(quorum_note(before, &pass.status));
+        notes.extend(writable_note(before, &pass.status));
+        notes.extend(health_notes(before, &pass.status));
     }
     let rotated = pass.seen.observation.tls.iter().flat_map(|tls| &tls.rotated);
-    notes.extend(rotated.map(|text| normal("CertificateRotated", text.clone())));
+    notes.extend(rotated.map(|text| EventDraft::new(EventReason::CertificateRotated, text.clone())));
     notes.extend(blocked_note(before, pass));
     notes.extend(failure_note(before, pass));
     notes
 }
 
-fn step_note(step: &Step) -> Option<EventDraft> {
+fn step_note(step: &Step, report: &Report) -> Option<EventDraft> {
     let member = step.member().unwrap_or_default();
     match step {
         Step::Member(step) => member_step_note(step, member),
-        Step::Object(step) => object_step_note(step, member),
+        Step::Object(step) => object_step_note(step, member, report),
     }
 }
 
 fn member_step_note(step: &MemberStep, member: &str) -> Option<EventDraft> {
     Some(match step {
-        MemberStep::AddLearner { .. } => normal("MemberAdded", format!("{member} was added as a learner")),
-        MemberStep::Promote { .. } => normal("MemberPromoted", format!("{member} caught up and became a voter")),
+        MemberStep::AddLearner { .. } => {
+            EventDraft::new(EventReason::MemberAdded, format!("{member} was added as a learner"))
+        }
+        MemberStep::Promote { .. } => {
+            EventDraft::new(EventReason::MemberPromoted, format!("{member} caught up and became a voter"))
+        }
         MemberStep::SwapVoter { old, .. } => {
-            normal("MemberReplaced", format!("{member} took the place of voter {old}"))
+            EventDraft::new(EventReason::MemberReplaced, format!("{member} took the place of voter {old}"))
         }
         MemberStep::RemoveMember { member_id, .. } => {
-            normal("MemberRemoved", format!("{member} ({member_id}) is no longer a member"))
+            EventDraft::new(EventReason::MemberRemoved, format!("{member} ({member_id}) is no longer a member"))
         }
-        MemberStep::TransferLeader { leader, to, .. } => {
-            normal("LeaderTransferred", format!("leader {leader} was asked to hand leadership over to {to}"))
+        MemberStep::TransferLeader { leader, to, .. } => EventDraft::new(
+            EventReason::LeaderTransferred,
+            format!("leader {leader} was asked to hand leadership over to {to}"),
+        ),
+        MemberStep::Configure { settings, .. } => {
+            EventDraft::new(EventReason::SettingsChanged, changed_settings(settings))
         }
-        MemberStep::Configure { settings, .. } => normal("SettingsChanged", changed_settings(settings)),
         MemberStep::SetAuthentication { enabled: true, .. } => {
-            normal("AuthenticationEnabled", "clients must authenticate".to_owned())
+            EventDraft::new(EventReason::AuthenticationEnabled, "clients must authenticate".to_owned())
         }
         MemberStep::SetAuthentication { enabled: false, .. } => {
-            normal("AuthenticationDisabled", "every client has full access".to_owned())
+            EventDraft::new(EventReason::AuthenticationDisabled, "every client has full access".to_owned())
         }
         MemberStep::Activate { .. } => return None,
     })
@@ -141,6 +145,10 @@ fn member_step_note(step: &MemberStep, member: &str) -> Option<EventDraft> {
 
 fn changed_settings(settings: &BTreeMap<String, String>) -> String {
     let each = settings.iter().map(|(name, value)| match value.as_str() {
+        domain if let Some(id) = name.strip_prefix("failure-domain/") => match domain {
+            "" => format!("member {id} no longer belongs to a failure domain"),
+            domain => format!("member {id} is in the failure domain {domain}"),
+        },
         "" => format!("{name} is back at its default"),
         // Of no use to anybody who reads Events.
         value if value.contains("-----BEGIN") => format!("{name} has new certificates"),
@@ -149,36 +157,46 @@ fn changed_settings(settings: &BTreeMap<String, String>) -> String {
     each.collect::<Vec<_>>().join("; ")
 }
 
-fn object_step_note(step: &ObjectStep, member: &str) -> Option<EventDraft> {
+fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<EventDraft> {
     Some(match step {
-        ObjectStep::RecordBootstrap { cluster_id } => {
-            normal("Bootstrapped", format!("cluster {cluster_id} was created, and its first member leads"))
-        }
-        ObjectStep::MarkRetiring { reason: RetireReason::Abandoned, .. } => warning(
-            "LearnerAbandoned",
-            format!("learner {member} is removed because it is no longer needed or too slow"),
+        ObjectStep::RecordBootstrap { cluster_id } => EventDraft::new(
+            EventReason::Bootstrapped,
+            format!("cluster {cluster_id} was created, and its first member leads"),
+        ),
+        ObjectStep::MarkRetiring { reason: RetireReason::Abandoned, .. } => EventDraft::new(
+            EventReason::LearnerAbandoned,
+            format!(
+                "learner {member} is removed because {}",
+                report.abandonment.as_deref().unwrap_or("it is not needed")
+            ),
         ),
         ObjectStep::MarkRetiring { reason, .. } => {
-            normal("MemberRetiring", format!("{member} will be removed: {}", reason.as_str()))
+            EventDraft::new(EventReason::MemberRetiring, format!("{member} will be removed: {}", reason.as_str()))
         }
         ObjectStep::GrowVolume { size, .. } => {
-            normal("VolumeGrown", format!("the volume of {member} is being expanded to {size}"))
+            EventDraft::new(EventReason::VolumeGrown, format!("the volume of {member} is being expanded to {size}"))
         }
-        ObjectStep::DeleteVolume { .. } => normal("VolumeDeleted", format!("the volume of {member} was deleted")),
+        ObjectStep::DeleteVolume { .. } => {
+            EventDraft::new(EventReason::VolumeDeleted, format!("the volume of {member} was deleted"))
+        }
         ObjectStep::Recovery(RecoveryStep::SetIdentity(identity)) => match &identity.origin {
-            DataOrigin::Spec => warning(
-                "NoVolumesRetained",
+            DataOrigin::Spec => EventDraft::new(
+                EventReason::NoVolumesRetained,
                 "an earlier cluster of this name left no volumes; a new one is created with its CA",
             ),
-            DataOrigin::Empty => {
-                warning("NoBackupFound", "the repository has no data of this cluster, so it starts empty")
+            DataOrigin::Empty => EventDraft::new(
+                EventReason::NoBackupFound,
+                "the repository has no data of this cluster, so it starts empty",
+            ),
+            DataOrigin::Volumes => {
+                EventDraft::new(EventReason::VolumesAdopted, "the cluster continues with the data on its volumes")
             }
-            DataOrigin::Volumes => normal("VolumesAdopted", "the cluster continues with the data on its volumes"),
-            DataOrigin::Copies => {
-                normal("VolumesFound", "the retained volumes may be copies, so the cluster is rebuilt from them")
-            }
-            DataOrigin::Restore(source) => warning(
-                "RecoveryStarted",
+            DataOrigin::Copies => EventDraft::new(
+                EventReason::VolumesFound,
+                "the retained volumes may be copies, so the cluster is rebuilt from them",
+            ),
+            DataOrigin::Restore(source) => EventDraft::new(
+                EventReason::RecoveryStarted,
                 format!("the cluster is rebuilt from {}; old volumes are kept", source.name()),
             ),
         },
@@ -212,7 +230,7 @@ fn leader_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
     let took = now.failover.as_ref().and_then(|f| f.last_duration_ms).filter(|_| count(now) > count(before));
     let took = took.map_or(String::new(), |ms| format!("; the cluster had no leader for {ms} ms"));
     let from = old.filter(|old| old.id != new.id).map_or(String::new(), |old| format!(" after {}", old.name));
-    Some(normal(LEADER_CHANGED, format!("{} leads term {}{from}{took}", new.name, new.term)))
+    Some(EventDraft::new(EventReason::LeaderChanged, format!("{} leads term {}{from}{took}", new.name, new.term)))
 }
 
 /// An election among a majority is told as a change of leader; this is about what nobody can elect away.
@@ -221,24 +239,26 @@ fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatu
         status.condition("DataConsistent").is_some_and(|condition| condition.status == ConditionStatus::False)
     };
     let message = now.condition("DataConsistent")?.message.clone();
-    (is_violated(now) && !is_violated(before)).then(|| warning("ConsistencyViolated", message))
+    (is_violated(now) && !is_violated(before)).then(|| EventDraft::new(EventReason::ConsistencyViolated, message))
 }
 
 /// Transactions in doubt, and participants that are not ready, when that begins; and what waits for transactions.
 fn transactions_notes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraft> {
-    let news = |kind: &str, bad: ConditionStatus, reason: &'static str| {
+    let news = |kind: &str, bad: ConditionStatus, reason: EventReason| {
         let is_bad = |status: &ConsistentClusterStatus| status.condition(kind).filter(|c| c.status == bad).cloned();
-        is_bad(&pass.status).filter(|_| is_bad(before).is_none()).map(|condition| warning(reason, condition.message))
+        is_bad(&pass.status)
+            .filter(|_| is_bad(before).is_none())
+            .map(|condition| EventDraft::new(reason, condition.message))
     };
-    let doubt = news("TransactionsInDoubt", ConditionStatus::True, "TransactionsInDoubt");
-    let participants = news("ParticipantsReady", ConditionStatus::False, "ParticipantsNotReady");
+    let doubt = news("TransactionsInDoubt", ConditionStatus::True, EventReason::TransactionsInDoubt);
+    let participants = news("ParticipantsReady", ConditionStatus::False, EventReason::ParticipantsNotReady);
     let waits = match &pass.plan.next {
         Decision::Wait(waiting @ Waiting::TransactionsOpen { .. }) => Some(waiting.to_string()),
         Decision::Wait(_) | Decision::Steady | Decision::Act(_) | Decision::Blocked(_) => None,
     };
     let is_told =
         before.condition("Progressing").is_some_and(|c| c.message.contains("with other clusters are not over"));
-    let waits = waits.filter(|_| !is_told).map(|text| warning("TransactionsOpen", text));
+    let waits = waits.filter(|_| !is_told).map(|text| EventDraft::new(EventReason::TransactionsOpen, text));
     doubt.into_iter().chain(participants).chain(waits).collect()
 }
 
@@ -248,12 +268,44 @@ fn quorum_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
     let available = |s: &ConsistentClusterStatus| s.condition("Available").map(|c| c.status);
     match (available(before), available(now)) {
         // If no member can be reached, we do not know whether the quorum is lost.
-        (Some(True | Unknown), Some(False)) if lacks_quorum(now) => Some(warning("QuorumLost", message)),
+        (Some(True | Unknown), Some(False)) if lacks_quorum(now) => {
+            Some(EventDraft::new(EventReason::QuorumLost, message))
+        }
         (Some(False), Some(True)) if lacks_quorum(before) => {
-            Some(normal("QuorumRestored", "the cluster serves linearizable requests again"))
+            Some(EventDraft::new(EventReason::QuorumRestored, "the cluster serves linearizable requests again"))
         }
         _ => None,
     }
+}
+
+/// The condition `Writable`, if it reports a fault rather than a requested or momentary state.
+fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
+    let is_expected = |reason: &str| matches!(reason, "Interrupted" | "Bootstrapping" | "Starting" | "ScaledToZero");
+    status.condition("Writable").filter(|c| c.status == ConditionStatus::False && !is_expected(&c.reason))
+}
+
+fn writable_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> Option<EventDraft> {
+    let is_writable = now.condition("Writable")?.status == ConditionStatus::True;
+    match (write_refusal(before), write_refusal(now)) {
+        (before, Some(now)) if before.is_none_or(|before| before.reason != now.reason) => {
+            Some(EventDraft::new(EventReason::WritesRefused, now.message.clone()))
+        }
+        (Some(_), None) if is_writable => {
+            Some(EventDraft::new(EventReason::WritesResumed, "the cluster accepts writes again"))
+        }
+        _ => None,
+    }
+}
+
+/// Warns when a storage fault begins, and when the progress deadline passes.
+fn health_notes(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> impl Iterator<Item = EventDraft> {
+    let with_new_reason = |kind: &str| {
+        now.condition(kind).filter(|now| before.condition(kind).is_none_or(|before| before.reason != now.reason))
+    };
+    let storage = with_new_reason("StorageHealthy").filter(|c| c.status == ConditionStatus::False);
+    let stalled = with_new_reason("Stalled").filter(|c| c.reason == "DeadlineExceeded");
+    let storage = storage.map(|c| EventDraft::new(EventReason::StorageUnhealthy, c.message.clone()));
+    storage.into_iter().chain(stalled.map(|c| EventDraft::new(EventReason::Stalled, c.message.clone())))
 }
 
 /// Fewer members answered than it takes to elect a leader.
@@ -284,12 +336,12 @@ fn last_member(pass: &PassResult) -> Option<Option<&str>> {
 
 fn upgrade_note(told: &LastPublished, found: &LastPublished, pass: &PassResult) -> Option<EventDraft> {
     match (told.upgrading, found.upgrading) {
-        (Some(false), Some(true)) => Some(normal(
-            UPGRADE_STARTED,
+        (Some(false), Some(true)) => Some(EventDraft::new(
+            EventReason::UpgradeStarted,
             "members are being restarted with the changed spec, one at a time, the leader last",
         )),
-        (Some(true), Some(false)) => Some(normal(
-            UPGRADE_FINISHED,
+        (Some(true), Some(false)) => Some(EventDraft::new(
+            EventReason::UpgradeFinished,
             match last_member(pass)? {
                 None => "all members run with the changed spec".to_owned(),
                 Some(member) => format!("all members have the changed spec; {member}, the last one, is starting"),
@@ -303,7 +355,7 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<E
     if let Some(id) = pass.plan.report.foreign.first()
         && before.condition("MembershipStable").is_none_or(|c| c.reason != "ConfigDrift")
     {
-        return Some(warning("ForeignMember", format!("member {id} was not added by the operator")));
+        return Some(EventDraft::new(EventReason::ForeignMember, format!("member {id} was not added by the operator")));
     }
     let Decision::Blocked(blocked) = &pass.plan.next else { return None };
     let text = blocked.to_string();
@@ -311,35 +363,35 @@ fn blocked_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<E
         return None;
     }
     let reason = match blocked {
-        Blocked::InvalidSpec { .. } => "InvalidSpec",
-        Blocked::CanaryFailed { .. } => "UpgradePaused",
-        Blocked::ApprovalNeeded { .. } => "ApprovalNeeded",
-        Blocked::AdoptionAmbiguous { .. }
-        | Blocked::RecoveryBlocked { .. }
-        | Blocked::RecoveryUnapproved { .. }
-        | Blocked::RestoreFailed { .. } => blocked.reason(),
+        Blocked::InvalidSpec { .. } => EventReason::InvalidSpec,
+        Blocked::CanaryFailed { .. } => EventReason::UpgradePaused,
+        Blocked::ApprovalNeeded { .. } => EventReason::ApprovalNeeded,
+        Blocked::AdoptionAmbiguous { .. } => EventReason::AdoptionAmbiguous,
+        Blocked::RecoveryBlocked { .. } => EventReason::RecoveryBlocked,
+        Blocked::RecoveryUnapproved { .. } => EventReason::RecoveryUnapproved,
+        Blocked::RestoreFailed { .. } => EventReason::RestoreFailed,
         Blocked::Paused { .. }
         | Blocked::BootstrapRefused { .. }
         | Blocked::QuorumLost { .. }
         | Blocked::AmbiguousMember { .. }
         | Blocked::ForeignLearner { .. }
         | Blocked::MemberFenced { .. }
-        | Blocked::RequestRefused { .. } => "StepBlocked",
+        | Blocked::RequestRefused { .. } => EventReason::StepBlocked,
     };
-    Some(warning(reason, text))
+    Some(EventDraft::new(reason, text))
 }
 
 fn failure_note(before: &ConsistentClusterStatus, pass: &PassResult) -> Option<EventDraft> {
     let failure = pass.failure()?;
-    let known = before.condition("Degraded").is_some_and(|c| c.reason == "ReconcileFailed");
-    (!known).then(|| warning("ReconcileFailed", failure))
+    let known = before.condition("Ready").is_some_and(|c| c.reason == "ReconcileFailed");
+    (!known).then(|| EventDraft::new(EventReason::ReconcileFailed, failure))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_api::{Condition, FailoverStatus, OperationStatus};
-    use quorate_plan::{Plan, Report};
+    use quorate_api::{FailoverStatus, OperationStatus};
+    use quorate_plan::Plan;
 
     fn led(name: &str, term: i64) -> ConsistentClusterStatus {
         let leader = LeaderStatus { name: name.into(), id: name.into(), term, ..LeaderStatus::default() };
@@ -377,16 +429,54 @@ mod tests {
     fn a_lost_quorum_is_told_when_it_is_lost_and_when_it_is_back() {
         let up = answering(3, available(ConditionStatus::True));
         let down = answering(1, available(ConditionStatus::False));
-        assert_eq!(quorum_note(&up, &down).unwrap().reason, "QuorumLost");
-        assert_eq!(quorum_note(&down, &up).unwrap().reason, "QuorumRestored");
+        assert_eq!(quorum_note(&up, &down).unwrap().reason.as_str(), "QuorumLost");
+        assert_eq!(quorum_note(&down, &up).unwrap().reason.as_str(), "QuorumRestored");
         assert_eq!(quorum_note(&up, &up), None);
         let never = ConsistentClusterStatus::default();
         assert_eq!(quorum_note(&never, &up), None, "a first reading is no restoration");
         let unread = answering(0, available(ConditionStatus::Unknown));
         assert_eq!(quorum_note(&up, &unread), None, "nobody could be asked");
-        assert_eq!(quorum_note(&unread, &down).unwrap().reason, "QuorumLost");
+        assert_eq!(quorum_note(&unread, &down).unwrap().reason.as_str(), "QuorumLost");
         let electing = answering(2, available(ConditionStatus::False));
         assert_eq!(quorum_note(&up, &electing), None, "two of three elect a leader");
+    }
+
+    fn with_condition(kind: &str, status: ConditionStatus, reason: &str) -> ConsistentClusterStatus {
+        let mut cluster = available(status);
+        (cluster.conditions[0].kind, cluster.conditions[0].reason) = (kind.to_owned(), reason.to_owned());
+        cluster
+    }
+
+    #[test]
+    fn each_cause_of_refused_writes_is_reported_once_and_an_election_is_not() {
+        use ConditionStatus::{False, True};
+        let mut before = ConsistentClusterStatus::default();
+        for (status, reason, expected) in [
+            (False, "Bootstrapping", &[][..]),
+            (True, "WritesAccepted", &[]),
+            (False, "Interrupted", &[]),
+            (True, "WritesAccepted", &[]),
+            (False, "NoSpace", &["WritesRefused"]),
+            (False, "NoSpace", &[]),
+            (False, "NoLeader", &["WritesRefused"]),
+            (True, "WritesAccepted", &["WritesResumed"]),
+        ] {
+            let pass = found(with_condition("Writable", status, reason), Decision::Steady);
+            assert_eq!(reasons(&changes(&before, &pass)), expected, "{reason}");
+            before = pass.status;
+        }
+    }
+
+    #[test]
+    fn a_passed_deadline_and_a_storage_fault_are_reported_once() {
+        for (status, event) in [
+            (with_condition("Stalled", ConditionStatus::True, "DeadlineExceeded"), "Stalled"),
+            (with_condition("StorageHealthy", ConditionStatus::False, "DiskStalled"), "StorageUnhealthy"),
+        ] {
+            let pass = found(status, Decision::Steady);
+            assert_eq!(reasons(&changes(&ConsistentClusterStatus::default(), &pass)), [event]);
+            assert_eq!(changes(&pass.status, &pass), []);
+        }
     }
 
     fn found(status: ConsistentClusterStatus, next: Decision) -> PassResult {
@@ -395,7 +485,7 @@ mod tests {
     }
 
     fn reasons(news: &[EventDraft]) -> Vec<&'static str> {
-        news.iter().map(|note| note.reason).collect()
+        news.iter().map(|note| note.reason.as_str()).collect()
     }
 
     /// Tells all of it, and gives the reasons.

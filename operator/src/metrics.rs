@@ -52,6 +52,7 @@ struct ClusterHealth {
     failover_ready: Option<f64>,
     ready: Option<f64>,
     available: Option<f64>,
+    writable: Option<f64>,
     /// By member; who is not heard by the leader is not here.
     lags: Vec<(String, f64)>,
 }
@@ -119,7 +120,7 @@ impl Default for Metrics {
 }
 
 /// Name, help and value of each number a cluster has one of.
-const OF_CLUSTER: [(&str, &str, GaugeReading); 14] = [
+const OF_CLUSTER: [(&str, &str, GaugeReading); 15] = [
     ("quorum_tolerates", "How many voters may fail now without an outage", |f| f.health.tolerates),
     ("quorum_required", "Number of voters in a quorum", |f| f.health.required),
     ("voters_wanted", "Number of voters in the spec", |f| Some(f.wanted)),
@@ -133,6 +134,9 @@ const OF_CLUSTER: [(&str, &str, GaugeReading); 14] = [
     ("ready", "1 while the spec is applied and the cluster serves", |f| f.health.ready),
     ("available", "1 if the last linearizable read succeeded, 0 if it failed, absent while none can be tried", |f| {
         f.health.available
+    }),
+    ("writable", "1 while the cluster accepts writes, 0 while they fail, absent if that is unknown", |f| {
+        f.health.writable
     }),
     ("membership_config_index", "Log index of the newest committed membership change", |f| Some(f.config_index)),
     ("pdb_min_available", "Number of voters that the PodDisruptionBudget protects from evictions", |f| Some(f.budget)),
@@ -214,7 +218,7 @@ impl Metrics {
         }
         self.operation(known, pass);
         for violation in violations(&known.promised, pass) {
-            tracing::error!(cluster = identity.name, "{}: must never be", violation.as_str());
+            tracing::error!(cluster = identity.name, "invariant violated: {}", violation.as_str());
             self.violations.with_label_values(&[violation.as_str()]).inc();
         }
         known.promised = promised(known.promised, pass);
@@ -346,6 +350,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
         leader_serving: holds("LeaderServing"),
         failover_ready: holds("FailoverReady"),
         ready: holds("Ready"),
+        writable: holds("Writable"),
         available: holds("Available"),
         lags: status.members.iter().filter_map(|m| Some((m.name.clone(), number(m.match_lag?)))).collect(),
     }
@@ -442,6 +447,8 @@ mod tests {
             applied_index: 0,
             last_index: 0,
             idle_ms: 0,
+            flush_wait_ms: 0,
+            commit_wait_ms: 0,
             pending_entries: 0,
             leader_contact_age_ms: 0,
             cluster_version: "0.1".to_owned(),
@@ -469,6 +476,7 @@ mod tests {
             audit_age_ms: None,
             settings: None,
             transactions: None,
+            alarms: None,
         }
     }
 
@@ -519,7 +527,7 @@ mod tests {
             let mut pass = pass(Decision::Steady, Vec::new());
             pass.status.replicas = replicas;
             pass.status.members.clear();
-            pass.status.conditions = ["Ready", "Available", "LeaderServing", "FailoverReady"]
+            pass.status.conditions = ["Ready", "Available", "Writable", "LeaderServing", "FailoverReady"]
                 .map(|kind| Condition {
                     kind: kind.into(),
                     status,
@@ -538,7 +546,8 @@ mod tests {
                 .collect::<Vec<_>>();
             of_orders.join("\n")
         };
-        let health = ["available", "ready", "leader_serving", "failover_ready", "quorum_tolerates", "voters_ready"];
+        let health =
+            ["available", "writable", "ready", "leader_serving", "failover_ready", "quorum_tolerates", "voters_ready"];
         let text = told(ConditionStatus::Unknown, 3);
         for name in health {
             assert!(!text.contains(&format!("quorate_operator_{name}{{")), "{name} is told:\n{text}");

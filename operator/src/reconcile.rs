@@ -1,7 +1,7 @@
 //! One pass: observe, validate, plan, act, tell. The same for every platform.
 //!
 //! A pass never asks why it was called, takes at most one step, and builds the status on every path from the observation its
-//! plan was made on. A observe_cached is a pass that takes none.
+//! plan was made on. `check_cache` runs a pass that takes no step.
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::{Decision, Intent, Plan, StatusInput, Step};

@@ -20,6 +20,7 @@ pub mod status;
 pub mod transactions;
 pub mod units;
 pub mod user;
+mod vocabulary;
 
 pub use guarantees::{ClientOverrides, OnTimeout, OnUnavailable, ReadGuarantees, Replication, SynchronousCommit};
 pub use identity::{DataOrigin, StoredIdentity};
@@ -37,11 +38,12 @@ pub use spec::{
     Timing, TimingProfile, Tls, TlsListener, TlsMode, Topology,
 };
 pub use status::{
-    Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, LeaderStatus, MemberStatus, MembershipStatus,
-    OperationStatus, OperatorStatus, ParticipantStatus, PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus,
-    status_differs,
+    AwaitedVoterStatus, Condition, ConditionStatus, ConsistentClusterStatus, FailoverStatus, LeaderStatus,
+    MemberStatus, MembershipStatus, OperationStatus, OperatorStatus, ParticipantStatus, PlannedStepStatus,
+    QuorumStatus, RaftStatus, SurvivesStatus, status_differs,
 };
 pub use transactions::{ClusterTransactions, ParticipantCertificates, ParticipantRef};
+pub use vocabulary::{ConditionReason, ConditionType, EventReason};
 
 // The derive macros refer to `::kube::core`. The `kube` crate itself would make these types wait for its HTTP client to compile.
 extern crate self as kube;

@@ -2,70 +2,72 @@
 //!
 //! A name is never an identity: destructive calls go by UID and member id. Names only have to be fresh and readable.
 
-/// Label on every owned object: UID of the ConsistentCluster that first created the cluster.
+/// On every owned object: the UID of the ConsistentCluster that first created the cluster. Adoption keeps it.
 pub const LABEL_CLUSTER_UID: &str = "quorate.dev/cluster-uid";
-/// Label on every owned object: name of the ConsistentCluster.
+/// On every owned object: the name of the ConsistentCluster.
 pub const LABEL_CLUSTER: &str = "quorate.dev/cluster";
-/// Label on records, pods and volumes. The Service of a member selects its pod by it, too, and a pod that ends loses it.
+/// On StatefulSets, pods and claims: the incarnation, which rises with each recovery. A terminating pod loses this label, which takes it
+/// out of its member's Service.
 pub const LABEL_INCARNATION: &str = "quorate.dev/incarnation";
-/// Label on pods and volumes: the record's name.
+/// On pods and claims: the name of the member.
 pub const LABEL_MEMBER: &str = "quorate.dev/member";
-/// Label on pods that inspect or restore a volume: `inspect` or `restore`.
+/// On the pods of a recovery: `inspect` or `restore`.
 pub const LABEL_TASK: &str = "quorate.dev/task";
-/// Label on records and pods that count for the disruption budget; a retiring member loses it first.
+/// On the StatefulSets and pods that the PodDisruptionBudget covers. A member loses it when it is marked for removal.
 pub const LABEL_VOTER: &str = "quorate.dev/voter";
-/// Label by which tools know what belongs to an application. Argo CD and others delete what bears it, has no owner and is in no
-/// manifest: nothing without an owner has it.
+/// On objects that have an owner: the name of the ConsistentCluster. Claims lack it, because tools such as Argo CD prune objects that have
+/// this label, no owner and no manifest.
 pub const LABEL_INSTANCE: &str = "app.kubernetes.io/instance";
+/// On every managed object: `quorate`.
 pub const LABEL_MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 pub const MANAGED_BY: &str = "quorate";
 
-/// Annotation on records: the member's id, hexadecimal.
+/// On StatefulSets: the member ID, in hexadecimal.
 pub const ANNOTATION_MEMBER_ID: &str = "quorate.dev/member-id";
-/// Annotation on records and pods: hash of the template.
+/// On StatefulSets and pods: the hash of the pod template.
 pub const ANNOTATION_TEMPLATE_HASH: &str = "quorate.dev/template-hash";
-/// Annotation on records: how the pod starts, `seed` or `member`.
+/// On StatefulSets: `seed` if the pod may bootstrap the cluster, otherwise `member`.
 pub const ANNOTATION_START: &str = "quorate.dev/start";
-/// Annotation on records: the member whose place this one is to take.
+/// On StatefulSets: the member that this one will replace.
 pub const ANNOTATION_SUCCEEDS: &str = "quorate.dev/succeeds";
-/// Annotation on records: the retirement mark.
+/// On StatefulSets: marks the member for removal, with the reason, as JSON.
 pub const ANNOTATION_RETIRING: &str = "quorate.dev/retiring";
-/// Annotation on volumes: UID of the record the volume was made for.
+/// On claims: the UID of the StatefulSet that the claim belongs to.
 pub const ANNOTATION_RECORD_UID: &str = "quorate.dev/record-uid";
-/// Annotation on volumes: the size that the spec had when the operator made or grew the volume.
+/// On claims: `spec.storage.size` when the operator created or expanded the claim.
 pub const ANNOTATION_SIZE: &str = "quorate.dev/size";
-/// Annotation on volumes: the storage class that the spec named, if any.
+/// On claims: the storage class that the spec named, if any.
 pub const ANNOTATION_CLASS: &str = "quorate.dev/storage-class";
-/// Annotation on the peer Service: the cluster's id, hexadecimal, once *bootstrapped* is durable.
+/// On the peer Service: the cluster ID, in hexadecimal. Once it is set, the operator never bootstraps the cluster again.
 pub const ANNOTATION_BOOTSTRAPPED: &str = "quorate.dev/bootstrapped";
-/// Annotation on the peer Service: the incarnation that [`ANNOTATION_BOOTSTRAPPED`] refers to. Defaults to the first.
+/// On the peer Service: the incarnation that `quorate.dev/bootstrapped` refers to. Defaults to 1.
 pub const ANNOTATION_BOOTSTRAPPED_INCARNATION: &str = "quorate.dev/bootstrapped-incarnation";
-/// Annotation on volumes: the claim's own UID. A copy made by a backup tool has the annotation but another UID.
+/// On claims: the claim's own UID. A copy made by a backup tool has the annotation but another UID.
 pub const ANNOTATION_CLAIM_UID: &str = "quorate.dev/claim-uid";
-/// Annotation on the ConsistentCluster, written by the operator: a [`crate::StoredIdentity`] as JSON.
+/// On the ConsistentCluster, written by the operator: the cluster's first UID, its incarnation and the origin of its data, as JSON.
 pub const ANNOTATION_IDENTITY: &str = "quorate.dev/identity";
-/// Annotation on the ConsistentCluster: the [`LABEL_CLUSTER_UID`] of the retained volumes to adopt, or `none`.
+/// Set it on a ConsistentCluster to the `quorate.dev/cluster-uid` of the retained volumes to adopt, or to `none`.
 pub const ANNOTATION_ADOPT: &str = "quorate.dev/adopt";
-/// Annotation on the shared objects: hash of what was applied.
+/// On the shared Services and the NetworkPolicy: the hash of what the operator applied.
 pub const ANNOTATION_OBJECTS_HASH: &str = "quorate.dev/objects-hash";
 
-/// Annotation on the peer Service and the NetworkPolicy: the number of the defaults that were in force when the cluster was founded (2 is TLS
-/// and a NetworkPolicy, 3 a request of CPU as well). What a spec leaves open means what it meant then, so that a newer operator changes nobody.
+/// On the peer Service and the NetworkPolicy: the version of the defaults under which the cluster was created. Unset fields keep those
+/// defaults, so that upgrading the operator changes no cluster.
 pub const ANNOTATION_DEFAULTS: &str = "quorate.dev/defaults";
-/// Annotation on the peer Service: the image of the operator that founded the cluster, which members run while the spec names none.
+/// On the peer Service: the image of the operator that created the cluster. Members run it unless `spec.image` is set.
 pub const ANNOTATION_IMAGE: &str = "quorate.dev/founding-image";
-/// Annotation on the ConsistentCluster: SHA-256 of the authority that is to be exchanged, as `quorate.dev/issuer` of Secrets names it.
+/// Set it on a ConsistentCluster to rotate the CA. The value is the CA's SHA-256, as in the annotation `quorate.dev/issuer` of its Secrets.
 pub const ANNOTATION_ROTATE_AUTHORITY: &str = "quorate.dev/rotate-authority";
-/// Annotation on pods: what they speak with clients and with each other, such as `Required/Preferred`.
+/// On pods: the TLS modes of the client and peer listeners, such as `Required/Preferred`.
 pub const ANNOTATION_TLS: &str = "quorate.dev/tls";
-/// Annotation on the ConsistentCluster: `status.planHash` of the plan a person allows.
+/// Set it on a ConsistentCluster to `status.planHash` to approve that change.
 pub const ANNOTATION_APPROVE: &str = "quorate.dev/approve";
-/// Annotation on the ConsistentCluster: the default of `spec.maxClusterVersion`, which the 0.1 CRD lacks.
+/// Set it on a ConsistentCluster in place of `spec.maxClusterVersion`, which the 0.1 CRD lacks.
 pub const ANNOTATION_MAX_CLUSTER_VERSION: &str = "quorate.dev/max-cluster-version";
 
-/// Finalizer on records: a member leaves the configuration before its record goes.
+/// On StatefulSets: holds the deletion until the member has left the cluster.
 pub const FINALIZER_LEAVE: &str = "quorate.dev/leave-before-delete";
-/// Finalizer on the ConsistentCluster.
+/// On the ConsistentCluster: holds the deletion until the members are stopped and the volumes are retained or deleted.
 pub const FINALIZER_CLUSTER: &str = "quorate.dev/cluster";
 
 /// The data directory of a member, relative to the root of its volume.

@@ -1,17 +1,17 @@
-//! What a person asks for once, beside the spec: annotations of the ConsistentCluster, as `kubectl quorate` writes them.
+//! One-time requests, which `kubectl quorate` writes as annotations of the ConsistentCluster.
 //!
-//! Each names what it is about so exactly that it is moot once it is fulfilled: a restart the pod, a replacement the member's id, a
-//! transfer the leader's term. Nobody has to take it away again, and nothing happens twice. Only a fence stands until it is lifted.
+//! Each names a specific pod, member ID or term, so it has no effect once it is fulfilled and needs no cleanup. Only a fence lasts until
+//! it is removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `MEMBER@TERM`: leadership moves to that member, unless the term is another one by then.
+/// Set it on a ConsistentCluster to `MEMBER@TERM` to move leadership to that member during that term.
 pub const ANNOTATION_TRANSFER: &str = "quorate.dev/transfer-leader-to";
-/// `MEMBER,…`: these members are stopped and stay stopped.
+/// Set it on a ConsistentCluster to `MEMBER,…` to keep these members stopped.
 pub const ANNOTATION_FENCE: &str = "quorate.dev/fence";
-/// `MEMBER@POD-UID,…`: these pods are made anew, one at a time.
+/// Set it on a ConsistentCluster to `MEMBER@POD-UID,…` to recreate these pods, one at a time.
 pub const ANNOTATION_RESTART: &str = "quorate.dev/restart";
-/// `MEMBER@MEMBER-ID,…`: these members are replaced by new ones.
+/// Set it on a ConsistentCluster to `MEMBER@MEMBER-ID,…` to replace these members.
 pub const ANNOTATION_REPLACE: &str = "quorate.dev/replace";
 
 /// The requests of one ConsistentCluster.

@@ -103,7 +103,7 @@ pub struct ConsistentClusterSpec {
     /// change to members and volumes, including repairs.
     #[serde(default)]
     pub approval: Approval,
-    /// How long one step may take, such as 10m, before the condition Stalled becomes True.
+    /// How long one step, or the addition of one voter, may take before the condition Stalled becomes True, such as 10m.
     #[serde(default = "default_progress_deadline")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub progress_deadline: String,

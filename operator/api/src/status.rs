@@ -52,6 +52,9 @@ pub struct ConsistentClusterStatus {
     /// The change in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationStatus>,
+    /// Set while the cluster needs a new voter, to scale out or to replace a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub awaited_voter: Option<AwaitedVoterStatus>,
     /// Identifies the change that needs approval, or that was approved. See spec.approval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_hash: Option<String>,
@@ -172,6 +175,15 @@ pub struct OperationStatus {
     /// When this step became the next one. spec.progressDeadline counts from here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct AwaitedVoterStatus {
+    /// When the need arose, or when the voters last changed. spec.progressDeadline counts from here, however many learners are tried.
+    pub since: String,
+    /// Hash of the IDs of the voters at that time.
+    pub voters_hash: String,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]

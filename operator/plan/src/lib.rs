@@ -1,7 +1,7 @@
-//! Decides what the operator does next: observation + intent + now -> at most one step, and a report of what waits and why.
+//! Decides what the operator does next. From an observation, an intent and the time, it returns at most one step and a report.
 //!
-//! Pure: no kube, no runtime, no clock, no I/O, no randomness. The same planner drives Kubernetes, local mode and the tests'
-//! model. A shell observes, calls [`plan`], carries out the one step, and observes again.
+//! The crate has no I/O, clock or randomness, so the same planner drives Kubernetes, local mode and the test model. A shell observes,
+//! calls [`plan`], executes the step, and observes again.
 //!
 //! ```text
 //! Intent::of(&cluster) ─┐
@@ -16,7 +16,7 @@
 //! | Module | Contents |
 //! |---|---|
 //! | `model` | plain types: intent, observation, steps and reports |
-//! | [`certificates`] | which certificates to issue or exchange |
+//! | [`certificates`] | which certificates to issue or rotate |
 //! | `parse` | parses a resource into an intent, and applies defaults |
 //! | [`view`], [`topology`], [`participants`] | facts that follow from an observation |
 //! | `pass` | the context that concerns share |
@@ -25,48 +25,46 @@
 //! | `status` | the status of a cluster |
 //! | [`backup`], [`users`] | decisions about the other resources |
 //!
-//! # What it knows
+//! # Inputs
 //!
-//! An [`Observation`] is one reading of everything: the members' records, pods and volumes, and a fresh [`MemberReport`] of each member that
-//! answered. Pods say where processes run. Only the members know who leads, who votes and who is caught up, so only their reports
-//! allow a step that a quorum depends on. What could not be read is listed in `unread`, and then nothing is decided.
+//! An [`Observation`] holds the members' records, pods and volumes, and a fresh [`MemberReport`] from each member that answered. Only
+//! members know who leads, votes and is caught up, so only their reports authorize a step on which a quorum depends. If anything could
+//! not be read, it is listed in `unread`, and no step is taken.
 //!
-//! An [`Intent`] is the spec after validation, with defaults. A spec with a mistake is refused as a whole and changes nothing.
+//! An [`Intent`] is the validated spec with its defaults. An invalid spec is rejected as a whole and changes nothing.
 //!
-//! # How it decides
+//! # Decisions
 //!
-//! `planner` has a table of *concerns* in order of precedence: shared objects, bootstrap, ids, removal, growth, rollout and so on. Each
-//! concern looks at the observation and answers with nothing, a [`Step`], or the reason why it has to wait. The first answer is the plan.
-//! There is no memory between two calls: if the operator dies after a step, the next call sees what the step did and goes on from there.
+//! `planner` runs *concerns* in order of precedence: shared objects, bootstrap, removal, growth, rollout and so on. The first concern
+//! that returns a [`Step`] or a reason to wait decides. The planner keeps no state between calls, so after a crash it continues from
+//! whatever the last step changed.
 //!
 //! ```text
-//! Act(step)      take this step, then observe again
-//! Wait(reason)   resolves by itself; shown to the user with its numbers
-//! Blocked(why)   needs a person; the text names the remedy
-//! Steady         there is nothing to do
+//! Act(step)      execute this step, then observe again
+//! Wait(reason)   normally resolves by itself
+//! Blocked(why)   requires manual intervention; the message names the remedy
+//! Steady         the cluster matches its spec
 //! ```
 //!
-//! A [`MemberStep`] is sent to a member: it changes the membership or the leader. An [`ObjectStep`] creates, changes or deletes an
-//! object. Both carry what they were decided on (UIDs, resource versions, the committed configuration). If that has changed
-//! meanwhile, the step fails without effect.
+//! A [`MemberStep`] is sent to a member, and an [`ObjectStep`] creates, changes or deletes an object. Both carry their preconditions:
+//! UIDs, resource versions or the committed configuration. If one no longer holds, the step fails without effect.
 //!
-//! # How a cluster changes
+//! # Operations
 //!
-//! - **Create.** One seed starts and elects itself. `RecordBootstrap` makes it durable that the cluster exists. From then on an empty disk is
-//!   a loss, never a new cluster. Only then `Activate` lets clients in.
-//! - **Add a member.** Record and volume, `AddLearner`, start; when the learner has caught up, `Promote`.
-//! - **Remove a member.** `MarkRetiring` writes the decision down. If the member leads, leadership moves first. `RemoveMember` takes it out of the
-//!   configuration, and only after that is committed its process, volume and record go.
-//! - **Replace a member.** A new learner catches up beside the old member; `SwapVoter` exchanges them in one change.
-//! - **Change a template.** One member at a time, the leader last. If the first one does not come up, the others are not touched.
+//! - **Create.** One seed starts and elects itself. `RecordBootstrap` durably records that the cluster exists, after which an empty disk
+//!   never starts a new one. Only then does `Activate` admit clients.
+//! - **Add a member.** Create its record and volume, `AddLearner`, and start it. When it has caught up, raise the budget and `Promote`.
+//! - **Remove a member.** `MarkRetiring` records the decision. A leader transfers leadership first. Its process, volume and record are
+//!   deleted only after `RemoveMember` has committed.
+//! - **Replace a member.** A learner catches up while the old member remains, and `SwapVoter` exchanges them in one change.
+//! - **Change the template.** Members restart one at a time, the leader last. If the first does not start, the others are left alone.
 //!
-//! # What it never does
+//! # Invariants
 //!
-//! - Remove a member because there are too many: a removal needs the retirement mark, which names the member's id.
-//! - Take down a voter unless a caught-up quorum remains without it. One or two voters have no such margin; there an edit of the spec asks for
-//!   the pause.
-//! - Trust silence: a member that does not answer may still run. It is replaced only after a long time, and only by one that has caught up.
-//! - Ask for two things at once.
+//! - A removal needs a retirement mark that names the member ID. A count alone never removes a member.
+//! - A voter is stopped only if a caught-up quorum remains. With one or two voters, editing the spec accepts the interruption.
+//! - An unreachable member may still be running. It is replaced only after a timeout, and only by a learner that has caught up.
+//! - A pass takes at most one step.
 
 pub mod backup;
 pub mod certificates;
@@ -84,9 +82,9 @@ pub mod users;
 pub mod view;
 
 pub use concerns::authentication::supports_authentication;
+pub use concerns::budget::budget_floor;
 pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
-pub use concerns::shared_objects::budget_floor;
 pub use model::defaults::Defaults;
 pub use model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, Intent, ListenerIntent, NetworkIntent,
@@ -97,7 +95,7 @@ pub use model::member::{
     RetireReason, Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
 };
 pub use model::member_report::{
-    AuthenticationReport, ConfigMember, MemberProgress, MemberReport, Probe, ReplicationHealth, Role,
+    AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, Probe, ReplicationHealth, Role,
     TransactionsReport,
 };
 pub use model::observation::{
@@ -116,7 +114,7 @@ pub mod recovery {
     pub use crate::concerns::recovery::adoption::is_identity_settled;
     pub use crate::model::inventory::{
         ClaimProvenance, CopyContents, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory,
-        ObjectGroup, ObjectOwner, VolumeTaskState,
+        ObjectGroup, ObjectOwner, SeedAdmission, VolumeTaskState,
     };
     pub use crate::model::step::recovery::{RecoveryStep, VolumeTask};
 }

@@ -1,12 +1,12 @@
-//! Other clusters that take part in transactions: who wants whom, where each is reached, and what its members are known by.
+//! Finds the other clusters that take part in transactions, with their endpoints and CAs.
 //!
-//! Two clusters take part in each other's transactions once both want it. One side alone is not enough: a participant in doubt asks the
-//! coordinator, so each must reach the other, or keys could stay locked for ever.
+//! Both clusters must opt in. A participant in doubt asks the coordinator, so each must reach the other, or keys could stay locked
+//! indefinitely.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::transactions::PARTICIPANTS_MAX;
-use quorate_api::{ConsistentCluster, TlsMode, names};
+use quorate_api::{ConditionReason, ConsistentCluster, TlsMode, names};
 
 use crate::model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, ParticipantSettings, TransactionsIntent, ValidatedCluster,
@@ -14,15 +14,15 @@ use crate::model::intent::{
 use crate::model::member::TlsModes;
 use crate::model::observation::{ClusterAccess, Observation, OtherCluster};
 
-/// Followed by a name: settings of members, see docs/reference/settings.md.
+/// The prefixes of the participants' settings. See docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
 const CLIENT_PORT: u16 = 2379;
-/// Most that the status has room for.
+/// The maximum number of participants in the status.
 const FOUND_MAX: usize = 2 * PARTICIPANTS_MAX;
 
 impl OtherCluster {
-    /// As its object says it, whatever else is wrong with that.
+    /// Reads the resource even if the rest of its spec is invalid.
     pub fn of(cluster: &ConsistentCluster, access: Option<ClusterAccess>) -> OtherCluster {
         let identity = ClusterIdentity::of(cluster);
         OtherCluster {
@@ -36,7 +36,7 @@ impl OtherCluster {
 }
 
 impl ClusterAccess {
-    /// `authorities` are those of the operator for this cluster; nothing is known as long as they are not where they are needed.
+    /// `authorities` are the operator's CAs for this cluster. Returns None while they are needed but not loaded.
     pub fn of(cluster: &ValidatedCluster, authorities: Option<String>) -> Option<ClusterAccess> {
         let modes = TlsModes { client: cluster.tls.client.mode, peer: cluster.tls.peer.mode };
         let sources = [&cluster.tls.client.source, &cluster.tls.peer.source];
@@ -50,7 +50,7 @@ impl ClusterAccess {
     }
 }
 
-/// One cluster that is to take part, and whether it does.
+/// A requested participant, and whether it is usable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundParticipant {
     pub name: String,
@@ -60,14 +60,14 @@ pub struct FoundParticipant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     Ready(ParticipantSettings),
-    /// The operator has just started: what members know stays.
+    /// The operator has not reconciled it since starting, so the existing settings are kept.
     NotSeenYet,
-    /// Why not, with the remedy.
-    Lacks(&'static str, String),
+    /// It is not usable. The message includes the remedy.
+    Lacks(ConditionReason, String),
 }
 
 impl TransactionsIntent {
-    /// Whether a cluster that says this takes part in transactions of `other`.
+    /// Whether a cluster with this intent accepts transactions with `other`.
     fn wants(&self, own: &ClusterKey, other: &ClusterKey, others: &TransactionsIntent) -> bool {
         self.clusters.contains(other)
             || (self.allowed_namespaces.contains(&other.namespace)
@@ -80,7 +80,7 @@ fn key_of(identity: &ClusterIdentity) -> ClusterKey {
     ClusterKey { namespace: identity.namespace.clone(), name: identity.name.clone() }
 }
 
-/// Every cluster that this one is to have transactions with, by name, without itself.
+/// All participants of this cluster, by name, excluding the cluster itself.
 pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -> Vec<FoundParticipant> {
     let Some(neighbours) = &observed.neighbours else { return Vec::new() };
     let (own, intent) = (key_of(&cluster.identity), &cluster.transactions);
@@ -92,7 +92,7 @@ pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -
         let standing = match other {
             Some(other) => standing(cluster, &own, neighbours.own.as_ref(), other),
             None => Standing::Lacks(
-                "ParticipantMissing",
+                ConditionReason::ParticipantMissing,
                 format!("there is no ConsistentCluster {key}, or this operator does not watch its namespace; create it, or remove it \
                      from spec.transactions.participants"),
             ),
@@ -104,7 +104,7 @@ pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -
         .iter()
         .map(|(name, settings)| FoundParticipant { name: name.clone(), standing: Standing::Ready(settings.clone()) });
     let mut all: Vec<_> = found.chain(external).collect();
-    // Whoever is let in with its namespace comes after those that are named: it cannot take their places.
+    // Clusters that are admitted by namespace come last, so that they cannot displace named ones.
     let is_let_in = |one: &FoundParticipant| {
         let named = intent.clusters.iter().any(|key| key.seen_from(&own.namespace) == one.name);
         !named && !intent.external.contains_key(&one.name)
@@ -113,7 +113,7 @@ pub(crate) fn participants(cluster: &ValidatedCluster, observed: &Observation) -
     all.truncate(FOUND_MAX);
     for beyond in all.iter_mut().skip(PARTICIPANTS_MAX) {
         let why = format!("only {PARTICIPANTS_MAX} clusters can take part; name fewer, or allow fewer namespaces");
-        beyond.standing = Standing::Lacks("TooManyParticipants", why);
+        beyond.standing = Standing::Lacks(ConditionReason::TooManyParticipants, why);
     }
     all
 }
@@ -127,18 +127,18 @@ fn standing(
     let key = &other.key;
     if other.is_leaving {
         let why = format!("{key} is being deleted; remove it from spec.transactions.participants");
-        return Standing::Lacks("ParticipantMissing", why);
+        return Standing::Lacks(ConditionReason::ParticipantMissing, why);
     }
     if !other.transactions.wants(key, own, &cluster.transactions) {
         return if key.namespace == own.namespace {
             let why = format!("{key} does not name {own}; add it to spec.transactions.participants there");
-            Standing::Lacks("NotMutual", why)
+            Standing::Lacks(ConditionReason::NotMutual, why)
         } else {
             let why = format!(
                 "{key} does not allow clusters of namespace {0}; its owner can add {0} to spec.transactions.allowedNamespaces there",
                 own.namespace
             );
-            Standing::Lacks("NotAllowed", why)
+            Standing::Lacks(ConditionReason::NotAllowed, why)
         };
     }
     let (Some(here), Some(there)) = (own_access, &other.access) else { return Standing::NotSeenYet };
@@ -148,15 +148,15 @@ fn standing(
             let authorities = there.authorities.as_ref().filter(|_| [there_to, back] != [Spoken::Plain; 2]);
             Standing::Ready(settings_for(key, &other.lineage, there_to, authorities))
         }
-        (Err(why), _) | (_, Err(why)) => Standing::Lacks("NoCertificates", why),
+        (Err(why), _) | (_, Err(why)) => Standing::Lacks(ConditionReason::NoCertificates, why),
     }
 }
 
-/// What one cluster speaks to the other.
+/// The protocol that one cluster uses to reach another.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Spoken {
     Plain,
-    /// Some members may know only one of the two, while a mode is on its way.
+    /// During a change of TLS mode, some members accept only one of the two.
     Either,
     Secure,
 }
@@ -172,7 +172,7 @@ impl Spoken {
     }
 }
 
-/// What members of `from` speak to members of `to`, or why they cannot reach them.
+/// The protocol by which members of `from` reach members of `to`, or why they cannot.
 fn spoken(
     (from, here): (&ClusterKey, &ClusterAccess),
     (to, there): (&ClusterKey, &ClusterAccess),
@@ -193,7 +193,7 @@ fn spoken(
 }
 
 fn settings_for(key: &ClusterKey, uid: &str, spoken: Spoken, authorities: Option<&String>) -> ParticipantSettings {
-    // First to the leader, who has to do it in any case; while nobody leads, to whoever is ready.
+    // The leader's Service comes first, because the leader handles the request anyway. The client Service is the fallback.
     let services = [names::leader_service(&key.name), names::client_service(&key.name)];
     let url = |service: &String, scheme: &str| format!("{scheme}://{service}.{}.svc:{CLIENT_PORT}", key.namespace);
     let urls = services.iter().flat_map(|service| spoken.schemes().iter().map(move |scheme| url(service, scheme)));
@@ -201,13 +201,13 @@ fn settings_for(key: &ClusterKey, uid: &str, spoken: Spoken, authorities: Option
     ParticipantSettings { urls, certificates: authorities.map(|pem| format!("{uid} {pem}")) }
 }
 
-/// Of which participant a setting tells, if of any.
+/// The participant that a setting describes, if any.
 pub(crate) fn participant_of(setting: &str) -> Option<&str> {
     [PARTICIPANT, PARTICIPANT_TLS].iter().find_map(|prefix| setting.strip_prefix(prefix))
 }
 
-/// Whether this operator keeps the settings about participants. Those that a person has made for a cluster without `spec.transactions` are
-/// left alone: the operator's have the cluster itself among them, by its Service.
+/// Whether the operator manages the participants' settings. Manual settings of a cluster without `spec.transactions` are left alone.
+/// The operator recognizes its own by the entry that lists the cluster's leader Service.
 pub(crate) fn are_kept(cluster: &ValidatedCluster, told: &BTreeMap<String, String>) -> bool {
     let own = key_of(&cluster.identity);
     let service = format!("{}.{}.svc", names::leader_service(&own.name), own.namespace);
@@ -215,8 +215,8 @@ pub(crate) fn are_kept(cluster: &ValidatedCluster, told: &BTreeMap<String, Strin
     !cluster.transactions.is_empty() || told.get(&format!("{PARTICIPANT}{}", own.name)).is_some_and(is_own)
 }
 
-/// The settings of members that are about participants. `told` are those they have, `awaited` the participants that transactions
-/// under way need: those stay until these are over.
+/// The desired settings of all participants. `told` are the current settings. The `awaited` participants, which unfinished
+/// transactions need, keep theirs.
 pub(crate) fn settings(
     cluster: &ValidatedCluster,
     observed: &Observation,
@@ -249,7 +249,7 @@ pub(crate) fn settings(
     all
 }
 
-/// The authorities by which members know those of other clusters, in PEM, by the UID of the cluster.
+/// The CAs that verify the members of other clusters, in PEM, by cluster UID.
 pub fn authorities_by_cluster(settings: &BTreeMap<String, String>) -> Vec<(String, String)> {
     let known = settings.iter().filter(|(name, _)| name.starts_with(PARTICIPANT_TLS));
     known.filter_map(|(_, value)| value.split_once(' ')).map(|(uid, pem)| (uid.to_owned(), pem.to_owned())).collect()
@@ -266,7 +266,7 @@ fn put(all: &mut BTreeMap<String, String>, name: &str, settings: ParticipantSett
 }
 
 impl ClusterKey {
-    /// As transactions of a cluster in `namespace` call it.
+    /// The name that transactions in `namespace` use for this cluster.
     fn seen_from(&self, namespace: &str) -> String {
         if self.namespace == namespace { self.name.clone() } else { format!("{}.{}", self.name, self.namespace) }
     }

@@ -10,13 +10,13 @@ use crate::model::report::{Decision, Operation, Report, Waiting};
 use crate::model::step::{MemberStep, Step};
 use crate::view::{ClusterView, ConfirmedLeader};
 
-/// A pod that is younger is a newcomer, to whom leadership goes only for want of another.
+/// A pod younger than this receives leadership only if there is no other candidate.
 const NEWCOMER_MS: u64 = 10_000;
 
-/// What a concern has to say; nothing when it has nothing to do.
+/// The decision of a concern. None if it has nothing to do.
 pub(crate) type Next = Option<Decision>;
 
-/// A voter that is to be replaced, and stays unmarked until another has everything.
+/// A voter that is to be replaced. It stays unmarked until its replacement has caught up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Replaced<'a> {
     pub record: &'a MemberRecord,
@@ -30,35 +30,41 @@ pub(crate) struct Pass<'a> {
     pub now_ms: u64,
     pub seed: u64,
     pub template_hash: String,
-    /// The voter that is being replaced while it stays.
+    /// The unmarked voter that is being replaced.
     pub replaced: Option<Replaced<'a>>,
-    /// Waits that stop nothing else.
+    /// Waits that do not block later concerns.
     pub aside: Vec<Waiting>,
     pub report: Report,
 }
 
 impl<'a> Pass<'a> {
-    /// By name.
+    /// Sorted by name.
     pub fn records(&self) -> Vec<&'a MemberRecord> {
         self.view.records.values().copied().collect()
     }
 
-    /// Our records that are voters of the committed configuration and stay.
+    /// The voters of the committed configuration that are not marked for removal.
     pub fn keepers(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
         self.voter_records(leader).into_iter().filter(|r| r.retirement.is_none()).collect()
     }
 
-    /// Our records that are voters of the committed configuration, leaving or not.
+    /// The managed voters of the committed configuration, including those marked for removal.
     pub fn voter_records(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
         let is_voter = |r: &&&MemberRecord| r.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
         self.view.records.values().filter(is_voter).copied().collect()
+    }
+
+    /// The members that are to become voters.
+    pub fn joiners(&self, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
+        let votes = |r: &MemberRecord| r.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
+        self.view.records.values().copied().filter(|r| r.retirement.is_none() && !votes(r)).collect()
     }
 
     pub fn record_of(&self, id: MemberId) -> Option<&'a MemberRecord> {
         self.view.records.values().find(|r| r.member_id == Some(id)).copied()
     }
 
-    /// A name nobody has or had: it follows from the configuration's index, which only grows.
+    /// A name that no member has ever had. It derives from the configuration's index, which only grows.
     pub fn fresh_name(&self) -> String {
         let index = self.view.leader.map_or(0, |leader| leader.config_at().index);
         let taken = |name: &str| {
@@ -75,20 +81,23 @@ impl<'a> Pass<'a> {
             .expect("eleven million names are more than one cluster can take")
     }
 
-    /// What did not last a moment ago is told, and keeps nobody else from going on.
+    /// Why the step failed when it was last tried, if that was recently.
+    pub fn recent_failure(&self, step: &Step) -> Option<&'a str> {
+        let mut failed = self.view.observed.put_off.iter();
+        failed.find(|tried| tried.step.without_versions() == step.without_versions()).map(|tried| tried.why.as_str())
+    }
+
+    /// Whether the step waits for a retry. If so, its error is reported and later concerns proceed.
     pub fn is_put_off(&mut self, step: &Step) -> bool {
-        let tried =
-            self.view.observed.put_off.iter().find(|tried| tried.step.without_versions() == step.without_versions());
-        let Some(tried) = tried.filter(|_| step.may_be_put_off()) else { return false };
-        let waiting = Waiting::StepRefused { step: step.name(), why: tried.why.clone() };
+        let Some(why) = self.recent_failure(step).filter(|_| step.may_be_put_off()) else { return false };
+        let waiting = Waiting::StepRefused { step: step.name(), why: why.to_owned() };
         self.report.refused.get_or_insert(waiting.to_string());
         self.aside.push(waiting);
-        // What this was part of does not go on now.
         self.leave_operation();
         true
     }
 
-    /// What comes next is no part of the operation that was begun.
+    /// Forgets the current operation, because the next decision is not part of it.
     pub fn leave_operation(&mut self) {
         (self.replaced, self.report.operation, self.report.member) = (None, None, None);
     }
@@ -120,7 +129,7 @@ impl Pass<'_> {
     }
 }
 
-/// Who leads next: caught up, staying; if there is a choice on the newest template, then no newcomer, then furthest.
+/// The next leader: a caught-up voter that stays. Prefers the current template, then an older pod, then the longest log.
 pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<MemberId> {
     let staying = |r: &&MemberRecord| {
         let able = r.member_id.is_some_and(|id| id != leader.id() && leader.is_caught_up(id));
@@ -128,7 +137,7 @@ pub(crate) fn successor(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<
     };
     let rank = |r: &&MemberRecord| {
         let newest = r.pod.as_ref().is_some_and(|p| p.template_hash == pass.template_hash);
-        // One that came a moment ago has cold caches and connections that are still being made.
+        // A pod that has just started has cold caches and is still opening connections.
         let is_experienced = r.pod.as_ref().is_some_and(|p| pass.now_ms.saturating_sub(p.created_ms) >= NEWCOMER_MS);
         (newest, is_experienced, r.member_id.map_or(0, |id| leader.matched(id)), Reverse(r.name.clone()))
     };

@@ -14,6 +14,7 @@ pub fn record(tls_modes: TlsModes) -> MemberRecord {
         template_hash: String::new(),
         running: Running::Started,
         retirement: None,
+        marked_ms: 0,
         deletion: Deletion::No,
         created_ms: 0,
         tls_modes,
@@ -41,6 +42,7 @@ pub fn running(image: &str) -> MemberRecord {
         image: image.to_owned(),
         node: None,
         zone: None,
+        scheduled_ms: None,
         created_ms: 0,
         tls_modes,
     };

@@ -1,4 +1,4 @@
-//! Which whole domains may fail. Pure arithmetic over places; who is caught up is told by the leader.
+//! Computes which failure domains the cluster can lose.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,19 @@ use quorate_api::FailureDomainKey;
 use crate::model::member::Pod;
 use crate::view::quorum;
 
-/// One voter: where it runs, as far as that is known, and whether it holds what is committed.
+/// The failure domain of one voter, if known, and whether the voter is caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterPlace<'a> {
     pub domain: Option<&'a str>,
     pub is_caught_up: bool,
 }
 
-/// Whether service goes on after any one domain is lost; nothing where places are not known well enough to say.
+/// Whether the cluster keeps serving after the loss of any one domain. None if too few domains are known.
 pub fn survives(places: &[VoterPlace<'_>]) -> Option<bool> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let needed = quorum(places.len());
     let caught_up = || places.iter().filter(|p| p.is_caught_up);
-    // A voter without a place may be in the domain that is lost, or not.
+    // A voter with an unknown domain may or may not be in the lost one.
     let surely = |lost: &str| caught_up().filter(|p| p.domain.is_some_and(|d| d != lost)).count();
     let at_best = |lost: &str| caught_up().filter(|p| p.domain != Some(lost)).count();
     if domains.is_empty() {
@@ -37,7 +37,7 @@ pub fn majority_domain<'a>(places: &[VoterPlace<'a>]) -> Option<(&'a str, usize)
     majorities(places).max_by_key(|(_, count)| *count)
 }
 
-/// Every such domain: of an even number two may hold half, which is as bad as more.
+/// The domains whose loss breaks the quorum. An even number of voters can have two.
 fn majorities<'a>(places: &[VoterPlace<'a>]) -> impl Iterator<Item = (&'a str, usize)> {
     let domains: BTreeSet<&str> = places.iter().filter_map(|p| p.domain).collect();
     let counted = domains.into_iter().map(|domain| (domain, within(places, domain)));
@@ -48,9 +48,9 @@ fn within(places: &[VoterPlace<'_>], domain: &str) -> usize {
     places.iter().filter(|p| p.domain == Some(domain)).count()
 }
 
-/// The domain that gets a majority of the voters by a replacement: one that had as many before is no worse off.
+/// The domain that a replacement would give a majority. A domain that had as many voters before does not count.
 pub fn builds_majority<'a>(before: &[VoterPlace<'a>], after: &[VoterPlace<'a>]) -> Option<(&'a str, usize)> {
-    // Of one or two voters every domain takes the quorum along.
+    // With one or two voters, the loss of any domain breaks the quorum.
     if after.len() <= 2 {
         return None;
     }
@@ -69,9 +69,9 @@ pub(crate) fn domain_of(pod: &Pod, key: FailureDomainKey) -> Option<&str> {
 mod tests {
     use super::*;
 
-    /// Every placement of up to five voters in three zones, caught up or not, beside losing each zone in turn.
+    /// Checks every placement of up to five voters in three zones against the loss of each zone.
     #[test]
-    fn the_answer_is_what_losing_each_domain_shows() {
+    fn survival_matches_the_loss_of_each_domain() {
         const ZONES: [&str; 3] = ["a", "b", "c"];
         let mut seen = [0, 0];
         for voters in 1..=5u32 {
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_found_beside_one_that_was_there_before() {
+    fn a_new_majority_is_found_even_if_another_domain_had_one() {
         let at = |domain| VoterPlace { domain: Some(domain), is_caught_up: true };
         for worse in ["a", "z"] {
             let before = [at("m"), at("m"), at("n"), at(worse)];
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_not_told() {
+    fn unknown_domains_give_no_verdict() {
         let at = |domain| VoterPlace { domain, is_caught_up: true };
         assert_eq!(survives(&[at(None), at(None), at(None)]), None);
         assert_eq!(survives(&[at(Some("a")), at(Some("b")), at(None)]), None);

@@ -1,7 +1,7 @@
-//! What follows from an observation: who leads, who is caught up, what a record is to the configuration.
+//! Derives facts from an observation: the leader, the caught-up members, and the state of each record.
 //!
-//! Everything that authorises a disruption is counted here, from the leader's progress table and fresh reports, never from pod
-//! readiness. What is not known is not counted.
+//! Disruptions are authorized only by the leader's progress table and fresh reports, never by pod readiness. A member whose state is
+//! unknown does not count.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use crate::model::member::{
 use crate::model::member_report::{ConfigMember, MemberProgress, MemberReport, Role};
 use crate::model::observation::Observation;
 
-/// Older evidence authorises nothing, in milliseconds. Two missed confirmations of a WAN leader fit in.
+/// Older reports authorize nothing. This allows for two missed confirmations of a leader with WAN timing.
 pub const EVIDENCE_AGE_MS_MAX: u64 = 3_000;
-/// A leader that no majority confirmed for longer than this may have been replaced, in milliseconds.
+/// A leader that no majority has confirmed for longer than this may have been replaced.
 pub const CONFIRMED_AGE_MS_MAX: u64 = 2_000;
-/// Entries a member may be behind the leader's commit and still count as caught up, and a learner be promoted. A follower
-/// under full load has some hundreds in flight; a thousand more are sent in well under a second.
+/// The largest lag, in entries, at which a member counts as caught up and a learner is promoted. A follower under full load has some
+/// hundreds in flight, and a thousand more are sent in well under a second.
 pub const LAG_ENTRIES_MAX: u64 = 1_000;
 
-/// A pod that was to have ended this long ago, in milliseconds, hangs: its node does not answer, and may never do so again.
+/// A pod that is still terminating this long after its grace period is stuck on an unresponsive node.
 const HANGS_AFTER_MS: u64 = 60_000;
 
-/// What a pod waits for on its ordinary way up.
+/// The waiting reasons of a normal start.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 
-/// An observation with its joins made.
+/// An observation with its records indexed and its leader identified.
 #[derive(Debug)]
 pub struct ClusterView<'a> {
     pub observed: &'a Observation,
@@ -34,7 +34,7 @@ pub struct ClusterView<'a> {
     pub leader: Option<ConfirmedLeader<'a>>,
 }
 
-/// The one leader whose report counts: confirmed by a majority lately, its own entry committed and applied.
+/// A leader that a majority has confirmed recently, and that has committed and applied an entry of its own term.
 #[derive(Debug, Clone, Copy)]
 pub struct ConfirmedLeader<'a> {
     pub report: &'a MemberReport,
@@ -47,7 +47,7 @@ pub enum DiskState {
     /// It never ran, so its disk holds nothing.
     Fresh,
     Sound,
-    /// Gone, about to go, or of no use: proven by the volume itself or by the member's own report.
+    /// The volume is missing or being deleted, or the member reports that it is unusable.
     Lost,
 }
 
@@ -58,7 +58,7 @@ impl<'a> ClusterView<'a> {
         ClusterView { observed, records, leader }
     }
 
-    /// The member's own answer of this pass, from the pod the record has now.
+    /// The report from the record's current pod, if it is fresh.
     pub fn report(&self, record: &MemberRecord) -> Option<&'a MemberReport> {
         let pod = record.pod.as_ref()?;
         let fresh =
@@ -66,7 +66,7 @@ impl<'a> ClusterView<'a> {
         self.observed.reports.iter().find(fresh)
     }
 
-    /// The volume made for this very record. One with another stamp is somebody else's.
+    /// The volume that carries this record's UID.
     pub fn volume(&self, record: &MemberRecord) -> Option<&'a Volume> {
         self.observed.volumes.iter().find(|v| v.record == record.name && v.record_uid == record.uid)
     }
@@ -82,7 +82,7 @@ impl<'a> ClusterView<'a> {
         }
     }
 
-    /// The newest committed configuration anybody told of: the leader's, or without one the highest among the reports.
+    /// The report with the newest committed configuration: the leader's, or without a leader the highest one.
     pub fn configuration(&self) -> Option<&'a MemberReport> {
         // A member that restarts without a quorum reports the configuration of its last checkpoint, which may predate its peers.
         let joined = || self.records.values().filter(|r| r.start.is_some() && r.retirement.is_none());
@@ -93,7 +93,7 @@ impl<'a> ClusterView<'a> {
             .or_else(|| told().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
-    /// Says whether a started process can be ruled out: nobody heard it, and its pod proves that nothing runs. Silence is not proof.
+    /// Whether the pod proves that the member's process is not running, and nothing has heard from it. Silence alone is no proof.
     pub fn is_proven_down(&self, record: &MemberRecord) -> bool {
         let Some(pod) = &record.pod else { return false };
         let is_heard = |leader: &ConfirmedLeader<'_>| record.member_id.is_some_and(|id| leader.is_reachable(id));
@@ -108,30 +108,30 @@ impl<'a> ClusterView<'a> {
         idle && pod.readiness == PodReadiness::NotReady
     }
 
-    /// Another template interrupts nothing: there is no pod, or it proves that nothing runs.
+    /// Whether the member is certainly not running, so that changing its template interrupts nothing.
     pub fn is_idle(&self, record: &MemberRecord) -> bool {
         record.pod.is_none() || self.is_proven_down(record)
     }
 
-    /// Its pod was to have ended long ago. Nobody can say when it will.
+    /// Whether the pod is stuck terminating.
     pub fn hangs(record: &MemberRecord, now_ms: u64) -> bool {
         let ends_ms = record.pod.as_ref().and_then(|pod| pod.ends_ms);
         ends_ms.is_some_and(|at| now_ms.saturating_sub(at) > HANGS_AFTER_MS)
     }
 
-    /// Its pod is told to end; the member may still answer for a while.
+    /// Whether the pod is terminating. The member may still answer for a while.
     pub fn is_ending(record: &MemberRecord) -> bool {
         record.pod.as_ref().is_some_and(|pod| pod.termination == Termination::Terminating)
     }
 
-    /// Why a pod is not made or cannot start, if something refuses it. Being made is no refusal.
+    /// Why the pod cannot be created or cannot start. None during a normal start.
     pub fn refusal(record: &MemberRecord) -> Option<&str> {
         let Some(pod) = &record.pod else { return record.refused.as_deref() };
         let reason = pod.waiting_reason.as_deref()?;
         (!STARTING.contains(&reason)).then_some(reason)
     }
 
-    /// Why a member does not answer, as far as its pod tells.
+    /// Why a member does not answer, according to its pod.
     pub fn why_down(record: &MemberRecord) -> String {
         match &record.pod {
             None => match &record.refused {
@@ -162,7 +162,7 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-/// A leader of the highest term that a majority confirmed lately and that may serve. Without one nothing about membership is known.
+/// The confirmed leader of the highest term. Without one, the current membership is unknown.
 fn confirmed_leader(observed: &Observation) -> Option<ConfirmedLeader<'_>> {
     let ours = |id: ClusterId| observed.objects.bootstrapped.is_none_or(|bootstrapped| bootstrapped == id);
     let confirmed = |w: &&MemberReport| {
@@ -192,7 +192,7 @@ impl<'a> ConfirmedLeader<'a> {
         self.report.config_at
     }
 
-    /// A change is under way: nothing is decided about membership until it is committed and left.
+    /// Whether a membership change is uncommitted or joint. No further change is decided until it is complete.
     pub fn is_changing(&self) -> bool {
         self.report.change_in_flight || self.report.joint
     }
@@ -214,7 +214,7 @@ impl<'a> ConfirmedLeader<'a> {
         self.report.progress.iter().find(|p| p.member_id == id)
     }
 
-    /// Entries this member is behind the leader's commit; absent when the leader has not heard it lately.
+    /// The number of committed entries that the member lacks. None if it has not answered the leader recently.
     pub fn lag(&self, id: MemberId) -> Option<u64> {
         if id == self.id() {
             return Some(0);
@@ -225,7 +225,7 @@ impl<'a> ConfirmedLeader<'a> {
         heard.then(|| self.report.commit_index.saturating_sub(progress.matched))
     }
 
-    /// One whose pod ends is not: it serves on for a while, and nothing may be built on that.
+    /// A member whose pod is terminating does not count, although it may still serve for a while.
     pub fn is_caught_up(&self, id: MemberId) -> bool {
         self.lag(id).is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && !self.is_ending(id)
     }
@@ -234,15 +234,14 @@ impl<'a> ConfirmedLeader<'a> {
         self.records.iter().any(|r| r.member_id == Some(id) && ClusterView::is_ending(r))
     }
 
-    /// How long the leader has surely not heard this member, in milliseconds: since its last answer, or since it leads if
-    /// there was none in this term. The leader's own clock says so: an operator that was away, began anew or has a wrong
-    /// clock changes nothing. A new leader starts anew, for it cannot know.
+    /// How long the member has certainly not answered the leader. The leader's clock measures this, so the operator's restarts and
+    /// clock do not affect it. A new leader counts from the start of its term.
     pub fn silence_ms(&self, id: MemberId) -> u64 {
         let progress = self.progress(id);
         progress.filter(|p| !p.active).map_or(0, |p| p.last_ack_age_ms.min(self.report.led_ms))
     }
 
-    /// Since this member last answered the leader, or since that leads if it never did.
+    /// Time since the member last answered the leader, or since the start of the term if it never did.
     pub fn heartbeat_age_ms(&self, id: MemberId) -> Option<u64> {
         let progress = self.progress(id)?;
         Some(if progress.last_ack_age_ms == u64::MAX { self.report.led_ms } else { progress.last_ack_age_ms })
@@ -262,7 +261,7 @@ impl<'a> ConfirmedLeader<'a> {
     }
 }
 
-/// Voters it takes to decide anything.
+/// The size of a majority.
 pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }

@@ -29,6 +29,8 @@ pub type DetailsByMember = BTreeMap<String, MemberDetails>;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct MemberDetails {
     pub has_pod: Option<bool>,
+    /// Whether the member's container runs. None if pods cannot be read.
+    pub is_running: Option<bool>,
     pub node: Option<String>,
     pub restarts: Option<i32>,
     /// Why its process ended last, such as `OOMKilled`.
@@ -89,6 +91,8 @@ fn detail(member: &str, is_read: bool, pod: Option<&Pod>, warnings: &[Event]) ->
     });
     MemberDetails {
         has_pod: is_read.then_some(pod.is_some()),
+        is_running: is_read
+            .then(|| container.and_then(|c| c.state.as_ref()).is_some_and(|state| state.running.is_some())),
         node: pod.and_then(|p| p.spec.as_ref()?.node_name.clone()),
         restarts: container.map(|c| c.restart_count),
         ended: ended.map(|e| match e.reason.as_deref() {

@@ -55,6 +55,10 @@ pub async fn run(connection: &Connection, args: &RecoverArgs) -> Result<()> {
     let started_by = StoredIdentity::of(&cluster).recovery;
     let (committed, pending): (Vec<_>, Vec<_>) = open.partition(|request| request.uid() == started_by);
     if args.cancel {
+        if let (true, Some(request)) = (pending.is_empty(), committed.first()) {
+            let progress = request.status.as_ref().map_or("", |status| &status.message);
+            bail!("the recovery of {} has begun to restore and cannot be cancelled; {progress}", args.cluster);
+        }
         ensure!(!pending.is_empty(), "{} has no recovery that can be cancelled", args.cluster);
         for request in pending {
             api.delete(&request.name_any(), &DeleteParams::default())

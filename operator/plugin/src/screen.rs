@@ -39,9 +39,18 @@ pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i6
         );
         return out;
     };
-    line(&mut out, "CLUSTER", &format!("{} in {namespace}", colors.tone(Tone::Strong, name)));
+    let doubt = reason_to_doubt(status, details, now_ms);
+    let alert =
+        alert(status, doubt.is_some()).map_or(String::new(), |alert| format!(": {}", colors.tone(Tone::Bad, alert)));
+    line(&mut out, "CLUSTER", &format!("{} in {namespace}{alert}", colors.tone(Tone::Strong, name)));
+    let state = match &doubt {
+        Some(doubt) => {
+            format!("{}: {doubt}. Last reported: {}", colors.tone(Tone::Bad, "Unknown"), state(status, Colors::NONE))
+        }
+        None => state(status, colors),
+    };
     for (label, text) in [
-        ("STATE", state(status, colors)),
+        ("STATE", state),
         ("LEADER", leader(status, colors)),
         ("MARGIN", margin(status, colors)),
         ("FAILOVER", failover(status, colors)),
@@ -61,7 +70,7 @@ pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i6
     for (label, text) in optional {
         text.iter().for_each(|text| line(&mut out, label, text));
     }
-    for caveat in caveats(cluster, status, now_ms) {
+    for caveat in caveats(cluster, status, doubt.is_some()) {
         line(&mut out, "NOTE", &colors.tone(Tone::Warning, &caveat));
     }
     let asked = Requests::of(meta.annotations.as_ref());
@@ -98,26 +107,62 @@ fn message(condition: Option<&Condition>) -> &str {
     condition.map_or("", |c| c.message.as_str())
 }
 
+/// The condition `Writable` if it is False, unless the cluster is scaled to zero as requested.
+fn write_refusal(status: &ConsistentClusterStatus) -> Option<&Condition> {
+    status.condition("Writable").filter(|c| c.status == ConditionStatus::False && !is_asleep(status))
+}
+
+fn degraded(status: &ConsistentClusterStatus) -> Option<&Condition> {
+    status.condition("Degraded").filter(|c| c.status == ConditionStatus::True)
+}
+
+/// Why the status may no longer be true: it is old, or the pods contradict it.
+fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, now_ms: i64) -> Option<String> {
+    let is_down = |m: &&MemberStatus| m.ready && details.get(&m.name).is_some_and(|d| d.is_running == Some(false));
+    let down: Vec<_> = status.members.iter().filter(is_down).map(|member| member.name.as_str()).collect();
+    if !down.is_empty() {
+        return Some(format!("members that the status calls ready are not running: {}", down.join(", ")));
+    }
+    // The operator renews its entry even while no member answers it.
+    let renewed = status.operator.as_ref().map(|operator| operator.renew_time.as_str());
+    let written = renewed.or(status.last_observed_time.as_deref())?.parse::<Timestamp>().ok()?;
+    let age_ms = now_ms.saturating_sub(written.as_millisecond());
+    (age_ms > STALE_MS).then(|| format!("this status is {} old", ago(age_ms)))
+}
+
+/// What the first line says after the cluster's name. None while clients are unaffected.
+fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
+    if is_outdated {
+        return Some("the status is out of date");
+    }
+    // The message begins with the effect on clients.
+    if let Some(refusal) = write_refusal(status) {
+        return refusal.message.split(':').next();
+    }
+    match is(status, "Available") {
+        _ if is_asleep(status) => None,
+        ConditionStatus::False => Some("writes are refused"),
+        ConditionStatus::Unknown => Some("writes may be failing"),
+        ConditionStatus::True => (is(status, "TransactionsInDoubt") == ConditionStatus::True)
+            .then_some("writes to the keys of transactions in doubt are refused"),
+    }
+}
+
 fn state(status: &ConsistentClusterStatus, colors: Colors) -> String {
-    let ready = status.condition("Ready");
-    let available = status.condition("Available");
-    match (is(status, "Ready"), is(status, "Available")) {
-        (ConditionStatus::True, _) => format!("{}: {}", colors.tone(Tone::Good, "Ready"), message(ready)),
-        (_, ConditionStatus::True) => {
-            let reason = ready.map_or("", |c| c.reason.as_str());
-            // A member that is down keeps the operator busy; what a person wants to know is that it is down.
-            let degraded = status.condition("Degraded").filter(|c| c.status == ConditionStatus::True);
-            match degraded.filter(|_| reason == "OperationInProgress") {
-                Some(condition) => {
-                    format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), condition.message)
-                }
-                None => format!("{}, and serving", colors.tone(Tone::Warning, reason)),
-            }
+    let (ready, available) = (status.condition("Ready"), status.condition("Available"));
+    let labelled = |tone, label: &str, text: &str| format!("{}: {text}", colors.tone(tone, label));
+    let reason = ready.map_or("", |c| c.reason.as_str());
+    match (is(status, "Available"), write_refusal(status), degraded(status)) {
+        _ if is_asleep(status) => labelled(Tone::Good, "Ready", message(ready)),
+        (ConditionStatus::False, _, _) => labelled(Tone::Bad, "Not serving", message(available)),
+        (_, Some(refusal), _) => labelled(Tone::Bad, "Not writable", &refusal.message),
+        (ConditionStatus::Unknown, _, _) => labelled(Tone::Bad, "Unknown", message(available)),
+        // A failed step is shown as the blocker.
+        (_, _, Some(degraded)) if degraded.reason != "ReconcileFailed" => {
+            format!("{}, and serving: {}", colors.tone(Tone::Warning, "Degraded"), degraded.message)
         }
-        (_, ConditionStatus::False) => format!("{}: {}", colors.tone(Tone::Bad, "Not serving"), message(available)),
-        (_, ConditionStatus::Unknown) => {
-            format!("{}: {}", colors.tone(Tone::Bad, "Unknown"), message(available))
-        }
+        _ if is(status, "Ready") == ConditionStatus::True => labelled(Tone::Good, "Ready", message(ready)),
+        _ => format!("{}, and serving", colors.tone(Tone::Warning, reason)),
     }
 }
 
@@ -141,6 +186,9 @@ fn margin(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let Some(quorum) = &status.quorum else {
         return match is_asleep(status) {
             true => "none: no member is running".to_owned(),
+            false if status.members.iter().any(|member| member.source == "Direct") => {
+                colors.tone(Tone::Bad, "unknown: no member that answers knows the current membership")
+            }
             false => colors.tone(Tone::Bad, "unknown: no member answers"),
         };
     };
@@ -161,7 +209,7 @@ fn failover(status: &ConsistentClusterStatus, colors: Colors) -> String {
         ConditionStatus::Unknown => colors.tone(Tone::Warning, "not known"),
     };
     let last = status.failover.as_ref().and_then(|f| Some((f.count, f.last_duration_ms?)));
-    let last = last.map_or(String::new(), |(count, ms)| format!("; {count} so far, the last took {ms} ms"));
+    let last = last.map_or(String::new(), |(count, ms)| format!("; failovers: {count}, the latest took {ms} ms"));
     format!("{ready}: {}{last}", message(status.condition("FailoverReady")))
 }
 
@@ -185,17 +233,8 @@ fn blocker(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let stalled = status.condition("Stalled");
     let held = stalled.filter(|c| c.status == ConditionStatus::True || c.reason != "NotStalled");
     let held = held.filter(|_| !is_asleep(status));
-    match held {
-        Some(condition) => {
-            format!("{}: {}", colors.tone(Tone::Bad, &condition.reason), condition.message)
-        }
-        None => match status.condition("Degraded").filter(|c| c.status == ConditionStatus::True) {
-            Some(condition) => {
-                format!("none; but {}: {}", colors.tone(Tone::Warning, &condition.reason), condition.message)
-            }
-            None => "none".to_owned(),
-        },
-    }
+    let failed = status.condition("Ready").filter(|c| c.reason == "ReconcileFailed");
+    held.or(failed).map_or("none".to_owned(), |c| format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message))
 }
 
 /// Nothing while all is well.
@@ -250,15 +289,11 @@ fn size(bytes: u64) -> String {
 }
 
 /// Why what is shown may not be what is.
-fn caveats(cluster: &ConsistentCluster, status: &ConsistentClusterStatus, now_ms: i64) -> Vec<String> {
+fn caveats(cluster: &ConsistentCluster, status: &ConsistentClusterStatus, is_outdated: bool) -> Vec<String> {
     let mut caveats = Vec::new();
-    let observed = status.last_observed_time.as_deref().and_then(|text| text.parse::<Timestamp>().ok());
-    let age_ms = observed.map(|time| now_ms.saturating_sub(time.as_millisecond()));
-    if let Some(age) = age_ms.filter(|age| *age > STALE_MS) {
-        caveats.push(format!(
-            "this status is {} old. Check that the operator runs: kubectl get pods -A -l app.kubernetes.io/name=quorate-operator",
-            ago(age)
-        ));
+    if is_outdated {
+        let command = "kubectl get pods -A -l app.kubernetes.io/name=quorate-operator";
+        caveats.push(format!("if the status does not change, check that the operator runs: {command}"));
     }
     let generation = cluster.metadata.generation.unwrap_or_default();
     let seen = status.observed_generation.unwrap_or_default();

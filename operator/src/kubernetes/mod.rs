@@ -103,6 +103,9 @@ impl Observer for KubernetesPlatform {
             }
             Intent::Refused(_) | Intent::Delete(_) => {}
         }
+        if let Intent::Run(cluster) = intent {
+            act::dry_run::check_recovery(&self.client, cluster, &mut seen.observation).await;
+        }
         self.certificates.load_credentials(&self.client, intent.identity(), &seen.observation).await;
         self.show_certificates(intent, seen);
         seen.observation.neighbours = self.neighbours.neighbours(&self.cache, intent.identity());

@@ -11,8 +11,8 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{
-    ConditionStatus, ConsistentCluster, ConsistentClusterStatus, ConsistentRecovery, OperatorStatus, names,
-    status_differs, units,
+    ConditionStatus, ConsistentCluster, ConsistentClusterStatus, ConsistentRecovery, EventReason, OperatorStatus,
+    names, status_differs, units,
 };
 use quorate_plan::recovery::{ClaimProvenance, FoundClaim};
 use quorate_plan::{ClusterIdentity, Intent, Presence};
@@ -68,7 +68,7 @@ impl Publisher {
         for note in self.told(&identity.uid, |told| told.news.events_of(cluster.status.as_ref(), pass)) {
             match self.publish(cluster, &note).await {
                 Ok(()) => self.told(&identity.uid, |told| told.news.is_published(note)),
-                Err(error) => tracing::warn!(reason = note.reason, "an Event was not published: {error}"),
+                Err(error) => tracing::warn!(reason = note.reason.as_str(), "an Event was not published: {error}"),
             }
         }
         let orphans = matches!(intent, Intent::Delete(policy) if policy.orphans(&pass.seen.observation));
@@ -129,15 +129,15 @@ impl Publisher {
     }
 
     /// Tells what no status says, until something else is told so.
-    pub async fn tell_once(&self, cluster: &ConsistentCluster, reason: &'static str, text: String) {
+    pub async fn tell_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         if self.told(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
             return;
         }
         tracing::warn!(cluster = cluster.metadata.name, "{text}");
-        let note = EventDraft { severity: Severity::Warning, reason, text };
+        let note = EventDraft::new(reason, text);
         if let Err(error) = self.publish(cluster, &note).await {
-            tracing::warn!(reason, "an Event was not published: {error}");
+            tracing::warn!(reason = reason.as_str(), "an Event was not published: {error}");
         }
     }
 
@@ -147,7 +147,7 @@ impl Publisher {
                 Severity::Normal => EventType::Normal,
                 Severity::Warning => EventType::Warning,
             },
-            reason: note.reason.to_owned(),
+            reason: note.reason.as_str().to_owned(),
 
             note: Some(
                 note.text
@@ -156,7 +156,7 @@ impl Publisher {
                     .map(|(_, c)| c)
                     .collect(),
             ),
-            action: note.reason.to_owned(),
+            action: note.reason.as_str().to_owned(),
             secondary: None,
         };
         let regarding = cluster.object_ref(&());

@@ -193,6 +193,7 @@ fn member_record(file: &RecordFile, supervisor: &Supervisor) -> MemberRecord {
         template_hash: file.template.hash.clone(),
         running: file.running(),
         retirement: file.retirement(),
+        marked_ms: 0,
         deletion: Deletion::No,
         created_ms: file.created_ms,
         tls_modes: TlsModes::default(),
@@ -222,6 +223,7 @@ fn pod(record: &str, supervisor: &Supervisor) -> Option<Pod> {
         image: process.image.clone(),
         node: None,
         zone: None,
+        scheduled_ms: None,
         created_ms: process.created_ms,
         tls_modes: TlsModes::default(),
     })

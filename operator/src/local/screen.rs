@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorate_api::{ConditionStatus, ConsistentClusterStatus};
+use quorate_api::{ConditionStatus, ConsistentClusterStatus, EventReason};
 use quorate_plan::{Blocked, Decision, MemberReport};
 use quorate_process::Log;
 
@@ -62,7 +62,8 @@ impl Screen {
 
     pub fn show(&mut self, pass: &PassResult, endpoints: &[MemberEndpoint], news: &[EventDraft]) {
         let refused = self.refused(pass);
-        let lines = refused.into_iter().chain(news.iter().filter(|n| n.reason != "InvalidSpec").map(note_line));
+        let lines =
+            refused.into_iter().chain(news.iter().filter(|n| n.reason != EventReason::InvalidSpec).map(note_line));
         let lines: Vec<String> = lines.collect();
         if self.is_terminal {
             self.news.extend(lines);
@@ -152,7 +153,7 @@ fn note_line(note: &EventDraft) -> String {
         Severity::Normal => "",
         Severity::Warning => "! ",
     };
-    format!("{mark}{}: {}", note.reason, of_processes(&note.text))
+    format!("{mark}{}: {}", note.reason.as_str(), of_processes(&note.text))
 }
 
 struct MemberRow {
@@ -222,11 +223,19 @@ fn is_ready(status: &ConsistentClusterStatus) -> bool {
     status.condition("Ready").is_some_and(|c| c.status == ConditionStatus::True)
 }
 
+/// Refused writes take precedence over whatever else keeps the cluster from being ready.
+fn headline(status: &ConsistentClusterStatus) -> String {
+    let Some(ready) = status.condition("Ready") else { return String::new() };
+    let with_status = |kind, wanted| status.condition(kind).filter(|c| c.status == wanted);
+    let degraded = with_status("Degraded", ConditionStatus::True).filter(|_| is_ready(status));
+    let message = &with_status("Writable", ConditionStatus::False).or(degraded).unwrap_or(ready).message;
+    format!("Ready: {:?} ({})", ready.status, of_processes(message))
+}
+
 fn table(pass: &PassResult, endpoints: &[MemberEndpoint], news: &[String], ready: &str) -> String {
     let status = &pass.status;
-    let identity = status.condition("Ready").map_or(String::new(), |c| format!("{:?} ({})", c.status, c.message));
     let tolerates = status.quorum.as_ref().map_or(0, |q| q.tolerates);
-    let mut text = format!("{} voters, {tolerates} may fail now   Ready: {identity}\n\n", status.replicas);
+    let mut text = format!("{} voters, {tolerates} may fail now   {}\n\n", status.replicas, headline(status));
     text += &format!(
         "  {:<24} {:<12} {:>6} {:>10} {:>10} {:>7}  {:<16} {}\n",
         "MEMBER", "ROLE", "TERM", "COMMIT", "APPLIED", "LAG", "ENDPOINT", "HEALTH"
@@ -253,6 +262,21 @@ mod tests {
     fn the_suggested_put_uses_curl_without_etcdctl() {
         assert_eq!(put_command(Some(Path::new("/bin/etcdctl")), "h:1,h:2"), "/bin/etcdctl --endpoints=h:1,h:2 put a b");
         assert_eq!(put_command(None, "h:1"), r#"curl h:1/v3/kv/put -d '{"key":"YQ==","value":"Yg=="}'"#);
+    }
+
+    #[test]
+    fn the_headline_shows_refused_writes_even_while_the_cluster_is_paused() {
+        let condition = |kind: &str, message: &str| quorate_api::Condition {
+            kind: kind.to_owned(),
+            status: ConditionStatus::False,
+            observed_generation: None,
+            last_transition_time: String::new(),
+            reason: String::new(),
+            message: message.to_owned(),
+        };
+        let conditions = vec![condition("Ready", "spec.paused is true"), condition("Writable", "puts are refused")];
+        let status = ConsistentClusterStatus { conditions, ..ConsistentClusterStatus::default() };
+        assert_eq!(headline(&status), "Ready: False (puts are refused)");
     }
 
     #[test]

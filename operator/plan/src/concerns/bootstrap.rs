@@ -1,6 +1,6 @@
-//! A cluster is made once: one seed, which serves nobody until it is durably on record that the cluster exists.
+//! Bootstraps a cluster exactly once. The seed serves no client until the cluster's existence is recorded durably.
 //!
-//! Afterwards an empty disk is a loss, never a new cluster.
+//! After that, an empty disk means a lost member and never starts a new cluster.
 
 use quorate_api::{DataOrigin, names};
 
@@ -34,13 +34,13 @@ pub(crate) fn bootstrap(pass: &mut Pass<'_>) -> Next {
         // All records are created before any member starts, because a restarted member may report an outdated configuration.
         return remember(pass);
     }
-    // An id or a sealed start is written only after the marker: the marker was lost, the cluster was not.
+    // A member ID or a sealed start is written only after the marker, so the cluster exists and only the marker was lost.
     if pass.view.records.values().any(|r| r.member_id.is_some() || r.start == Some(StartAs::Member)) {
         return None;
     }
     let mut records = pass.records();
     records.sort_by_key(|r| (r.deletion == Deletion::Requested, r.created_ms, r.name.as_str()));
-    // Nothing was ever acknowledged by what is dropped here.
+    // These members have never acknowledged a write, so deleting them loses nothing.
     for extra in records.iter().filter(|r| r.deletion == Deletion::Requested).chain(records.iter().skip(1)) {
         let done = abort_restore(pass).or_else(|| clean_up(pass, extra));
         if done.is_some() {
@@ -91,14 +91,14 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
             template_hash: pass.template_hash.clone(),
         });
     }
-    // It serves nobody yet, so a spec that was corrected is taken at once.
+    // The seed has no clients yet, so it gets a corrected spec at once.
     fix_template(pass, seed).or_else(|| {
         let reason = ClusterView::why_down(seed);
         Some(Decision::Wait(Waiting::MemberStarting { member: seed.name.clone(), reason }))
     })
 }
 
-/// Takes away the seed's right to make a cluster, then lets it serve.
+/// Revokes the seed's permission to bootstrap, then lets it serve clients.
 pub(crate) fn seal_and_activate(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records() {
         if let (Some(StartAs::Seed), Some(member_id)) = (record.start, record.member_id) {

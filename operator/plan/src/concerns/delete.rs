@@ -1,4 +1,4 @@
-//! Deletion ends: without a quorum, while paused, with a spec that makes no sense, with a node that never answers.
+//! Deletes a cluster. Deletion completes even without a quorum, while paused, with an invalid spec, or with an unreachable node.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::model::step::recovery::RecoveryStep;
 use crate::model::step::{ObjectStep, Step, StepName};
 use crate::view::ClusterView;
 
-/// How long deletion waits for processes to end by themselves, in milliseconds. Longer than a pod's grace period.
+/// How long deletion waits for processes to exit. Longer than a pod's grace period.
 pub const STOP_WAIT_MS: u64 = 60_000;
 
-/// How long a cluster that is to stop waits for transactions with others, in milliseconds. What is left then stays in doubt elsewhere.
+/// How long a stopping cluster waits for cross-cluster transactions. Any that remain stay in doubt in the other clusters.
 pub(crate) const TRANSACTIONS_WAIT_MS: u64 = 600_000;
 
 impl DeletionPolicy {
@@ -41,8 +41,8 @@ pub(crate) fn plan_deletion(policy: &DeletionPolicy, observed: &Observation, now
     Plan { next, upcoming, report }
 }
 
-/// The namespace goes, and this operator's right to act in it may go first: what holds its objects is taken away while it can be.
-/// Nothing is saved by order any more, for the volumes go as well.
+/// Removes the finalizers at once when the namespace is being deleted, because the operator may lose its permissions first. An
+/// orderly shutdown would save nothing, since the volumes are deleted too.
 pub(crate) fn let_go(observed: &Observation) -> Plan {
     let next = match observed.records.iter().min_by_key(|r| r.name.as_str()) {
         Some(record) => Decision::act(ObjectStep::DeleteRecord { record: record_ref(record) }),
@@ -81,7 +81,7 @@ fn decide(
     if let Some(record) = records.values().find(|r| r.pod.is_some()).filter(|_| patient) {
         return Decision::Wait(Waiting::PodStopping { member: record.name.clone() });
     }
-    // A volume whose pod hangs stays until the pod is gone; nobody has to wait for that.
+    // The volume of a stuck pod remains until the pod is gone, and deletion does not wait for it.
     let doomed = |volume: &&crate::model::member::Volume| {
         policy.volumes == ReclaimPolicy::Delete && volume.deletion == Deletion::No
     };
@@ -94,7 +94,7 @@ fn decide(
     Decision::act(ObjectStep::RemoveFinalizer)
 }
 
-/// New ones are refused first, or others would keep the deletion waiting. Without a leader nobody can end any.
+/// New transactions are refused first, or they could delay the deletion indefinitely. Without a leader, none can finish.
 fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Option<Decision> {
     let leader = ClusterView::new(observed).leader?;
     let left_ms = (policy.since_ms + TRANSACTIONS_WAIT_MS).checked_sub(now_ms).filter(|left| *left > 0)?;
@@ -104,7 +104,7 @@ fn unfinished_transactions(policy: &DeletionPolicy, observed: &Observation, now_
     }
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, .. } =
         leader.report.transactions.as_ref()?;
-    // Where new ones cannot be refused, only those that began before the deletion are waited for.
+    // If new transactions cannot be refused, only those that began before the deletion count.
     let counts =
         |since: &Option<u64>| since.is_some_and(|since| refuses_transactions(leader) || since <= policy.since_ms);
     let waits = counts(in_doubt_since_ms) || counts(open_since_ms);

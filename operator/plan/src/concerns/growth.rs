@@ -2,48 +2,69 @@
 //!
 //! A replacement catches up as a learner, and one joint change then exchanges it for the old member.
 
+use super::capacity::{await_unscheduled_voter, lasting_displacement, vacate_node, yield_to_voter};
 use super::health::{LEARNER_DEADLINE_MS, is_tied, is_unplaced, is_up, runs};
-use super::placement::{crowds_domain, vacate_node};
+use super::placement::crowds_domain;
 use super::records::start;
-use super::removal::{at_risk, mark};
+use super::removal::{abandon, at_risk, mark};
 use super::repair::{RESTART_MS_MAX, replaceable, replaced};
 use super::rollout::fix_template;
 use super::volumes::is_misprovisioned;
-use crate::model::member::{Deletion, MemberId, MemberRecord, RetireReason, Running, record_ref};
+use crate::model::member::{Deletion, MemberId, MemberRecord, Running, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{MemberStep, ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, Replaced, act, successor};
 use crate::view::{ClusterView, ConfirmedLeader, LAG_ENTRIES_MAX};
 
-/// Brings one more member in, or drops one that is no longer wanted before it became a voter.
+/// Whether fewer voters stay than the spec requires.
+pub(crate) fn needs_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+    pass.keepers(leader).len() - usize::from(replaced(pass, leader).is_some()) < pass.cluster.replicas
+}
+
+/// Whether a learner has caught up and will increase the number of voters, rather than be swapped for one.
+pub(crate) fn is_about_to_promote(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+    let is_caught_up = |r: &&MemberRecord| r.member_id.is_some_and(|id| still_behind(pass, leader, r, id).is_none());
+    let is_swap = || replaced(pass, leader).is_some() || pass.keepers(leader).len() < pass.voter_records(leader).len();
+    pass.joiners(leader).iter().any(is_caught_up)
+        && needs_voter(pass, leader)
+        && (!is_swap() || leads_alone_and_leaves(pass, leader))
+}
+
+/// Adds one member, or removes a joining member that is no longer needed.
 pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let replaced = replaced(pass, leader);
-    let keepers = pass.keepers(leader).len() - usize::from(replaced.is_some());
-    let voter = |r: &MemberRecord| r.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
-    let mut coming: Vec<_> = pass.records().into_iter().filter(|r| r.retirement.is_none() && !voter(r)).collect();
+    let mut coming = pass.joiners(leader);
     coming.sort_by_key(|r| (r.member_id.is_none(), r.created_ms, r.name.as_str()));
-    let wanted = usize::from(keepers < pass.cluster.replicas);
-    // More than one coming is what a stale reading made; the furthest goes on.
+    let wanted = usize::from(needs_voter(pass, leader));
+    // A stale observation can create a second joining member. The most advanced one is kept.
     if let Some(unwanted) = coming.get(wanted) {
         pass.operate(Operation::ScaleIn, Some(&unwanted.name));
-        return act(mark(unwanted, leader, RetireReason::Abandoned));
+        return Some(abandon(pass, leader, unwanted, "it is no longer needed".to_owned()));
     }
     if wanted == 0 {
         return None;
     }
     let replacing = replaced.is_some() || pass.voter_records(leader).iter().any(|r| r.retirement.is_some());
     let operation = if replacing { Operation::ReplaceMember } else { Operation::ScaleOut };
-    // Before there is a new member, the operation is about the one that is replaced.
+    // Until the new member exists, the operation names the member that is being replaced.
     let about = coming.first().copied().or(replaced.map(|r| r.record));
     pass.operate(operation, about.map(|r| r.name.as_str()));
     pass.replaced = replaced;
     if let Some(foreign) = leader.learners().find(|m| pass.record_of(m.id).is_none()) {
         return Some(Decision::Blocked(Blocked::ForeignLearner { id: foreign.id }));
     }
+    if coming.first().is_none_or(|record| record.start.is_none())
+        && let Some(waiting) = await_unscheduled_voter(pass, leader)
+    {
+        // Later concerns still run, because a corrected template may be what the voter needs.
+        pass.aside.push(waiting);
+        return None;
+    }
     match coming.first() {
         Some(record) => bring_in(pass, leader, record),
         None => {
-            // Who is marked has made its place free already; who is not draws its successor there.
+            // A marked member no longer counts for spreading. The successor of an unmarked one needs an affinity for its failure
+            // domain.
             let purpose = replaced.and_then(|r| r.record.member_id).map_or(RecordFor::Joiner, RecordFor::Successor);
             act(ObjectStep::CreateMember {
                 name: pass.fresh_name(),
@@ -55,7 +76,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 }
 
 fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Next {
-    // Its Service was refused, or it would be there by now. Without, nobody reaches the member.
+    // Its Service was refused, and without one its peers could not reach it.
     if record.member_id.is_none() && pass.view.observed.objects.unserved.contains(&record.name) {
         return None;
     }
@@ -76,28 +97,45 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     if record.start.is_none() || record.running == Running::Stopped {
         return act(start(record, pass));
     }
-    let is_hopeless = learner_is_late(pass, leader, record) || is_misprovisioned(pass, record);
-    let late = is_hopeless.then(|| Decision::act(mark(record, leader, RetireReason::Abandoned)));
+    if let Some(decision) = yield_to_voter(pass, leader, record) {
+        return Some(decision);
+    }
     match still_behind(pass, leader, record, id) {
-        Some(waiting) => {
-            // A learner counts for nothing yet, so a spec that was corrected is taken at once. While nobody knows when it will run, the
-            // others go on, and the last concern tells of it.
-            let next = fix_template(pass, record).or(late).or_else(|| vacate_node(pass, leader, record));
-            next.or_else(|| (!may_never_run(pass, leader, record)).then_some(Decision::Wait(waiting)))
-        }
+        Some(waiting) => await_learner(pass, leader, record, waiting),
         None => Some(match make_voter(pass, leader, record, id) {
-            // The next one may be placed better.
-            Decision::Wait(Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })
-                if is_old(pass, record) || displaces_voter(pass, leader, record) =>
-            {
-                Decision::act(mark(record, leader, RetireReason::Abandoned))
+            // Another learner may be placed better.
+            Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
+                let misplaced =
+                    || is_old(pass, record).then(|| format!("it cannot vote from where it runs: {waiting}"));
+                match lasting_displacement(pass, leader, record).or_else(misplaced) {
+                    Some(why) => abandon(pass, leader, record, why),
+                    None => Decision::Wait(waiting),
+                }
             }
             decision => decision,
         }),
     }
 }
 
-/// Why this learner may not vote yet: it answers for itself, in this cluster, and lacks no more than a few entries.
+/// Helps a learner that has not caught up, or gives up on it.
+fn await_learner(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, waiting: Waiting) -> Next {
+    // No quorum depends on a learner, so it gets a corrected spec at once.
+    if let Some(decision) = fix_template(pass, record) {
+        return Some(decision);
+    }
+    if learner_is_late(pass, leader, record) {
+        let why = format!("it has made no progress for {} minutes: {waiting}", LEARNER_DEADLINE_MS / 60_000);
+        return Some(abandon(pass, leader, record, why));
+    }
+    if is_misprovisioned(pass, record) {
+        return Some(abandon(pass, leader, record, "its unbound claim no longer matches spec.storage".to_owned()));
+    }
+    // A learner that may never run does not hold up later concerns. `await_members` reports it.
+    vacate_node(pass, leader, record)
+        .or_else(|| (!may_never_run(pass, leader, record)).then_some(Decision::Wait(waiting)))
+}
+
+/// Why the learner may not vote yet. None if it reports the expected IDs and is caught up.
 fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Option<Waiting> {
     let member = record.name.clone();
 
@@ -113,13 +151,13 @@ fn still_behind(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// Nothing of it runs, for want of a node or a quota. What else keeps it from starting may be the template, which it tries for all as
-/// long as no voter runs it.
+/// Whether the learner is blocked by something that a rolling update need not wait for, such as a missing node or quota. Other
+/// failures may be due to the template, which the learner tests as a canary until a voter runs it.
 fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
-    // One or two voters cannot spare any: the newcomer may be what they wait for. And who leaves is no longer guarded against drains.
+    // One or two voters tolerate no failure and may need the learner. A retiring voter is no longer protected against drains.
     let can_spare_one =
         leader.voters().count() > 2 && pass.voter_records(leader).iter().all(|r| r.retirement.is_none());
-    // A node may be on its way, or a volume.
+    // A node or a volume may still be provisioning.
     let since_ms = record.pod.as_ref().map_or(record.created_ms, |pod| pod.created_ms);
     let lasts = pass.now_ms.saturating_sub(since_ms) > RESTART_MS_MAX;
     let is_proven = || pass.keepers(leader).iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
@@ -127,8 +165,8 @@ fn may_never_run(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRe
     can_spare_one && lasts && pass.view.is_idle(record) && (is_refused || is_unplaced(record) || is_proven())
 }
 
-/// The deadline is for learners that run and come no further, however long the way is. A pod that cannot be placed or pulled would
-/// fare no better under another name, unless it is tied to where its volume is.
+/// Whether a running learner has stopped making progress. Its total catch-up time is unlimited. Replacing a pod that cannot be
+/// scheduled or pulled would not help, unless its volume restricts it to certain nodes.
 fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let runs = is_tied(record) || (record.pod.is_some() && !pass.view.is_proven_down(record));
     let idle_ms = match (pass.view.report(record), record.member_id) {
@@ -138,19 +176,12 @@ fn learner_is_late(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
     runs && is_old(pass, record) && idle_ms > LEARNER_DEADLINE_MS
 }
 
-/// A voter cannot be scheduled, possibly because this learner took its node.
-fn displaces_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> bool {
-    let stays = |r: &MemberRecord| pass.replaced.is_none_or(|replaced| replaced.record.name != r.name);
-    pass.now_ms.saturating_sub(learner.created_ms) > RESTART_MS_MAX
-        && pass.keepers(leader).iter().any(|r| stays(r) && is_unplaced(r))
-}
-
 fn is_old(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     pass.now_ms.saturating_sub(record.created_ms) > LEARNER_DEADLINE_MS
 }
 
-/// The only voter leaves and nobody can take over: its replacement is promoted beside it, and is the one who can.
-pub(crate) fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+/// The leader is retiring and no voter can take over, so its replacement is promoted first rather than swapped in.
+fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     let wanted = pass.keepers(leader).len() < pass.cluster.replicas;
     wanted
@@ -159,16 +190,16 @@ pub(crate) fn leads_alone_and_leaves(pass: &Pass<'_>, leader: ConfirmedLeader<'_
         && successor(pass, leader).is_none()
 }
 
-/// Promotes, or swaps with a voter that leaves, so that no size between is ever passed through.
+/// Promotes the learner, or swaps it for a retiring voter so that the number of voters does not change.
 fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord, id: MemberId) -> Decision {
     let mut leaving: Vec<_> = pass.voter_records(leader).into_iter().filter(|r| r.retirement.is_some()).collect();
     leaving.sort_by_key(|r| (r.member_id == Some(leader.id()), r.member_id.is_some_and(|id| leader.is_caught_up(id))));
-    // Several may be about to go, and the new member has come to the place of one of them.
+    // If several voters are to be replaced, choose one whose failure domain the learner can take over.
     let suits = |r: &Replaced<'_>| r.record.member_id.is_some_and(|old| crowds_domain(pass, leader, id, old).is_none());
     let replaced = pass.replaced.filter(|_| leaving.is_empty());
     let replaced = replaced.and_then(|first| replaceable(pass, leader).into_iter().find(suits).or(Some(first)));
-    // Two operators may have marked one each: the new member was drawn to the place of either. The leader goes only for want of
-    // another, since it must hand over first, which can fail.
+    // Two operators may each have marked a voter, and the learner may be in the domain of either. The leader is chosen last, because
+    // it must transfer leadership first, which can fail.
     let fits = |r: &&&MemberRecord| {
         r.member_id.is_some_and(|old| old != leader.id() && crowds_domain(pass, leader, id, old).is_none())
     };
@@ -186,7 +217,7 @@ fn make_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
     if let Some(waiting) = old.and_then(|old| crowds_domain(pass, leader, id, old)) {
         return Decision::Wait(waiting);
     }
-    // From here on it is decided, whoever comes back: the mark says so before anything is taken away.
+    // The mark makes the replacement final, even if the old member returns. It is written before the member is removed.
     if let Some(Replaced { record, reason }) = replaced {
         return Decision::act(mark(record, leader, reason));
     }

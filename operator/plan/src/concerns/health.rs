@@ -4,7 +4,7 @@ use crate::model::member::{MemberRecord, Termination, UNSCHEDULABLE, VOLUME_ELSE
 use crate::pass::Pass;
 use crate::view::ConfirmedLeader;
 
-/// A learner that runs and came no further for this long is dropped, in milliseconds.
+/// A running learner that makes no progress for this long is removed.
 pub const LEARNER_DEADLINE_MS: u64 = 600_000;
 
 pub(crate) fn runs(record: &MemberRecord, template_hash: &str) -> bool {
@@ -20,7 +20,7 @@ pub(crate) fn is_unplaced(record: &MemberRecord) -> bool {
     reason == Some(UNSCHEDULABLE) || is_tied(record)
 }
 
-/// Its volume keeps it from nodes that may have room. Another one may be made elsewhere.
+/// Whether the pod's volume excludes some nodes. A new member with a new volume might be scheduled there.
 pub(crate) fn is_tied(record: &MemberRecord) -> bool {
     record.pod.as_ref().is_some_and(|pod| pod.waiting_reason.as_deref() == Some(VOLUME_ELSEWHERE))
 }

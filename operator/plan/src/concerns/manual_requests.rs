@@ -1,7 +1,7 @@
-//! What a person asked for by hand: leadership elsewhere, a member stopped, a pod made anew.
+//! Executes the user's requests to transfer leadership, fence a member or restart a pod.
 //!
-//! Nothing here is done that the planner would not do of its own accord: the same margin, one voter at a time, leadership moved
-//! first. What has to wait is set aside, so that it never stands in the way of what would heal.
+//! The usual safety rules apply: a quorum must remain, one voter is down at a time, and leadership moves first. A request that has to
+//! wait does not block repairs.
 
 use super::health::{is_up, runs};
 use super::repair::doomed;
@@ -12,7 +12,7 @@ use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ConfirmedLeader, DiskState, quorum};
 
-/// Leadership goes to the member that was named, while the term is the one it was named in.
+/// Transfers leadership to the requested member, if the term is still the one in the request.
 pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let asked = pass.cluster.asked.transfer.as_ref()?;
     if asked.term != leader.report.term {
@@ -20,7 +20,7 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     }
     let record = pass.keepers(leader).into_iter().find(|r| r.name == asked.to)?;
     let to = record.member_id.filter(|id| *id != leader.id())?;
-    // Who is behind or silent is told by the last concern, and asked again when it is back.
+    // `await_members` reports a target that is behind or unreachable. The transfer happens when it is back.
     let able = pass.view.report(record).is_some() && leader.is_caught_up(to) && !pass.is_fenced(record);
     if !able {
         return None;
@@ -28,10 +28,10 @@ pub(crate) fn transfer_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     act(MemberStep::TransferLeader { leader: leader.id(), to, expect_term: leader.report.term })
 }
 
-/// Stops a fenced voter, if the others do without it: unlike for an edit, no size is exempt, since this is no short pause.
+/// Stops a fenced voter if a quorum remains without it. Unlike a restart, this can last, so small clusters are not exempt.
 pub(crate) fn fence_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.keepers(leader) {
-        // Stopped, one that cannot stay would be gone for good: it is replaced.
+        // Stopping a member whose volume or record was deleted would destroy it. It is replaced instead.
         if !pass.is_fenced(record) || record.running == Running::Stopped || doomed(pass, leader, record).is_some() {
             continue;
         }
@@ -57,10 +57,10 @@ fn fence_must_wait(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Member
     (caught_up < needed).then_some(Waiting::NoMargin { member, caught_up, needed })
 }
 
-/// Makes pods anew that were asked for by UID: followers first, the leader last.
+/// Restarts the requested pods, the leader last.
 pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), is_up(pass, leader, r), r.name.clone());
-    // Whoever cannot stay would be gone for good with its pod, before another has everything.
+    // A member whose volume or record was deleted would lose its data before its replacement has a copy.
     let may_restart = |r: &&MemberRecord| restart_is_asked(pass, r) && doomed(pass, leader, r).is_none();
     let record = pass.keepers(leader).into_iter().filter(may_restart).min_by_key(rank)?;
     let decision = match other_down(pass, leader, record) {
@@ -76,18 +76,19 @@ pub(crate) fn restart_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) ->
     }
 }
 
-/// The very pod that was named still runs, or its record's template asks for another one. A later pod has fulfilled the request.
+/// Whether the pod named in the request still runs, or `kubectl rollout restart` has changed the template. A newer pod fulfils the
+/// request.
 pub(crate) fn restart_is_asked(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let Some(pod) = &record.pod else { return false };
     let is_named = pass.cluster.asked.restarts.get(&record.name) == Some(&pod.uid);
-    // Where the template changes as well, that restarts the member.
+    // If the template changes too, the rolling update restarts the member.
     let is_current = record.template_hash == pass.template_hash && runs(record, &pass.template_hash);
-    // Whose volume goes with its pod is replaced, which fulfils the request as well.
+    // A member whose volume is being deleted is replaced, which also fulfils the request.
     let is_sound = pass.view.disk(record) != DiskState::Lost;
     (is_named || (pod.is_restart_asked && is_current)) && !pass.is_fenced(record) && is_sound
 }
 
-/// Another of our voters that is not up, for whatever reason. One is enough.
+/// Any other voter that is down or behind.
 pub(crate) fn other_down<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,
@@ -96,7 +97,7 @@ pub(crate) fn other_down<'a>(
     pass.keepers(leader).into_iter().find(|r| r.name != record.name && !is_up(pass, leader, r))
 }
 
-/// What is left when everything else is done: requests that nobody understands, and members that stay stopped.
+/// Reports invalid requests and fenced members once there is nothing else to do.
 pub(crate) fn report_fenced(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next {
     let requests = &pass.cluster.asked;
     if !requests.problems.is_empty() {

@@ -2,6 +2,8 @@
 
 pub(crate) mod authentication;
 pub(crate) mod bootstrap;
+pub(crate) mod budget;
+pub(crate) mod capacity;
 pub(crate) mod delete;
 pub(crate) mod growth;
 pub(crate) mod health;

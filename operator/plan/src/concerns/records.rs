@@ -9,13 +9,12 @@ use crate::model::step::{ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ConfirmedLeader, DiskState};
 
-/// Members of ours that were stopped, by hand or all together, or whose record came back, run again. Their disk knows who they
-/// are.
+/// Starts members that were stopped manually or by scaling to zero, or whose record was recreated. Each has its identity on its disk.
 pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     for record in pass.view.records.values() {
         let stays = record.deletion == Deletion::No && (record.retirement.is_none() || is_needed_to_wake(pass, record));
         if record.start == Some(StartAs::Seed) && record.running == Running::Stopped && stays {
-            // Not sealed, so never activated: it may found its cluster again, nobody was promised anything.
+            // An unsealed seed was never activated and has acknowledged nothing, so it may bootstrap again.
             if pass.view.disk(record) == DiskState::Sound {
                 return act(start_as(record, pass, StartAs::Seed));
             }
@@ -32,7 +31,7 @@ pub(crate) fn start_stopped(pass: &mut Pass<'_>) -> Next {
     None
 }
 
-/// A member that leaves votes until its removal is committed: without a leader, it may be what the quorum lacks.
+/// A retiring member votes until its removal is committed, so a cluster without a leader may need it for a quorum.
 pub(crate) fn is_needed_to_wake(pass: &Pass<'_>, record: &MemberRecord) -> bool {
     let votes_still =
         |report: &MemberReport| report.members.iter().any(|m| Some(m.id) == record.member_id && !m.is_learner);
@@ -56,7 +55,7 @@ fn start_as(record: &MemberRecord, pass: &Pass<'_>, start: StartAs) -> ObjectSte
     }
 }
 
-/// Writes ids down as soon as the committed configuration gives them.
+/// Stores each member's ID on its record once the committed configuration contains it.
 pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.member_id.is_none()) {
         let mut named = leader.report.members.iter().filter(|m| m.name == record.name && !m.is_outgoing);
@@ -75,7 +74,7 @@ pub(crate) fn record_ids(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Ne
     None
 }
 
-/// A member of ours without a record gets it back; a foreign one is reported and left alone.
+/// Recreates the missing record of a managed member. An unmanaged member is only reported.
 pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for member in leader.report.members.iter().filter(|m| !m.is_outgoing) {
         if pass.record_of(member.id).is_some() {
@@ -94,8 +93,8 @@ pub(crate) fn restore_records(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) 
     None
 }
 
-/// Nobody leads, and of some members only their volumes are left, which know whose they are. They get their records back: without
-/// them there may never be a quorum. None of them can found a cluster, or vote with less than it once had.
+/// Without a leader, recreates the records of members of which only the volume remains, because a quorum may need them. This is safe:
+/// they cannot bootstrap a cluster, and they vote with the log on their volume.
 pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     if pass.view.observed.objects.bootstrapped.is_none() && pass.cluster.identity.origin != DataOrigin::Volumes {
         return None;
@@ -104,7 +103,7 @@ pub(crate) fn remember(pass: &mut Pass<'_>) -> Next {
     let is_theirs =
         |name: &str| names::is_member_of(&pass.cluster.identity.name, name) && !pass.view.records.contains_key(name);
     let left = pass.view.observed.volumes.iter().filter(|v| v.deletion == Deletion::No && is_theirs(&v.record));
-    // Who is not of the newest configuration that anybody tells of has left.
+    // A member that is missing from the newest reported configuration has been removed.
     let purpose = |name: &str| match told {
         Some(report) => report.members.iter().find(|m| m.name == name).map(|m| RecordFor::Returning(m.id)),
         None => Some(RecordFor::Remembered),

@@ -15,8 +15,8 @@ use crate::model::step::{MemberStep, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// Marks who must go whatever the spec says: lost, deleted by hand, removed by hand. A mark takes a voter out of the disruption
-/// budget, so one that serves gets it only when another has what it has: see `repair`.
+/// Marks the members that must leave regardless of the spec: lost, deleted or removed manually. A mark takes a voter out of the
+/// disruption budget, so a voter that still serves is marked only when its replacement has caught up. See `repair`.
 pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_none()) {
         let in_configuration = record.member_id.map(|id| leader.report.members.iter().any(|m| m.id == id));
@@ -36,7 +36,7 @@ pub(crate) fn mark_leavers(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     replace_asked(pass, leader)
 }
 
-/// A member that is to be replaced at a person's wish; one at a time, for each may cost a transfer of leadership.
+/// Marks a member whose replacement the user requested. One at a time, because each may need a leadership transfer.
 fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     if is_anybody_leaving(pass, leader) {
         return None;
@@ -50,15 +50,14 @@ fn replace_asked(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     act(mark(record, leader, RetireReason::Requested))
 }
 
-/// Somebody is marked, and still inside or about to end. Who is out, and whose pod hangs on a node that does not answer or whose volume
-/// does not go, holds up nobody.
+/// Whether a marked member is still in the configuration or terminating. A removed member with a stuck pod or volume does not count.
 fn is_anybody_leaving(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
     let is_inside = |r: &MemberRecord| r.member_id.is_some_and(|id| leader.report.members.iter().any(|m| m.id == id));
     let ends = |r: &MemberRecord| r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms);
     pass.view.records.values().any(|r| r.retirement.is_some() && (is_inside(r) || ends(r)))
 }
 
-/// Volumes that are larger than wanted, or of another class, are left by replacing their members: one at a time, leader last.
+/// Replaces members whose volume is too large or has another class, one at a time and the leader last.
 pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let storage = &pass.cluster.storage;
     if storage.change != ChangePolicy::Replace {
@@ -67,11 +66,11 @@ pub(crate) fn move_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> 
     if is_anybody_leaving(pass, leader) {
         return None;
     }
-    // Who comes cannot start, and another who comes may fare no better.
+    // A replacement is already pending, and a second one would meet the same obstacle.
     if pass.replaced.is_some() || pass.keepers(leader).len() < pass.cluster.replicas {
         return None;
     }
-    // Whoever made a volume larger than the spec asked for wanted it so.
+    // A volume that was expanded outside the operator keeps its size.
     let asked_bytes = |v: &Volume| v.asked_bytes.unwrap_or(v.size_bytes);
     let is_wrong = |r: &&MemberRecord| {
         let volume = pass.view.volume(r);
@@ -96,7 +95,18 @@ pub(crate) fn mark(record: &MemberRecord, leader: ConfirmedLeader<'_>, reason: R
     }
 }
 
-/// Takes down what belongs to members that are committed to be out.
+/// Marks a member that has not become a voter for removal. `why` completes "it is removed because".
+pub(crate) fn abandon(
+    pass: &mut Pass<'_>,
+    leader: ConfirmedLeader<'_>,
+    joiner: &MemberRecord,
+    why: String,
+) -> Decision {
+    pass.report.abandonment = Some(why);
+    Decision::act(mark(joiner, leader, RetireReason::Abandoned))
+}
+
+/// Deletes the objects of members whose removal is committed.
 pub(crate) fn clean_up_removed(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
         let inside = leader.report.members.iter().any(|m| record.member_id == Some(m.id) || record.name == m.name);
@@ -115,19 +125,19 @@ pub(crate) fn clean_up_removed(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>)
     None
 }
 
-/// Stop -> pod gone -> volume -> record. What takes long is set aside.
+/// Stops the member, waits for its pod, then deletes its volume and its record. The waits do not block other concerns.
 pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
     let member = || record.name.clone();
     if record.running == Running::Started && record.deletion == Deletion::No {
         return act(ObjectStep::StopMember { record: record_ref(record) });
     }
     if let Some(pod) = &record.pod {
-        // The controller of a record under deletion no longer heeds `replicas: 0`.
+        // The controller ignores `replicas: 0` on a StatefulSet that is being deleted.
         if record.deletion == Deletion::Requested && pod.termination == Termination::No {
             return act(ObjectStep::DeletePod { record: record_ref(record), pod_uid: pod.uid.clone() });
         }
         let waiting = Waiting::PodStopping { member: member() };
-        // The cluster lacks nothing while it hangs, and is not held to be busy for as long as a dead node is there.
+        // A stuck pod does not affect the cluster, which would otherwise be unready for as long as the dead node exists.
         if ClusterView::hangs(record, pass.now_ms) {
             pass.report.notes.push(format!("{waiting}: its node does not answer"));
         } else {
@@ -140,7 +150,7 @@ pub(crate) fn clean_up(pass: &mut Pass<'_>, record: &MemberRecord) -> Next {
             pass.aside.push(Waiting::VolumeDeleting { member: member() });
             None
         }
-        // A volume that never had a process, or whose member never had everything, holds nothing worth keeping.
+        // The volume of a member that never ran or never caught up is not worth retaining.
         Some(volume) if is_worthless(record) || pass.cluster.storage.removed_member == ReclaimPolicy::Delete => {
             act(ObjectStep::DeleteVolume { volume: volume_ref(volume) })
         }
@@ -154,7 +164,7 @@ fn is_worthless(record: &MemberRecord) -> bool {
     record.start.is_none() || record.retirement.as_ref().is_some_and(is_abandoned)
 }
 
-/// Takes marked members out of the configuration, unless a replacement is still to come for a voter.
+/// Removes marked members from the configuration. A voter stays while its replacement is pending.
 pub(crate) fn remove_retiring(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let enough = pass.keepers(leader).len() >= pass.cluster.replicas;
     for record in pass.records().into_iter().filter(|r| r.retirement.is_some()) {
@@ -186,7 +196,7 @@ fn remove_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
 }
 
-/// A membership change needs a live, caught-up majority of both configurations: the old one commits it, the new one goes on.
+/// A membership change needs a live, caught-up majority of the old configuration to commit, and of the new one to continue.
 pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &str) -> Option<Waiting> {
     let caught_up_after = after.iter().filter(|id| leader.is_caught_up(**id)).count();
     let now = leader.caught_up_count() >= quorum(leader.voters().count());
@@ -197,8 +207,8 @@ pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &
     })
 }
 
-/// A voter that is down already, or cannot stay, goes before anything else is rolled: it may be why nothing else can. One that the
-/// roll itself took down comes back, and is no reason to change the order.
+/// When scaling in, removes a voter that is down or doomed before any rolling update, which that voter may be blocking. A voter that
+/// the rolling update itself is restarting does not count as down.
 pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
     let victim = victim(pass, leader, |r| is_lost(r) || doomed(pass, leader, r).is_some())?;
@@ -220,7 +230,7 @@ fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     record.member_id.is_some_and(|id| !leader.is_caught_up(id))
 }
 
-/// Down first, then who cannot stay, then from the most crowded zone, then the newest; the leader last.
+/// Prefers voters that are down, then doomed, then in the most crowded zone, then the newest. The leader is chosen last.
 fn victim<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

@@ -1,9 +1,8 @@
-//! Another member in the place of one that nobody hears, or that serves and cannot stay.
+//! Selects voters to replace: those that are unreachable, and those that are doomed because their volume or record was deleted.
 //!
-//! A proven loss needs no time to pass, see `removal::mark_leavers`. Silence is no proof: the new member is brought up as a
-//! learner beside the silent one, and only when it has everything the silent one is marked and swapped out. Until then the
-//! silent one may come back, or the spec may change, and the learner goes instead. Who serves, and whose volume or record somebody
-//! deleted, is replaced in the same way: it counts for the disruption budget until another has what it has.
+//! `removal::mark_leavers` handles a proven loss at once. Silence is no proof, so the unreachable voter is marked and swapped out
+//! only when a new learner has caught up. If the voter returns or the spec changes before that, the learner is removed instead. A
+//! doomed voter is replaced in the same way, and counts for the disruption budget until then.
 
 use super::health::{is_up, runs};
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running};
@@ -11,21 +10,20 @@ use crate::model::report::Waiting;
 use crate::pass::{Pass, Replaced};
 use crate::view::{ClusterView, ConfirmedLeader, DiskState, quorum};
 
-/// The silence from which a member that is waited for is told to be silent and counts as down, not as restarting, in
-/// milliseconds: longer than a pod is made anew.
+/// A member that is unreachable for longer than a pod needs to restart counts as down, and is reported as silent.
 const TOLD_MS_MIN: u64 = 30_000;
-/// A pod older than this, in milliseconds, is no longer on its way back from a restart.
+/// A pod older than this is no longer considered to be starting.
 pub(crate) const RESTART_MS_MAX: u64 = 120_000;
 
-/// The voter that is to be replaced while it stays; one at a time.
+/// The one voter that is being replaced without having been marked yet.
 pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Option<Replaced<'a>> {
     replaceable(pass, leader).into_iter().next()
 }
 
-/// The voters that one who comes could replace while they stay: one that is silent, or else all that cannot stay, the leader last.
+/// The candidates for replacement: one unreachable voter, or otherwise all doomed voters with the leader last.
 pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<Replaced<'a>> {
     let keepers = pass.keepers(leader);
-    // Who is surplus anyway is removed, not replaced.
+    // A surplus voter is removed rather than replaced.
     if keepers.len() > pass.cluster.replicas || pass.voter_records(leader).iter().any(|r| r.retirement.is_some()) {
         return Vec::new();
     }
@@ -38,7 +36,7 @@ pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> V
     doomed
 }
 
-/// Why a voter that serves cannot stay: once its pod ends, it is gone for good. Somebody deleted its record, or its volume.
+/// Why a serving voter will be lost when its pod exits: its record or its volume was deleted.
 pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<RetireReason> {
     let votes = record.member_id.and_then(|id| leader.member(id)).is_some_and(|m| !m.is_learner);
     let serves =
@@ -53,10 +51,10 @@ pub(crate) fn doomed(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Memb
     }
 }
 
-/// The voter that was silent for too long.
+/// The voter that has been unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
 ///
-/// Time alone is not enough: a leader that a majority confirms has not heard it, the others are a caught-up quorum, and what
-/// the new member would run is proven by a member that runs it.
+/// Time alone is not enough. A confirmed leader must have lost contact with it, the other voters must be a caught-up quorum, and one
+/// of them must run the template that the replacement will get.
 fn overdue<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, keepers: &[&'a MemberRecord]) -> Option<&'a MemberRecord> {
     let after_ms = pass.cluster.replace_after_ms?;
     let late = |r: &&MemberRecord| silence_ms(pass, leader, r) >= after_ms;
@@ -68,7 +66,7 @@ fn overdue<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>, keepers: &[&'a Memb
     keepers.iter().any(proven).then_some(silent)
 }
 
-/// How long neither leader nor operator have heard a member that is to run and has its disk.
+/// How long a member that should run and has its disk has answered neither the leader nor the operator.
 fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
     let awaited = record.running == Running::Started
         && !pass.is_fenced(record)
@@ -77,10 +75,10 @@ fn silence_ms(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecor
     record.member_id.filter(|_| awaited).map_or(0, |id| leader.silence_ms(id))
 }
 
-/// A member that just got the newest template and is not back from the restart yet, with nothing that keeps it from coming.
+/// Whether the member is restarting with the current template, and nothing prevents its return.
 ///
-/// By the leader's report: who answers the operator but not the leader is of no use. And for a while only: who is heard and never
-/// catches up would hold up the rest for ever.
+/// Only the leader's contact counts, because a member that answers just the operator is of no use. The pod's age limits the wait, or
+/// a member that never catches up would block other work indefinitely.
 pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     let is_young = |pod: &Pod| pass.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX;
     record.template_hash == pass.template_hash
@@ -92,7 +90,7 @@ pub(crate) fn is_coming_back(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, recor
         && record.member_id.is_some_and(|id| leader.silence_ms(id) < TOLD_MS_MIN)
 }
 
-/// What a member that is not back is waited for, and for how long.
+/// The reason to wait for a member that is not ready.
 pub(crate) fn awaited(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Waiting {
     let member = record.name.clone();
     let silent_ms = silence_ms(pass, leader, record);

@@ -1,7 +1,7 @@
-//! Brings a changed template to the members: unhealthy first, then followers, the leader last after it handed over.
+//! Rolls out a changed pod template: unhealthy members first, then followers, and the leader after a leadership transfer.
 //!
-//! One at a time. The next one waits until the one before is caught up on the new template, so a bad template costs one member,
-//! and going back heals it without hands.
+//! Each member must catch up on the new template before the next one restarts. A bad template therefore affects one member, which
+//! recovers automatically when the spec is reverted.
 
 use super::health::{is_up, runs};
 use super::records::is_needed_to_wake;
@@ -12,11 +12,11 @@ use crate::model::step::{Eviction, ObjectStep};
 use crate::pass::{Next, Pass, act};
 use crate::view::{ClusterView, ConfirmedLeader, quorum};
 
-/// Voters up to which no member can go down without a pause in service. The edit itself asks for that pause.
+/// With at most this many voters, a restart interrupts service. Editing the spec accepts that interruption.
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
 pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    // A restart would cost what is left of one that cannot stay: it is replaced.
+    // A restart would destroy the data of a doomed member, so it is replaced instead.
     let members: Vec<_> = pass.keepers(leader).into_iter().filter(|r| doomed(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
     let healed = heal(pass, &members, works);
@@ -78,9 +78,9 @@ pub(crate) fn restart(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &Mem
     Decision::act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict })
 }
 
-/// What must come first before this member goes down; nothing when it may.
+/// What must happen before this member may be stopped. None if it may be stopped now.
 ///
-/// A member that is down already may be touched when the others hold a quorum, or when nothing of it runs.
+/// A member that is already behind may be restarted if the others form a quorum, or if its process is not running.
 fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Option<Decision> {
     let voters = leader.voters().count();
     let caught_up = leader.caught_up_count();
@@ -98,7 +98,7 @@ fn may_go_down(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberReco
     (leads && voters > 1).then(|| pass.transfer_away(leader))
 }
 
-/// Gives a member that nobody counts on (a seed before bootstrap, a learner) the template of the spec.
+/// Updates a member on which no quorum depends, such as a learner or a seed before bootstrap, to the current template.
 pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     if record.template_hash != pass.template_hash {
         return act(ObjectStep::ApplyTemplate {
@@ -111,8 +111,8 @@ pub(crate) fn fix_template(pass: &Pass<'_>, record: &MemberRecord) -> Next {
     act(ObjectStep::RestartMember { record: record_ref(record), pod_uid: pod.uid.clone(), evict: Eviction::Delete })
 }
 
-/// What interrupts nobody waits for nobody: a template that is taken back before its pod was made anew, and, once it is known that
-/// the template `works`, every member of which nothing runs.
+/// Applies the updates that interrupt no running member: it reverts a template that no pod has used yet and, if the current template
+/// `works`, updates every member that is not running.
 fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     let is_taken_back = |r: &MemberRecord| r.template_hash != pass.template_hash && runs(r, &pass.template_hash);
     let may = |r: &&&MemberRecord| is_taken_back(r) || (works && r.running == Running::Started && pass.view.is_idle(r));
@@ -123,8 +123,8 @@ fn heal(pass: &mut Pass<'_>, members: &[&MemberRecord], works: bool) -> Next {
     })
 }
 
-/// Without a leader only members of which nothing runs get the spec's template. While nobody has shown that it works, one does, and
-/// the next waits for it; who came up on it once and is silent now says nothing against it.
+/// Without a leader, updates only members that are not running. Until the template has proved to work, one member tries it and the
+/// others wait. A member that started on it once proves it, even if that member is unreachable now.
 pub(crate) fn heal_without_leader(pass: &mut Pass<'_>) -> Next {
     let stays = |r: &&MemberRecord| r.retirement.is_none() || is_needed_to_wake(pass, r);
     let members: Vec<_> = pass.records().into_iter().filter(stays).collect();

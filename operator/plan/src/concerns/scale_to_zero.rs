@@ -1,6 +1,6 @@
-//! Scaled to zero: every member is stopped, the leader last. Volumes, ids and the configuration stay as they are.
+//! Scales to zero by stopping every member, the leader last. Volumes, IDs and the configuration are kept.
 //!
-//! Nothing is removed and nobody is asked about membership; waking is `start_stopped`, which starts all that were stopped.
+//! `start_stopped` resumes the cluster.
 
 use super::bootstrap::seal_and_activate;
 use super::delete::TRANSACTIONS_WAIT_MS;
@@ -18,7 +18,7 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
         return None;
     }
     pass.operate(Operation::ScaleToZero, None);
-    // A change that was begun ends first, and so does a bootstrap: both take moments, and what is half done is harder to wake.
+    // A membership change or a bootstrap finishes first. Both are quick, and an unfinished one is harder to resume.
     if let Some(leader) = pass.view.leader {
         let first = record_ids(pass, leader).or_else(|| finish_bootstrap(pass));
         if first.is_some() {
@@ -43,8 +43,8 @@ pub(crate) fn scale_to_zero(pass: &mut Pass<'_>) -> Next {
     Some(ending.map_or(Decision::Steady, |r| Decision::Wait(Waiting::PodStopping { member: r.name.clone() })))
 }
 
-/// Asleep, it could not tell others how a transaction ended, nor hear it. What is old waits for a cluster that is gone, and goes on once
-/// both are back. So the newest counts: an old one must not hide it.
+/// A stopped cluster can neither send nor receive the outcome of a transaction. An old transaction is waiting for a missing cluster
+/// and will continue later, so the deadline counts from the newest one.
 fn open_transactions(leader: ConfirmedLeader<'_>, now_ms: u64) -> Option<Waiting> {
     let TransactionsReport { in_doubt, in_doubt_since_ms, open, open_since_ms, newest_ms, .. } =
         leader.report.transactions.as_ref()?;
@@ -63,7 +63,7 @@ fn finish_bootstrap(pass: &mut Pass<'_>) -> Next {
 
 fn is_to_stop(record: &MemberRecord) -> bool {
     let running = record.running == Running::Started && record.deletion == Deletion::No;
-    // The controller of a record under deletion no longer heeds `replicas: 0`.
+    // The controller ignores `replicas: 0` on a StatefulSet that is being deleted.
     let orphaned = record.deletion == Deletion::Requested
         && record.pod.as_ref().is_some_and(|pod| pod.termination == Termination::No);
     running || orphaned
@@ -78,7 +78,7 @@ fn stop(record: &MemberRecord) -> Next {
     }
 }
 
-/// The leader last, or who led when the majority was stopped: clients are served as long as can be.
+/// The current or last leader stops last, so that clients are served for as long as possible.
 fn stop_rank(pass: &Pass<'_>, record: &MemberRecord) -> (bool, bool, u64, u64, String) {
     let leads = pass.view.leader.is_some_and(|leader| record.member_id == Some(leader.id()));
     let report = pass.view.report(record);

@@ -1,6 +1,6 @@
-//! Settings that members take without a restart: what the spec promises to clients, and where each member runs.
+//! Maintains the settings that need no restart: consistency and replication options, participants and failure domains.
 //!
-//! They are replicated, so every member has them from the same log entry on. Any member may be asked to change them.
+//! Settings are replicated, so they take effect at the same log entry on every member. Any member accepts a change.
 
 use std::collections::BTreeMap;
 
@@ -14,15 +14,15 @@ use crate::pass::{Next, Pass};
 use crate::topology::domain_of;
 use crate::view::ConfirmedLeader;
 
-/// Followed by a member's id: the zone or node by which replication policies name it.
+/// Followed by a member ID. The value is the zone or node by which replication policies refer to that member.
 pub(crate) const FAILURE_DOMAIN: &str = "failure-domain/";
-/// Whether members take new transactions with other clusters. They do unless told otherwise.
+/// Whether members accept new cross-cluster transactions. They do by default.
 const TRANSACTIONS: &str = "transactions";
 
 const REFUSED: &str = "refused";
 
-/// Tells members what has changed. This goes before every change of the membership: a policy that names a lost zone may be what holds up
-/// all writes. Each participant is told of by itself, so that one that members refuse holds up nothing else.
+/// Applies changed settings. This precedes membership changes, because a policy that names a lost zone may be blocking all writes.
+/// Each participant has its own step, so that a refused one does not block the others.
 pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let told = leader.report.settings.as_ref()?;
     let of_spec = pass.cluster.settings.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
@@ -50,13 +50,12 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     next.map(Decision::Act)
 }
 
-/// Whether members take no new transactions with other clusters.
 pub(crate) fn refuses_transactions(leader: ConfirmedLeader<'_>) -> bool {
     leader.report.settings.as_ref().and_then(|told| told.get(TRANSACTIONS)).is_some_and(|told| told == REFUSED)
 }
 
-/// A cluster that is about to stop begins no more transactions with others: they would wait for it, with their keys locked. None: it has
-/// none, or is told already.
+/// The step that makes a stopping cluster refuse new transactions, for which other clusters would wait with locked keys. None if the
+/// cluster has no participants or refuses them already.
 pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
     let told = leader.report.settings.as_ref()?;
     let has_participants = told.keys().any(|name| participant_of(name).is_some());
@@ -65,7 +64,7 @@ pub(crate) fn refuse_transactions(leader: ConfirmedLeader<'_>) -> Option<Step> {
     (has_participants && !refuses_transactions(leader)).then(step)
 }
 
-/// Of a member whose pod is gone for a moment, what is known already stays.
+/// A member without a pod keeps its recorded domain.
 fn failure_domains(
     pass: &Pass<'_>,
     report: &MemberReport,

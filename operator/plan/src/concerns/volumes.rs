@@ -1,4 +1,4 @@
-//! Volumes that grow: none waits for a member that comes, or for a leader, since a full disk may be why neither is there.
+//! Expands volumes. Expansion waits for neither a new member nor a leader, because a full disk may be why they are missing.
 
 use quorate_api::{Approval, ChangePolicy};
 
@@ -13,10 +13,10 @@ use crate::model::step::{ObjectStep, Step};
 use crate::pass::{Next, Pass};
 use crate::view::ConfirmedLeader;
 
-/// A file system that can grow while it is in use has done so by then, in milliseconds.
+/// A file system that supports online expansion has finished within this time.
 const REMOUNT_AFTER_MS: u64 = 300_000;
 
-/// Where a person is asked first, what has begun goes on meanwhile: growth has its turn at the end.
+/// With manual approval, expansion runs last instead, so that it does not block an operation in progress.
 pub(crate) fn grow_volumes(pass: &mut Pass<'_>) -> Next {
     if pass.cluster.approval == Approval::Manual { None } else { ask_for_more(pass) }
 }
@@ -24,9 +24,9 @@ pub(crate) fn grow_volumes(pass: &mut Pass<'_>) -> Next {
 fn ask_for_more(pass: &mut Pass<'_>) -> Next {
     let wanted = pass.cluster.storage.size_bytes;
     for record in pass.records() {
-        // One that was made as large by hand only notes that the spec wants it so now.
+        // A claim that was already expanded manually only needs its annotation updated.
         let is_small = |v: &&Volume| v.size_bytes.min(v.asked_bytes.unwrap_or(v.size_bytes)) < wanted;
-        // Kubernetes grows nothing that no node has taken yet.
+        // Kubernetes cannot expand an unbound claim.
         let is_bound = |v: &&Volume| v.capacity_bytes.is_some() || !pass.view.is_idle(record);
         let volume = pass.view.volume(record).filter(|v| v.size_bytes <= wanted).filter(is_small).filter(is_bound);
         let grown = volume.map(|volume| (volume, pass.cluster.storage.size.clone()));
@@ -63,7 +63,7 @@ pub(crate) fn expanding_from(intent: &Intent, observed: &Observation) -> Option<
         .then_some(largest)
 }
 
-/// What is left to do for volumes: those that nobody grew before, and file systems that grow only when a pod mounts them anew.
+/// Expands the volumes that `grow_volumes` skipped, and restarts members whose file system grows only when it is mounted again.
 pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     if pass.cluster.approval == Approval::Manual
         && let Some(decision) = ask_for_more(pass)
@@ -72,17 +72,17 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     }
     let waits = |r: &&MemberRecord| {
         let since_ms = pass.view.volume(r).and_then(|v| v.remount_since_ms);
-        // A pod that came later has mounted it, and that did not help.
+        // A newer pod has already mounted the volume again, so another restart would not help.
         let is_older = |since_ms: &u64| r.pod.as_ref().is_some_and(|pod| pod.created_ms < *since_ms);
         since_ms.filter(is_older).is_some_and(|ms| pass.now_ms.saturating_sub(ms) > REMOUNT_AFTER_MS)
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
-    // Whoever cannot stay would be gone for good with its pod.
+    // A restart would destroy the data of a doomed member.
     let stays = |r: &&MemberRecord| doomed(pass, leader, r).is_none();
     let record = pass.keepers(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
     if pass.cluster.approval != Approval::Automatic {
         let note = format!(
-            "the volume of {0} has grown, and its file system only grows when it is mounted anew: kubectl quorate restart {0}",
+            "the volume of {0} has grown, and its file system only grows when it is mounted again: kubectl quorate restart {0}",
             record.name
         );
         pass.report.notes.push(note);
@@ -95,7 +95,7 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
     Some(restart(pass, leader, record))
 }
 
-/// More was asked for than there is yet.
+/// Waits until each volume reaches its requested size.
 pub(crate) fn await_growth(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next {
     let (member, have, need) = pass.view.records.values().find_map(|record| {
         let volume = pass.view.volume(record)?;

@@ -2,14 +2,14 @@
 
 use quorate_api::{Options, ResourceAmounts, TlsMode};
 
-/// What fields mean that the spec leaves open, by the version of the defaults that the cluster was created under. The version is recorded with
-/// the cluster, so that a newer operator changes no running cluster: see `quorate_api::names::ANNOTATION_DEFAULTS`.
+/// The version of the defaults for unset fields. It is recorded when the cluster is created, so that upgrading the operator changes
+/// no running cluster. See `quorate_api::names::ANNOTATION_DEFAULTS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Defaults {
     /// No TLS, no NetworkPolicy.
     #[default]
     V1,
-    /// TLS is required, and a NetworkPolicy is made.
+    /// TLS is required, and a NetworkPolicy is created.
     V2,
     /// As `V2`, and members request CPU. A pod without a request gets only what other pods on its node leave, and a leader whose
     /// heartbeats come late loses its leadership.
@@ -19,19 +19,19 @@ pub enum Defaults {
     V4,
 }
 
-/// As much as Kubernetes' own control plane asks for its etcd. It is a share when the node is busy, not a limit.
+/// The same request as Kubernetes makes for its own etcd. It guarantees a share of a busy node and is not a limit.
 pub(crate) const CPU_REQUEST: &str = "100m";
 
-/// What a small cluster takes. Who asks for none is the first to be evicted.
+/// Enough for a small cluster. Pods without a request are evicted first.
 const MEMORY_REQUEST: &str = "256Mi";
-/// History for clients that come back; who was away for longer reads anew.
+/// How long a disconnected watcher can resume. After that, it must read the keys again.
 const RETENTION: &str = "30m";
 
 impl Defaults {
-    /// What clusters are founded under today.
+    /// The defaults of new clusters.
     pub const NEWEST: Defaults = Defaults::V4;
 
-    /// As the annotation has it; nothing for the oldest, which had none.
+    /// The value of the annotation. None for the first version, which had no annotation.
     pub fn number(self) -> Option<&'static str> {
         match self {
             Defaults::V1 => None,
@@ -41,7 +41,7 @@ impl Defaults {
         }
     }
 
-    /// A number that is not known is of a newer operator: the newest that is known is nearest.
+    /// An unknown number comes from a newer operator, so the newest known version is the closest.
     pub fn parse(text: Option<&str>) -> Defaults {
         match text {
             None | Some("1") => Defaults::V1,
@@ -58,14 +58,14 @@ impl Defaults {
         }
     }
 
-    /// What is kept of history when the spec says nothing.
+    /// Fills in the default compaction options.
     pub(crate) fn keep_history(self, options: &mut Options) {
         if self >= Defaults::V4 && options.auto_compaction_retention.is_none() {
             options.auto_compaction_retention = Some(RETENTION.to_owned());
         }
     }
 
-    /// What members ask for when the spec says nothing. A limit alone is a request of the same amount.
+    /// Fills in the default resource requests. As in Kubernetes, a limit without a request implies an equal request.
     pub(crate) fn reserve(self, requests: &mut ResourceAmounts, limits: &ResourceAmounts) {
         if self >= Defaults::V3 && requests.cpu.is_none() && limits.cpu.is_none() {
             requests.cpu = Some(CPU_REQUEST.to_owned());

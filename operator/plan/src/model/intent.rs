@@ -1,7 +1,7 @@
-//! What the user wants, parsed once. A `ValidatedCluster` is the proof that the spec makes sense; nothing later looks at the spec.
+//! The user's intent, parsed and validated once. Later code reads a `ValidatedCluster` and never the spec.
 //!
-//! Schema and CEL have refused most mistakes already, but objects outlive rules, and local mode has no API server: whatever is
-//! wrong is refused here as a whole, with field, value and remedy, and without effect.
+//! The schema and CEL rules reject most mistakes, but stored objects can predate a rule, and local mode has no API server. An invalid
+//! spec is rejected as a whole, with the field, the value and the remedy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,12 +17,12 @@ use quorate_api::{
 use super::defaults::Defaults;
 use super::inventory::ObjectGroup;
 
-/// What is to be done about one ConsistentCluster.
+/// What the operator should do with one ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "there is one per pass, and it is passed by reference")]
 pub enum Intent {
     Run(ValidatedCluster),
-    /// A deletion timestamp is set. It ends without a quorum, while paused, and whatever the spec says.
+    /// A deletion timestamp is set. Deletion proceeds without a quorum, while paused, and with an invalid spec.
     Delete(DeletionPolicy),
     /// The spec is refused as a whole.
     Refused(RefusedSpec),
@@ -32,7 +32,7 @@ pub enum Intent {
 pub struct DeletionPolicy {
     pub identity: ClusterIdentity,
     pub volumes: ReclaimPolicy,
-    /// When the deletion was asked for, in milliseconds since the Unix epoch.
+    /// When the deletion was requested, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// The resource has the finalizer of `--cascade=orphan`.
     pub is_orphaning: bool,
@@ -43,11 +43,11 @@ pub struct RefusedSpec {
     pub identity: ClusterIdentity,
     /// One sentence per field: name, value, remedy. Never empty.
     pub problems: Vec<String>,
-    /// What members' certificates are kept by meanwhile, where that much of the spec makes sense: they end whatever the rest says.
+    /// The spec by which certificates are still renewed, if that part is valid. Certificates expire even while the rest is invalid.
     pub certified: Option<Box<ValidatedCluster>>,
 }
 
-/// Which ConsistentCluster this is about.
+/// Identifies one ConsistentCluster and its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterIdentity {
     pub name: String,
@@ -113,12 +113,12 @@ impl ClusterIdentity {
 #[non_exhaustive]
 pub struct ValidatedCluster {
     pub identity: ClusterIdentity,
-    /// Voters wanted, 0 to 9; with 0 all are stopped.
+    /// The desired number of voters, 0 to 9. With 0, all members are stopped.
     pub replicas: usize,
-    /// With defaults, also where the spec leaves it open.
+    /// Once defaults are applied, this is set even if the spec omits it.
     pub image: String,
     pub is_image_open: bool,
-    /// The image of the operator that founded the cluster, which members run while the spec names none; set with the defaults, where it is known.
+    /// The image of the operator that created the cluster, if known. Members run it unless the spec names an image.
     pub founding_image: Option<String>,
     pub image_pull_policy: Option<ImagePullPolicy>,
     /// Names of Secrets.
@@ -127,13 +127,13 @@ pub struct ValidatedCluster {
     pub max_cluster_version: Option<String>,
     pub paused: bool,
     pub approval: Approval,
-    /// The plan a person allowed, by its hash.
+    /// The hash of the plan that the user approved.
     pub approved: Option<String>,
     pub progress_deadline_ms: u64,
-    /// What fails together, the widest first.
+    /// The kinds of failure domain, the widest first.
     pub domains: Vec<FailureDomainKey>,
     pub apart: PodAntiAffinity,
-    /// How long a member may be silent before it is replaced; nothing for ever.
+    /// How long a member may be unreachable before it is replaced. None disables replacement.
     pub replace_after_ms: Option<u64>,
     pub storage: StorageIntent,
     pub timing: TimingIntent,
@@ -143,7 +143,7 @@ pub struct ValidatedCluster {
     pub max_request_bytes: Option<u64>,
     pub options: Options,
     pub pods: PodTemplate,
-    /// With defaults, what those request where the spec says nothing.
+    /// Includes the default requests once defaults are applied.
     pub requests: ResourceAmounts,
     pub limits: ResourceAmounts,
     pub budget: PodDisruptionBudget,
@@ -152,13 +152,13 @@ pub struct ValidatedCluster {
     pub tls: TlsIntent,
     pub authentication: Option<ClusterAuthentication>,
     pub network: NetworkIntent,
-    /// Settings that members have without a restart, by name; those at their default are left out. They change no template.
+    /// Cluster settings that differ from their default, by name. They do not affect the pod template.
     pub settings: BTreeMap<&'static str, String>,
-    /// With which other clusters it has transactions. Settings as well, and no template.
+    /// The transaction participants. They become settings too, and do not affect the pod template.
     pub transactions: TransactionsIntent,
-    /// What was asked for beside the spec. It changes no template.
+    /// The requests in annotations. They do not affect the pod template.
     pub asked: Requests,
-    /// The authority that a person wants exchanged, by its digest.
+    /// The digest of the CA that the user wants rotated.
     pub rotate_authority: Option<String>,
     /// `spec.bootstrap.restore`
     pub restore: Option<BackupLocation>,
@@ -169,22 +169,22 @@ pub struct ValidatedCluster {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageIntent {
     pub size_bytes: u64,
-    /// As written.
+    /// As written in the spec.
     pub size: String,
-    /// What new claims ask for; with defaults, as much as the largest volume there is, where volumes only grow.
+    /// The size of new claims. If volumes can only grow, defaults raise it to that of the largest existing volume.
     pub new_size: String,
     pub class: Option<String>,
     pub change: ChangePolicy,
     pub on_cluster_delete: ReclaimPolicy,
     pub removed_member: ReclaimPolicy,
-    /// On new claims, beside the operator's own.
+    /// Added to the operator's own metadata on new claims.
     pub metadata: Metadata,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimingIntent {
     pub heartbeat_ms: u64,
-    /// Shortest silence before an election; the longest is twice that.
+    /// The minimum election timeout. The maximum is twice as long.
     pub election_ms: u64,
 }
 
@@ -199,7 +199,7 @@ impl Intent {
 }
 
 impl ValidatedCluster {
-    /// What is wrong with memory and quota of a cluster whose spec was taken before there was a rule against it.
+    /// Describes a memory limit that is too low for the quota, in a spec that was accepted before validation covered this.
     pub(crate) fn memory_shortfall(&self) -> Option<String> {
         let limit = self.limits.memory.as_deref()?;
         let (bytes, quota) = (units::size_bytes(limit)?, self.quota_bytes?);
@@ -217,7 +217,7 @@ impl ValidatedCluster {
     }
 }
 
-/// Who speaks TLS.
+/// The TLS settings of the client and peer listeners.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TlsIntent {
     pub client: ListenerIntent,
@@ -226,16 +226,16 @@ pub struct TlsIntent {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ListenerIntent {
-    /// Of the spec; open when absent.
+    /// The mode in the spec, if it has one.
     pub asked: Option<TlsMode>,
-    /// Where it goes.
+    /// The mode that the listener has once the transition is complete.
     pub goal: TlsMode,
-    /// What a member that is started now gets: a step on the way.
+    /// The mode of a member that starts now, which may be an intermediate one.
     pub mode: TlsMode,
     pub source: CertificateSource,
     /// Requested from cert-manager.
     pub key_algorithm: PrivateKeyAlgorithm,
-    /// What members' certificates are good for besides their own names.
+    /// Further names in the members' certificates.
     pub extra_names: Vec<String>,
 }
 
@@ -244,34 +244,34 @@ pub struct ListenerIntent {
 pub enum CertificateSource {
     #[default]
     Operator,
-    /// cert-manager, asked by Certificates that we make.
+    /// cert-manager, through Certificates that the operator creates.
     CertManager(IssuerRef),
-    /// Somebody keeps this Secret.
+    /// A Secret that the user maintains.
     Secret(String),
 }
 
 impl TlsIntent {
-    /// How the operator speaks to members: as the stricter of the others.
+    /// The mode of the admin listener: the stricter of the client and peer modes.
     pub fn admin(&self) -> TlsMode {
         self.client.mode.max(self.peer.mode)
     }
 
-    /// Some member does not speak yet what it is to speak in the end.
+    /// Whether a transition between modes is in progress.
     pub fn is_moving(&self) -> bool {
         [&self.client, &self.peer].into_iter().any(|listener| listener.mode != listener.goal)
     }
 
-    /// Certificates say what they are good for; those that somebody else keeps may not.
+    /// Whether certificates state their role. Those that the user provides may not.
     pub fn has_roles(&self) -> bool {
         [&self.client, &self.peer].into_iter().all(|listener| !matches!(listener.source, CertificateSource::Secret(_)))
     }
 }
 
-/// Who may reach members.
+/// Which clients may connect to members.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NetworkIntent {
     pub asked: Option<NetworkPolicyMode>,
-    /// A NetworkPolicy is to be there.
+    /// Whether a NetworkPolicy is required.
     pub has_policy: bool,
     pub allow_from: Vec<NetworkPeer>,
     pub monitoring_from: Vec<NetworkPeer>,
@@ -279,7 +279,7 @@ pub struct NetworkIntent {
 }
 
 impl NetworkIntent {
-    /// Clients come from outside, and nobody said from where.
+    /// The client Service is external, and the spec does not restrict its sources.
     pub fn is_open(&self) -> bool {
         self.allow_from.is_empty() && self.client_service.is_external()
     }
@@ -298,20 +298,20 @@ impl fmt::Display for ClusterKey {
     }
 }
 
-/// `spec.transactions`, as far as it makes sense.
+/// The valid part of `spec.transactions`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TransactionsIntent {
     pub clusters: BTreeSet<ClusterKey>,
-    /// Outside Kubernetes, by name: the settings for each.
+    /// The settings of participants outside Kubernetes, by name.
     pub external: BTreeMap<String, ParticipantSettings>,
     pub allowed_namespaces: BTreeSet<String>,
 }
 
-/// What members are told of a participant.
+/// The cluster settings that describe one participant.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ParticipantSettings {
     pub(crate) urls: String,
-    /// `CLUSTER PEM`; nothing where nobody speaks TLS.
+    /// `CLUSTER PEM`, or None without TLS.
     pub(crate) certificates: Option<String>,
 }
 
@@ -320,7 +320,7 @@ impl TransactionsIntent {
         *self == TransactionsIntent::default()
     }
 
-    /// Whose pods connect to members: clusters, and namespaces in which any cluster may.
+    /// The clusters whose pods connect to members, and the namespaces in which any cluster may.
     pub fn callers(&self) -> (impl Iterator<Item = &ClusterKey>, impl Iterator<Item = &String>) {
         (self.clusters.iter(), self.allowed_namespaces.iter())
     }

@@ -17,6 +17,17 @@ pub struct NamespaceInventory {
     pub tasks: Vec<FoundTask>,
     /// Unfinished requests only.
     pub requests: Vec<ConsistentRecovery>,
+    pub seed_admission: SeedAdmission,
+}
+
+/// Whether the API server would admit the objects of a rebuilt cluster's first member. It is checked while a request is pending.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum SeedAdmission {
+    #[default]
+    Unchecked,
+    Admitted,
+    /// With the API server's message.
+    Refused(String),
 }
 
 /// The lineage and incarnation in an object's labels.

@@ -6,12 +6,12 @@ use quorate_api::TlsMode;
 
 /// Part of the reason for a refused `GrowVolume` that no retry can change.
 pub const NOT_EXPANDABLE: &str = "the storage class cannot expand volumes";
-/// What the scheduler says of a pod that no node takes.
+/// The scheduler's reason for a pod that fits no node.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
-/// What is told instead if its volume keeps the pod from some nodes.
+/// Replaces that reason if the pod's volume excludes some nodes.
 pub const VOLUME_ELSEWHERE: &str = "VolumeNodeAffinityConflict";
 
-/// ClusterIdentity of a member in the cluster's configuration. Never used twice, never 0.
+/// The ID of a member in the cluster's configuration. Never reused, and never 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -22,7 +22,7 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// ClusterIdentity of a Raft cluster.
+/// The ID of a Raft cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -55,25 +55,27 @@ pub struct MemberRecord {
     pub resource_version: String,
     /// Annotation; absent until the committed configuration holds this record's member.
     pub member_id: Option<MemberId>,
-    /// How its pod starts; absent before `StartMember`, and then it never ran.
+    /// How its pod starts. None until `StartMember`, which means that the member has never run.
     pub start: Option<StartAs>,
     /// Hash of the template the *next* pod of this record gets.
     pub template_hash: String,
     pub running: Running,
-    /// Durable mark: this member leaves. Written before anything is taken away.
+    /// The durable mark for removal. It is written before the member or any of its objects is removed.
     pub retirement: Option<Retirement>,
-    /// A deletion timestamp is set: somebody deleted the record, which means "retire and replace this member".
+    /// When `retirement` was written, in milliseconds since the Unix epoch; 0 if that is not recorded.
+    pub marked_ms: u64,
+    /// Deleting a record requests the replacement of its member.
     pub deletion: Deletion,
     /// Milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// What the next pod of this record speaks.
+    /// The TLS modes of the record's next pod.
     pub tls_modes: TlsModes,
-    /// Why its pod was refused, as the API server says it, or has not started, as the scheduler or the kubelet does.
+    /// The API server's reason for refusing its pod, or the scheduler's or kubelet's reason for not starting it.
     pub refused: Option<String>,
     pub pod: Option<Pod>,
 }
 
-/// What a process speaks on its ports.
+/// The TLS modes of a member's listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TlsModes {
     pub client: TlsMode,
@@ -81,7 +83,7 @@ pub struct TlsModes {
 }
 
 impl TlsModes {
-    /// The operator speaks with it as the stricter of both asks for.
+    /// The mode of the admin listener: the stricter of the two.
     pub fn admin(self) -> TlsMode {
         self.client.max(self.peer)
     }
@@ -101,16 +103,15 @@ pub enum Deletion {
     Requested,
 }
 
-/// How a member's process is told to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartAs {
-    /// May make a new cluster of one on an empty disk; refuses clients until it is activated.
+    /// May bootstrap a one-member cluster on an empty disk. It refuses clients until it is activated.
     Seed,
     /// Joins or rejoins under a known id; an empty disk is refused unless it is a learner that never ran.
     Member,
 }
 
-/// The mark of a member that leaves.
+/// The mark on a member that is being removed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retirement {
     /// Absent when the record never had a member.
@@ -124,19 +125,19 @@ pub struct Retirement {
 pub enum RetireReason {
     /// The spec asks for fewer voters.
     ScaleIn,
-    /// A learner is no longer wanted, or did not catch up before its deadline.
+    /// A learner is no longer needed, makes no progress, or is badly placed.
     Abandoned,
-    /// Its volume or identity is gone for good.
+    /// Its volume or identity is permanently lost.
     Lost,
-    /// Somebody deleted its record.
+    /// Its record was deleted.
     RecordDeleted,
-    /// Somebody removed it from the configuration by hand.
+    /// It was removed from the configuration manually.
     RemovedByHand,
-    /// Somebody asked for another member in its place.
+    /// The user requested its replacement.
     Requested,
     /// Its volume is larger than wanted, or of another class.
     VolumeChange,
-    /// Nobody heard it for longer than `spec.repair.replaceUnhealthyAfter`.
+    /// It was unreachable for longer than `spec.repair.replaceUnhealthyAfter`.
     Unreachable,
 }
 
@@ -178,25 +179,27 @@ pub struct Pod {
     pub phase: PodPhase,
     pub readiness: PodReadiness,
     pub termination: Termination,
-    /// When it is to have ended, if it was told to, in milliseconds since the Unix epoch.
+    /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
     pub ends_ms: Option<u64>,
     /// Why the member does not run, as its container or the scheduler says ("ImagePullBackOff", "Unschedulable", "CrashLoopBackOff").
     pub waiting_reason: Option<String>,
-    /// The member's process came up and has not ended since, as far as its node told.
+    /// The member's process has started and not exited, according to the kubelet.
     pub has_started: bool,
-    /// How often the member's process ended and was started again.
+    /// How often the member's process was restarted.
     pub restarts: u32,
-    /// How it ended the last time ("OOMKilled").
+    /// The reason for its last exit, such as "OOMKilled".
     pub last_exit: Option<String>,
-    /// Why the operator got no answer from the member's admin port; none where it answers, or does not listen yet.
+    /// Why the member's admin port did not answer the operator. None if it answered or is not listening yet.
     pub out_of_reach: Option<String>,
-    /// Its record's template asks for it to be made anew, as `kubectl rollout restart` leaves it.
+    /// `kubectl rollout restart` has changed its record's template since this pod was created.
     pub is_restart_asked: bool,
     /// Hash of the template this pod was made from.
     pub template_hash: String,
     pub image: String,
     pub node: Option<String>,
     pub zone: Option<String>,
+    /// When it was bound to a node, in milliseconds since the Unix epoch.
+    pub scheduled_ms: Option<u64>,
     /// Milliseconds since the Unix epoch.
     pub created_ms: u64,
     pub tls_modes: TlsModes,
@@ -240,15 +243,15 @@ pub struct Volume {
     pub name: String,
     pub uid: String,
     pub resource_version: String,
-    /// Stamp: UID of the record it was made for. A volume with another stamp is not this record's.
+    /// The UID of the record that the volume was created for. A record with another UID must adopt the volume first.
     pub record_uid: String,
-    /// What the claim asks for: growing is asked for once. A world without sizes says what is wanted.
+    /// The claim's requested size. A platform without sizes reports the size in the spec.
     pub size_bytes: u64,
-    /// What the spec wanted when it was made, or grown by the operator; absent where nobody noted it.
+    /// The size in the spec when the operator created or expanded the volume, if that was recorded.
     pub asked_bytes: Option<u64>,
-    /// What it got, as far as that is told.
+    /// The provisioned capacity, if known.
     pub capacity_bytes: Option<u64>,
-    /// Since when it has grown while its file system waits to be mounted anew, in milliseconds since the Unix epoch.
+    /// Since when the file system has waited to be mounted again after an expansion, in milliseconds since the Unix epoch.
     pub remount_since_ms: Option<u64>,
     /// Storage class of the claim; absent where there is none.
     pub class: Option<String>,

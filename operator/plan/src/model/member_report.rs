@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::member::{ClusterId, ConfigId, MemberId};
 
-/// A member's own report about itself, of this pass.
+/// A member's response to the status request of this pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberReport {
     /// The record whose pod answered.
     pub record: String,
     /// UID of that pod.
     pub pod_uid: String,
-    /// Time since the answer was given, when the observation ended.
+    /// The age of the response when the observation ended.
     pub age_ms: u64,
     pub cluster_id: ClusterId,
     pub member_id: MemberId,
@@ -26,8 +26,12 @@ pub struct MemberReport {
     pub commit_index: u64,
     pub applied_index: u64,
     pub last_index: u64,
-    /// How long it has taken neither an entry nor a part of a snapshot, as far as anybody looked on.
+    /// How long the operator has seen it receive neither a log entry nor a snapshot chunk.
     pub idle_ms: u64,
+    /// How long the operator has seen log entries wait for the disk without any becoming durable.
+    pub flush_wait_ms: u64,
+    /// Leader only: how long the operator has seen log entries wait for a majority without any being committed.
+    pub commit_wait_ms: u64,
     pub pending_entries: u64,
     /// Follower: since the leader's last report.
     pub leader_contact_age_ms: u64,
@@ -36,7 +40,7 @@ pub struct MemberReport {
     pub own_term_index: u64,
     pub own_term_committed: bool,
     pub own_term_applied: bool,
-    /// Leader: since it became leader of this term; 0 where it does not tell.
+    /// Leader: since it became leader of this term. 0 for members that do not report it.
     pub led_ms: u64,
     /// Leader: since a majority last confirmed it.
     pub quorum_confirmed_age_ms: u64,
@@ -50,45 +54,60 @@ pub struct MemberReport {
     pub failover_count: u64,
     pub last_failover_ms: u64,
     pub activated: bool,
-    /// What its readiness endpoint says.
+    /// The result of its readiness check.
     pub ready: bool,
     pub not_ready_reason: String,
-    /// Why it may not speak (rot, identity); empty when sound.
+    /// Why it must not take part in the cluster, such as corruption or a lost identity. Empty if there is no fault.
     pub fault: String,
-    /// Its disk is nearly full: as a leader it refuses what grows.
+    /// Its disk is nearly full. If it leads, it refuses writes that add data.
     pub disk_low: bool,
     /// Damaged parts of its log that are not repaired.
     pub rot_open: u64,
-    /// Leader: how the cluster stands by its replication policy.
+    /// Leader: whether the replication policy can be met.
     pub replication: Option<ReplicationHealth>,
-    /// What its audits found as the leader that must never be; empty for nothing.
+    /// The latest violation that its audits found while it led. Empty if there is none.
     pub consistency_violation: String,
-    /// Since its last audit as the leader; `u64::MAX`: never. None where it does not tell.
+    /// Time since its last audit as the leader, or `u64::MAX` if there was none. None for members that do not report it.
     pub audit_age_ms: Option<u64>,
-    /// The cluster's settings as far as it has applied, without those at their default. None where not all members can have any.
+    /// The cluster settings that it has applied, without those at their default. None below cluster version 0.1.
     pub settings: Option<BTreeMap<String, String>>,
-    /// Of transactions across clusters; absent where it does not tell.
+    /// None for members that do not report transactions.
     pub transactions: Option<TransactionsReport>,
+    /// None if the request failed, or if the member is too old to serve alarms on its admin port.
+    pub alarms: Option<AlarmReport>,
 }
 
-/// Transactions across clusters that are not over, as a member knows them.
+/// The active alarms, as one member knows them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AlarmReport {
+    /// The members that NOSPACE alarms name. If there is any, the reporting member refuses puts.
+    pub no_space: Vec<MemberId>,
+    /// The members that CORRUPT alarms name.
+    pub corrupt: Vec<MemberId>,
+    /// An administrator raised a CORRUPT alarm, which stops all writes. The auditor's alarm only quarantines the named member.
+    pub is_write_protected: bool,
+    pub size_bytes: u64,
+    pub quota_bytes: u64,
+}
+
+/// The unfinished cross-cluster transactions, as one member knows them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TransactionsReport {
-    /// Prepared here for another cluster, which has not told the end yet.
+    /// Prepared here for another cluster, which has not sent the outcome yet.
     pub in_doubt: u64,
     /// Since when the oldest of them is in doubt, in milliseconds since the Unix epoch.
     pub in_doubt_since_ms: Option<u64>,
-    /// Coordinated here, and not over in every cluster.
+    /// Coordinated here, and not yet finished in every cluster.
     pub open: u64,
     /// When the oldest of them began.
     pub open_since_ms: Option<u64>,
-    /// Since when the newest of all these is in doubt or open.
+    /// When the newest of all these began or became in doubt.
     pub newest_ms: Option<u64>,
     /// The participants that all of these need.
     pub awaited: BTreeSet<String>,
 }
 
-/// Whether everybody is there whom the replication policy asks for.
+/// Whether the replicas that the replication policy requires are available.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicationHealth {
     pub policy: String,
@@ -148,15 +167,15 @@ pub struct MemberProgress {
     pub matched: u64,
     /// Since its last answer; `u64::MAX`: never in this term.
     pub last_ack_age_ms: u64,
-    /// Heard within the election timeout.
+    /// It responded within the election timeout.
     pub active: bool,
     pub snapshotting: bool,
-    /// What it lacks of the leader's log, and the age of the oldest entry among that; None where the leader does not tell.
+    /// The size of the log entries that it lacks, and the age of the oldest one. None if the leader does not report them.
     pub behind_bytes: Option<u64>,
     pub behind_ms: Option<u64>,
 }
 
-/// Outcome of a linearizable round through the leader.
+/// The outcome of a linearizable read through the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
     pub age_ms: u64,

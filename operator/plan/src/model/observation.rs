@@ -1,7 +1,7 @@
-//! What the planner may know: facts read by a shell, each with its identity and, where it matters, its age.
+//! The planner's input: facts that a shell has read, each with its identity and, where it matters, its age.
 //!
-//! Only facts live here. A shell fills these types and decides nothing: who leads, what is lost and what a margin is follow
-//! in `view`. The same types describe StatefulSets and claims, or processes and directories.
+//! A shell fills in these types and decides nothing. `view` derives the leader, lost members and failure tolerance from them. The
+//! same types describe StatefulSets and claims, or processes and directories.
 
 use super::defaults::Defaults;
 use super::intent::{ClusterKey, TransactionsIntent};
@@ -10,11 +10,10 @@ use super::member::{ClusterId, MemberRecord, TlsModes, Volume};
 use super::member_report::{AuthenticationReport, MemberReport, Probe};
 use super::step::Step;
 
-/// One reading of everything, taken in one pass: objects first, members' reports after them, so that a report is never older than
-/// the record it is joined with.
+/// One observation of a cluster. Objects are read before members' reports, so that a report is never older than its record.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Observation {
-    /// What could not be read this time ("member records: timeout"). Not empty: nothing is decided from absences.
+    /// What could not be read, such as "member records: timeout". Unless this is empty, a missing object proves nothing.
     pub unread: Vec<String>,
     pub objects: SharedObjects,
     /// Every record carrying this cluster's UID and incarnation, in any order; the planner sorts by name.
@@ -23,37 +22,37 @@ pub struct Observation {
     pub volumes: Vec<Volume>,
     /// At most one answer per record, of this pass. A member that did not answer is absent here.
     pub reports: Vec<MemberReport>,
-    /// A linearizable round made in this pass; absent when nobody could be asked.
+    /// The linearizable read of this pass. None if no member answered.
     pub probe: Option<Probe>,
     /// Absent if no member could be asked, or below cluster version 0.3.
     pub authentication: Option<AuthenticationReport>,
-    /// How certificates stand; absent where nobody speaks TLS.
+    /// The state of the certificates. None without TLS.
     pub tls: Option<TlsReport>,
-    /// What did not last when it was tried a moment ago.
+    /// The steps that failed recently and wait for a retry.
     pub put_off: Vec<PutOff>,
-    /// The other clusters, for transactions with them; absent where nobody knows of any.
+    /// The other clusters, which may be transaction participants. None if they are unknown.
     pub neighbours: Option<Neighbours>,
     /// Input of adoption and recovery; absent in local mode.
     pub inventory: Option<NamespaceInventory>,
 }
 
-/// A step that was refused, or that somebody undid each time. It is tried again later; until then others go on.
+/// A step that was refused, or repeatedly undone by another actor. It is retried later, and other steps proceed meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutOff {
     pub step: Step,
     pub why: String,
 }
 
-/// How certificates stand. Says nothing secret.
+/// The state of the certificates. It contains no secrets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TlsReport {
-    /// None is well.
+    /// Why certificates cannot be issued or renewed.
     pub fault: Option<String>,
-    /// An exchange of the authority is under way, or a mode is on its way: why it is not done.
+    /// What a CA rotation or a change of TLS mode is waiting for.
     pub waits: Option<String>,
-    /// What was exchanged in this pass.
+    /// The certificates that were rotated in this pass.
     pub rotated: Vec<String>,
-    /// When the first certificate in use ends, in seconds since the Unix epoch.
+    /// The earliest expiry of a certificate in use, in seconds since the Unix epoch.
     pub not_after: Option<i64>,
 }
 
@@ -62,23 +61,23 @@ pub struct TlsReport {
 pub struct SharedObjects {
     /// Hash stamped on the shared objects when all of them exist as last applied, see `Intent::objects_hash`.
     pub applied_hash: Option<String>,
-    /// Records that lack a Service of their own, by name: nobody could reach their members.
+    /// The names of the records that lack the Service through which peers reach their member.
     pub unserved: Vec<String>,
     /// Hash stamped on the NetworkPolicy; absent when there is none of ours.
     pub policy_hash: Option<String>,
-    /// What the cluster was founded under, as the peer Service or the NetworkPolicy says it; absent without both.
+    /// The defaults recorded on the peer Service or the NetworkPolicy. None if neither exists.
     pub defaults: Option<Defaults>,
-    /// The namespace the operator runs in; empty where that means nothing.
+    /// The operator's namespace. Empty in local mode.
     pub home: String,
-    /// The image the operator runs; empty where nobody said it.
+    /// The operator's image. Empty if unknown.
     pub operator_image: String,
-    /// The image of the operator that founded the cluster, as the peer Service says it.
+    /// The image of the operator that created the cluster, as recorded on the peer Service.
     pub founding_image: Option<String>,
     /// The durable *bootstrapped* marker on an owned object (never only in status): the cluster's id.
     pub bootstrapped: Option<ClusterId>,
     /// `minAvailable` of the existing PodDisruptionBudget; absent when there is none.
     pub budget_min_available: Option<u32>,
-    /// The finalizer on the ConsistentCluster itself, which holds its deletion until `Finish`.
+    /// The finalizer on the ConsistentCluster, which holds its deletion until `RemoveFinalizer`.
     pub finalizer: Presence,
     /// The namespace is being deleted, with everything in it.
     pub namespace_ends: bool,
@@ -91,18 +90,18 @@ pub enum Presence {
     Present,
 }
 
-/// Another ConsistentCluster, as far as transactions with it need it.
+/// What transactions need to know about another ConsistentCluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OtherCluster {
     pub key: ClusterKey,
     pub lineage: String,
     pub is_leaving: bool,
     pub transactions: TransactionsIntent,
-    /// None until the operator has looked after it.
+    /// None until the operator has reconciled it.
     pub access: Option<ClusterAccess>,
 }
 
-/// What the operator knows of all clusters that it looks after.
+/// What the operator knows about all clusters that it manages.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Neighbours {
     /// Of the cluster itself.
@@ -110,10 +109,10 @@ pub struct Neighbours {
     pub others: Vec<OtherCluster>,
 }
 
-/// How members of a cluster are reached, and known.
+/// How to connect to a cluster's members and verify them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterAccess {
     pub modes: TlsModes,
-    /// Whose certificates they show, in PEM; none where somebody else than the operator issues them.
+    /// The CAs of their certificates, in PEM. None unless the operator issues the certificates.
     pub authorities: Option<String>,
 }

@@ -1,14 +1,14 @@
-//! What planning returns: at most one step, what follows it, and why nothing more is done now, with the numbers that decided.
+//! The planner's output: at most one step, the steps expected after it, or the reason for taking none.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-use quorate_api::{RecoveryStatus, names};
+use quorate_api::{ConditionReason, RecoveryStatus, names};
 
 use super::member::MemberId;
 use super::step::{Step, StepName};
 
-/// The whole answer of one planning pass.
+/// The result of one planning pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub next: Decision,
@@ -23,12 +23,12 @@ pub const UPCOMING_MAX: usize = 16;
 /// Outcome of planning. `Wait` and `Blocked` are not errors: both are shown as conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing to do: what was asked for is what is.
+    /// The cluster matches its spec.
     Steady,
     Act(Step),
     /// Resolves by itself.
     Wait(Waiting),
-    /// Needs a person.
+    /// Requires manual intervention.
     Blocked(Blocked),
 }
 
@@ -46,7 +46,7 @@ pub struct PlannedStep {
     pub waits: Option<Waiting>,
 }
 
-/// The operation in progress, as people name it.
+/// The operation in progress, as shown in the status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     Bootstrap,
@@ -82,30 +82,34 @@ pub struct Report {
     pub operation: Option<Operation>,
     /// The member the operation is about.
     pub member: Option<String>,
-    /// Members of the configuration that belong to no record and carry no name of ours.
+    /// Members of the configuration that the operator did not add.
     pub foreign: Vec<MemberId>,
     /// Names what waits for approval, or was approved.
     pub plan_hash: Option<String>,
-    /// What would have been done now, had it not been refused a moment ago.
+    /// The first step that was skipped because it failed recently, with the error.
     pub refused: Option<String>,
-    /// Everything else worth telling, one sentence each, in a stable order.
+    /// Whether the cluster needs a new voter. None without a confirmed leader.
+    pub needs_voter: Option<bool>,
+    /// Why the step removes a learner, if it does.
+    pub abandonment: Option<String>,
+    /// Further remarks for the status, one sentence each, in a stable order.
     pub notes: Vec<String>,
     /// The new status of each ConsistentRecovery whose status changes, by name.
     pub recoveries: BTreeMap<String, RecoveryStatus>,
 }
 
-/// Why nothing may be done now. Each resolves without a person, and carries the numbers that decided.
+/// Why no step can be taken now. Each of these normally resolves without manual intervention.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Waiting {
-    /// A part of the world could not be read.
+    /// Some objects could not be read.
     ObservationIncomplete { what: String },
-    /// Nobody leads, or the leader has not confirmed itself lately.
+    /// There is no leader that a majority has confirmed recently.
     NoLeader { answering: usize, voters: usize },
-    /// A configuration change is not committed yet, or a joint one not left.
+    /// A configuration change is not committed yet, or the configuration is still joint.
     ChangeInFlight,
     /// The member's pod does not answer yet.
     MemberStarting { member: String, reason: String },
-    /// Nobody hears the member; it is replaced once that has lasted long enough, and the others are a quorum.
+    /// The member is unreachable. It is replaced after `replaced_after_ms` if the others form a quorum.
     MemberSilent { member: String, silent_ms: u64, replaced_after_ms: u64, reason: String },
     /// The learner is behind.
     LearnerBehind { member: String, entries_behind: u64, entries_max: u64 },
@@ -117,21 +121,23 @@ pub enum Waiting {
     DomainMajority { member: String, domain: String, inside: usize, inside_max: usize },
     /// A voter has no node, and may return to the failure domain of the new member.
     PlacementUnknown { member: String, other: String },
-    /// Another voter is down already, and one at a time is.
+    /// A voter waits for a node or for quota, which a new member could take from it.
+    VoterUnscheduled { voter: String, reason: String },
+    /// Another voter is already down, and only one may be down at a time.
     OneAtATime { member: String, other: String },
-    /// Nobody can take over from the leader.
+    /// No follower can take over from the leader.
     NoSuccessor { leader: MemberId },
     /// `spec.authentication` is not known to be in effect.
     AuthenticationPending { why: String },
-    /// The pod has not ended yet.
+    /// The pod is still terminating.
     PodStopping { member: String },
     /// The volume is not gone yet.
     VolumeDeleting { member: String },
-    /// More was asked for the volume than it has got.
+    /// The volume has not reached its requested size.
     VolumeGrowing { member: String, have: u64, need: u64 },
     /// The record is not gone yet.
     RecordDeleting { member: String },
-    /// A step did not last when it was tried; it is tried again.
+    /// A step failed or was undone, and will be retried.
     StepRefused { step: StepName, why: String },
     /// Other clusters would wait for this one, with their keys locked.
     TransactionsOpen { in_doubt: u64, open: u64, left_ms: u64 },
@@ -154,6 +160,7 @@ impl Waiting {
             Waiting::DomainMajority { .. } => "DomainMajority",
             Waiting::OneAtATime { .. } => "OneAtATime",
             Waiting::PlacementUnknown { .. } => "PlacementUnknown",
+            Waiting::VoterUnscheduled { .. } => "VoterUnscheduled",
             Waiting::NoSuccessor { .. } => "NoSuccessor",
             Waiting::AuthenticationPending { .. } => "AuthenticationPending",
             Waiting::PodStopping { .. } => "PodStopping",
@@ -166,7 +173,7 @@ impl Waiting {
         }
     }
 
-    /// The two numbers of `status.plan`: what there is and what it takes.
+    /// The current and the required value, for `status.plan`.
     pub fn have_need(&self) -> Option<(u64, u64)> {
         match self {
             Waiting::LearnerBehind { entries_behind, entries_max, .. } => Some((*entries_behind, *entries_max)),
@@ -184,6 +191,7 @@ impl Waiting {
             | Waiting::ChangeInFlight
             | Waiting::MemberStarting { .. }
             | Waiting::PlacementUnknown { .. }
+            | Waiting::VoterUnscheduled { .. }
             | Waiting::OneAtATime { .. }
             | Waiting::NoSuccessor { .. }
             | Waiting::AuthenticationPending { .. }
@@ -236,6 +244,9 @@ impl fmt::Display for Waiting {
             Waiting::PlacementUnknown { member, other } => {
                 write!(f, "{member} does not vote until {other} is scheduled, because they may share a node")
             }
+            Waiting::VoterUnscheduled { voter, reason } => {
+                write!(f, "no member is added until voter {voter} is scheduled: {reason}")
+            }
             Waiting::OneAtATime { member, other } => {
                 write!(f, "{member} is not taken down while {other} is down; only one voter may be down at a time")
             }
@@ -258,7 +269,7 @@ impl fmt::Display for Waiting {
                     f,
                     "{} transactions with other clusters are not over ({in_doubt} in doubt here, {open} coordinated here). They end by \
                      themselves while all participants answer; `kubectl quorate tx list` shows them, and `kubectl quorate tx resolve` ends one. \
-                     After {} s more, the members are stopped all the same",
+                     After {} s more, the members are stopped anyway",
                     in_doubt + open,
                     left_ms / 1_000
                 )
@@ -267,7 +278,7 @@ impl fmt::Display for Waiting {
     }
 }
 
-/// Why nothing may be done until a person acts; the text names the remedy.
+/// Why the operator needs manual intervention. The message names the remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Blocked {
     /// The spec is refused as a whole, without effect.
@@ -280,13 +291,13 @@ pub enum Blocked {
     QuorumLost { with_disk: usize, quorum: usize },
     /// Two members of the configuration carry one record's name.
     AmbiguousMember { name: String },
-    /// Somebody else's learner holds the one place for learners.
+    /// An unmanaged learner exists, and a cluster can have only one learner.
     ForeignLearner { id: MemberId },
-    /// A new template did not come up; the roll stopped after this member.
+    /// The member did not start with the new template, so the rolling update stopped.
     CanaryFailed { member: String, reason: String },
-    /// `spec.approval` asks a person first.
+    /// `spec.approval` requires an approval for this step.
     ApprovalNeeded { step: StepName, hash: String },
-    /// Stopped by a person, and nothing else is to be done.
+    /// Members are fenced by request, and there is nothing else to do.
     MemberFenced { members: Vec<String> },
     /// A request in an annotation cannot be read.
     RequestRefused { problems: Vec<String> },
@@ -302,21 +313,25 @@ pub enum Blocked {
 
 impl Blocked {
     pub fn reason(&self) -> &'static str {
+        self.condition_reason().as_str()
+    }
+
+    pub(crate) fn condition_reason(&self) -> ConditionReason {
         match self {
-            Blocked::InvalidSpec { .. } => "InvalidSpec",
-            Blocked::Paused { .. } => "Paused",
-            Blocked::BootstrapRefused { .. } => "BootstrapRefused",
-            Blocked::QuorumLost { .. } => "QuorumLost",
-            Blocked::AmbiguousMember { .. } => "AmbiguousMember",
-            Blocked::ForeignLearner { .. } => "ForeignLearner",
-            Blocked::CanaryFailed { .. } => "CanaryFailed",
-            Blocked::ApprovalNeeded { .. } => "WaitingForApproval",
-            Blocked::MemberFenced { .. } => "MemberFenced",
-            Blocked::RequestRefused { .. } => "RequestRefused",
-            Blocked::AdoptionAmbiguous { .. } => "AdoptionAmbiguous",
-            Blocked::RecoveryBlocked { .. } => "RecoveryBlocked",
-            Blocked::RecoveryUnapproved { .. } => "RecoveryUnapproved",
-            Blocked::RestoreFailed { .. } => "RestoreFailed",
+            Blocked::InvalidSpec { .. } => ConditionReason::InvalidSpec,
+            Blocked::Paused { .. } => ConditionReason::Paused,
+            Blocked::BootstrapRefused { .. } => ConditionReason::BootstrapRefused,
+            Blocked::QuorumLost { .. } => ConditionReason::QuorumLost,
+            Blocked::AmbiguousMember { .. } => ConditionReason::AmbiguousMember,
+            Blocked::ForeignLearner { .. } => ConditionReason::ForeignLearner,
+            Blocked::CanaryFailed { .. } => ConditionReason::CanaryFailed,
+            Blocked::ApprovalNeeded { .. } => ConditionReason::WaitingForApproval,
+            Blocked::MemberFenced { .. } => ConditionReason::MemberFenced,
+            Blocked::RequestRefused { .. } => ConditionReason::RequestRefused,
+            Blocked::AdoptionAmbiguous { .. } => ConditionReason::AdoptionAmbiguous,
+            Blocked::RecoveryBlocked { .. } => ConditionReason::RecoveryBlocked,
+            Blocked::RecoveryUnapproved { .. } => ConditionReason::RecoveryUnapproved,
+            Blocked::RestoreFailed { .. } => ConditionReason::RestoreFailed,
         }
     }
 }
@@ -337,7 +352,7 @@ impl fmt::Display for Blocked {
             ),
             Blocked::QuorumLost { with_disk, quorum } => write!(
                 f,
-                "the quorum is lost for good: {with_disk} voters still have their volume, and {quorum} are needed. Bring a lost volume \
+                "the quorum is permanently lost: {with_disk} voters still have their volume, and {quorum} are needed. Bring a lost volume \
                  back, or run `kubectl quorate recover` to rebuild the cluster from a surviving volume or a backup"
             ),
             Blocked::AmbiguousMember { name } => {

@@ -1,7 +1,7 @@
-//! Which steps wait for a person, and what a person allows.
+//! Decides which steps need approval under `spec.approval`.
 //!
-//! What begins something waits; what was begun goes on, or a change would be left half done by an approval that is missing.
-//! An approval names one change of one generation, so that it is moot once the spec is edited again.
+//! Only the first step of a change needs approval, so that no change is left half done. An approval covers one change of one
+//! generation, and lapses when the spec is edited.
 
 use quorate_api::Approval;
 
@@ -29,10 +29,10 @@ pub(crate) fn hold_for_approval(pass: &mut Pass<'_>, decided: Decision) -> Decis
     Decision::Blocked(Blocked::ApprovalNeeded { step: step.name(), hash })
 }
 
-/// Stops a voter that is well, moves leadership, or decides that a voter leaves.
+/// Whether the step stops a healthy voter, moves leadership, or marks a voter for removal.
 fn disrupts(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // A person's request for just this is the approval.
+        // A requested transfer needs no further approval.
         Step::Member(MemberStep::TransferLeader { .. }) => pass.report.operation.is_some(),
         Step::Member(
             MemberStep::AddLearner { .. }
@@ -51,7 +51,7 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
         ObjectStep::RestartMember { evict, .. } => *evict == Eviction::Evict,
         ObjectStep::ApplyTemplate { record, .. } => {
-            // Where nothing runs, or the pod is of this template already, nobody notices.
+            // A new template disrupts nothing if the member is not running or already runs it.
             let is_felt = |r: &MemberRecord| !pass.view.is_idle(r) && !runs(r, &pass.template_hash);
             pass.view.leader.is_some_and(|l| pass.keepers(l).iter().any(|r| r.uid == record.uid && is_felt(r)))
         }
@@ -77,10 +77,10 @@ fn object_disrupts(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     }
 }
 
-/// Is the first step of a change. The steps that follow need no approval of their own, or a change would stay half done.
+/// Whether the step is the first of a change.
 fn begins(pass: &Pass<'_>, step: &Step) -> bool {
     match step {
-        // A learner is added, promoted or removed in the course of what a record or a mark began.
+        // These steps continue a change that began with a new record or a mark.
         Step::Member(
             MemberStep::AddLearner { .. }
             | MemberStep::Promote { .. }
@@ -97,9 +97,9 @@ fn begins(pass: &Pass<'_>, step: &Step) -> bool {
 
 fn object_begins(pass: &Pass<'_>, step: &ObjectStep) -> bool {
     match step {
-        // A record that comes back is no beginning: its member is in the configuration.
+        // Recreating a record begins nothing, because its member is already in the configuration.
         ObjectStep::CreateMember { purpose, .. } => !matches!(purpose, RecordFor::Returning(_) | RecordFor::Remembered),
-        // For one that stays meanwhile, the new member was the beginning.
+        // If the old voter stayed unmarked, the change began with the creation of its replacement.
         ObjectStep::MarkRetiring { reason, .. } => *reason != RetireReason::Abandoned && pass.replaced.is_none(),
         ObjectStep::GrowVolume { .. } => true,
         ObjectStep::AddFinalizer

@@ -1,7 +1,7 @@
-//! One planning pass: concerns in order of precedence, the first that has something to do decides.
+//! Runs one planning pass. The concerns run in order of precedence, and the first one with something to do decides.
 //!
-//! A concern returns nothing when it has nothing to do, a step, or why it must wait. A wait that need not stop the rest (a pod
-//! that takes long to end) is kept aside and becomes the answer only when nobody else has one.
+//! A concern returns nothing, a step, or a reason to wait. A wait that need not block the others, such as for a slowly terminating
+//! pod, is set aside and becomes the decision only if no concern has one.
 
 mod approval;
 mod preview;
@@ -9,8 +9,10 @@ mod preview;
 use quorate_api::names;
 
 use crate::concerns::bootstrap::{bootstrap, seal_and_activate};
+use crate::concerns::budget::budget;
+use crate::concerns::capacity::resume_outgoing;
 use crate::concerns::delete::{let_go, plan_deletion};
-use crate::concerns::growth::grow;
+use crate::concerns::growth::{grow, needs_voter};
 use crate::concerns::manual_requests::{fence_asked, report_fenced, restart_asked, transfer_asked};
 use crate::concerns::records::{record_ids, remember, restore_records, start_stopped};
 use crate::concerns::recovery::adoption::adopt;
@@ -21,7 +23,7 @@ use crate::concerns::repair::awaited;
 use crate::concerns::rollout::{heal_without_leader, roll};
 use crate::concerns::scale_to_zero::scale_to_zero;
 use crate::concerns::settings::configure;
-use crate::concerns::shared_objects::{budget, shared_objects};
+use crate::concerns::shared_objects::shared_objects;
 use crate::concerns::volumes::{await_growth, finish_volumes, grow_volumes};
 use crate::model::intent::{Intent, ValidatedCluster};
 use crate::model::member::{MemberRecord, Running};
@@ -34,9 +36,9 @@ use preview::preview;
 
 /// Chooses at most one step that moves the cluster toward the intent.
 ///
-/// Pure: equal arguments give equal plans. `now_ms` counts milliseconds since the Unix epoch; `seed` is
-/// `quorate_api::names::seed(uid)`, from which new members' names follow, so that two planners with one observation ask for the
-/// same name and the second gets a conflict.
+/// Equal arguments give equal plans. `now_ms` counts milliseconds since the Unix epoch. `seed` is `quorate_api::names::seed(uid)` and
+/// determines the names of new members, so two planners with the same observation choose the same name, and the second gets a
+/// conflict.
 pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
     match intent {
         _ if observed.objects.namespace_ends => let_go(observed),
@@ -50,7 +52,7 @@ pub fn plan(intent: &Intent, observed: &Observation, now_ms: u64, seed: u64) -> 
 }
 
 fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, seed: u64) -> Plan {
-    // A caller may have filled them in already, which changes nothing.
+    // Applying defaults twice is harmless.
     let cluster = &cluster.clone().with_defaults(observed);
     let mut pass = Pass {
         cluster,
@@ -63,6 +65,8 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
         report: Report::default(),
     };
     let decided = decide(&mut pass);
+    let leader = pass.view.leader.filter(|_| observed.unread.is_empty());
+    pass.report.needs_voter = leader.map(|leader| needs_voter(&pass, leader));
     note_transactions(&mut pass);
     let held = hold_if_paused(cluster, decided);
     let next = hold_for_approval(&mut pass, held);
@@ -71,7 +75,7 @@ fn plan_run(cluster: &ValidatedCluster, observed: &Observation, now_ms: u64, see
     Plan { next, upcoming, report: pass.report }
 }
 
-/// Fewer members hold what other clusters wait for. It is safe as long as a majority of them stays, and worth a word before.
+/// Warns that scaling in leaves fewer copies of unfinished transactions. That is safe as long as a majority remains.
 fn note_transactions(pass: &mut Pass<'_>) {
     let report = pass.view.leader.and_then(|leader| leader.report.transactions.as_ref());
     let count = report.map_or(0, |report| report.in_doubt + report.open);
@@ -109,7 +113,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         return decision;
     }
     let Some(leader) = pass.view.leader else { return without_leader(pass) };
-    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 20] = [
+    let then: [fn(&mut Pass<'_>, ConfirmedLeader<'_>) -> Next; 21] = [
         record_ids,
         seal_and_activate,
         restore_records,
@@ -121,6 +125,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
         fence_asked,
         restart_asked,
         remove_retiring,
+        resume_outgoing,
         grow,
         shrink_down,
         roll,
@@ -139,7 +144,7 @@ fn decide(pass: &mut Pass<'_>) -> Decision {
     decided.unwrap_or_else(|| pass.aside.first().cloned().map_or(Decision::Steady, Decision::Wait))
 }
 
-/// Nobody may be asked about membership: only what cannot hurt is done.
+/// Without a leader the membership is uncertain, so only steps that cannot do harm are taken.
 fn without_leader(pass: &mut Pass<'_>) -> Decision {
     if let Some(decision) = heal_without_leader(pass).or_else(|| remember(pass)) {
         return decision;
@@ -179,8 +184,11 @@ fn change_in_flight(_: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     leader.is_changing().then_some(Decision::Wait(Waiting::ChangeInFlight))
 }
 
-/// Members that are not back yet.
+/// Waits for members that are not ready or not caught up.
 fn await_members(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    if let Some(waiting) = pass.aside.iter().find(|waiting| matches!(waiting, Waiting::VoterUnscheduled { .. })) {
+        return Some(Decision::Wait(waiting.clone()));
+    }
     for record in pass.view.records.values() {
         let serves = pass.view.report(record).is_some_and(|w| w.ready);
         let back = serves && record.member_id.is_some_and(|id| leader.is_caught_up(id));

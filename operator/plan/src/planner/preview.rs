@@ -1,4 +1,4 @@
-//! The plan that is shown: the step at hand and what is expected after it. Nothing here is executed.
+//! Previews the current step and those expected after it. The preview is only displayed.
 
 use crate::concerns::manual_requests::restart_is_asked;
 use crate::model::member::{MemberRecord, Running};
@@ -64,7 +64,7 @@ pub(crate) fn preview(pass: &Pass<'_>, next: &Decision) -> Vec<PlannedStep> {
     lines
 }
 
-/// What a wait holds up.
+/// The step that a wait delays.
 fn waiting_step(operation: Option<Operation>) -> StepName {
     match operation {
         Some(Operation::Bootstrap) => RecordBootstrap,
@@ -93,7 +93,7 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
         Some(Operation::ScaleOut | Operation::ScaleIn | Operation::Upgrade | Operation::Delete) => {
             &[&ADD, &REMOVE, &ROLL]
         }
-        // A step of its own: a member stopped or started by request, a record that comes back.
+        // A single step, such as stopping a fenced member or recreating a record.
         Some(Operation::Recover | Operation::ExpandVolume) | None => return,
     };
     for chain in chains {
@@ -103,7 +103,7 @@ fn rest_of_operation(pass: &Pass<'_>, lines: &mut Vec<PlannedStep>) {
     }
 }
 
-/// In a replacement the one that leaves and the one that comes are two.
+/// The member that a previewed step concerns. A replacement involves both an old and a new member.
 fn member_of<'a>(pass: &'a Pass<'_>, first: &'a PlannedStep, step: StepName) -> Option<&'a str> {
     if pass.report.operation != Some(Operation::ReplaceMember) {
         return first.member.as_deref();
@@ -124,7 +124,7 @@ fn member_of<'a>(pass: &'a Pass<'_>, first: &'a PlannedStep, step: StepName) -> 
     first.member.as_deref().filter(|_| !marking)
 }
 
-/// Whole operations: additions, changed templates, removals.
+/// Appends the operations that follow the current one: additions, restarts, template changes and removals.
 fn operations_after(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, lines: &mut Vec<PlannedStep>) {
     if pass.cluster.replicas == 0 {
         return;

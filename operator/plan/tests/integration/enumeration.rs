@@ -1,7 +1,7 @@
 //! Every scenario, and every scenario again with a fault around each of its steps. `ALL_FAULTS=1` tries every fault at every step.
 //!
-//! Three things hold in every run: nothing that must never happen happens, the end equals the clean run's, and then no step is
-//! taken for ten minutes.
+//! In every run, no invariant is violated, the final state equals that of the run without faults, and no step follows for ten
+//! minutes.
 
 use std::num::NonZero;
 use std::sync::Mutex;
@@ -17,7 +17,7 @@ fn chosen() -> Vec<Scenario> {
 }
 
 #[test]
-fn every_scenario_ends_well() {
+fn every_scenario_converges_without_violations() {
     let mut failures = Vec::new();
     for scenario in chosen() {
         match run(&scenario, None) {
@@ -29,7 +29,7 @@ fn every_scenario_ends_well() {
     assert!(failures.is_empty(), "{} failed:\n{}", failures.len(), shown.join("\n\n"));
 }
 
-/// Enough to see what is wrong.
+/// The test stops after this many failures.
 const FAILURES_MAX: usize = 30;
 
 #[test]
@@ -64,14 +64,14 @@ fn next_unless_hopeless(
     if is_hopeless { None } else { scenarios.lock().expect("no other thread failed").next() }
 }
 
-/// A story in which the spec changes its mind after `steps` steps.
+/// A scenario in which the spec is edited again after `steps` steps.
 fn flip(replicas: i32, first: fn(&mut World), steps: usize, second: fn(&mut World)) -> Scenario {
     let phases = vec![Phase::Settle, Phase::Do(first), Phase::Steps(steps), Phase::Do(second), Phase::Settle];
     Scenario { name: "flip", replicas, phases }
 }
 
 #[test]
-fn a_change_of_mind_after_any_step_ends_where_it_was_asked_to() {
+fn a_second_edit_after_any_step_converges_to_that_edit() {
     let three = |w: &mut World| w.edit(|s| s.replicas = 3);
     let five = |w: &mut World| w.edit(|s| s.replicas = 5);
     let new = |w: &mut World| w.edit(|s| s.image = "quorate:2".to_owned());
@@ -102,9 +102,9 @@ fn a_change_of_mind_after_any_step_ends_where_it_was_asked_to() {
 }
 
 #[test]
-fn two_operators_at_once_end_as_one_does() {
+fn two_concurrent_operators_reach_the_same_state_as_one() {
     let mut failures = Vec::new();
-    // Stories told by counting steps are other stories with two narrators.
+    // A second operator changes the step count, on which these scenarios depend.
     for scenario in chosen().iter().filter(|s| !s.phases.iter().any(|p| matches!(p, Phase::Steps(_)))) {
         let alone = run(scenario, None).expect("it ends well alone").summary;
         match run_with_two(scenario) {

@@ -1,4 +1,4 @@
-//! Specs that slipped past schema and CEL, or never met them: refused as a whole, or harmless. Never a panic, never an effect.
+//! A spec that bypassed the schema and CEL rules is either rejected as a whole or harmless. It never causes a panic.
 
 use quorate_api::{ConsistentCluster, names};
 use quorate_plan::{Decision, Intent, Observation, plan};
@@ -181,9 +181,9 @@ fn hostile_specs_are_refused_or_harmless() {
     assert!(unread + refused + taken >= 500 && refused > 100 && taken > 20);
 }
 
-/// Members refuse a whole batch of settings for one of them.
+/// Members reject a whole batch of settings if one of them is invalid.
 #[test]
-fn what_members_refuse_is_refused_before() {
+fn settings_that_members_would_reject_fail_validation() {
     for (timeout, is_taken) in [("1ms", true), ("10m", true), ("0s", false), ("11m", true)] {
         let mut object = base();
         object["spec"]["replication"]["timeout"] = json!(timeout);
@@ -197,7 +197,7 @@ fn what_members_refuse_is_refused_before() {
 }
 
 #[test]
-fn the_base_is_taken_and_each_field_alone_changes_the_template_or_nothing() {
+fn the_base_spec_is_valid_and_only_pod_fields_change_the_template() {
     let read = |object: Value| match Intent::of(&serde_json::from_value(object).unwrap()) {
         Intent::Run(run) => run,
         other => panic!("{other:?}"),
@@ -251,7 +251,7 @@ fn the_base_is_taken_and_each_field_alone_changes_the_template_or_nothing() {
     }
 }
 
-/// One line for each way to be wrong: where, what is put there, and what the refusal must say.
+/// Each row has a field, an invalid value, and the words that the error must contain.
 #[test]
 fn a_refusal_names_the_field_the_value_and_the_remedy() {
     for (field, value, words) in [

@@ -17,7 +17,7 @@ fn every_script_says_what_it_said() {
 /// Every reason to wait or to stop is shown by a script.
 #[test]
 fn every_reason_appears_in_a_script() {
-    const REASONS: [&str; 23] = [
+    const REASONS: [&str; 24] = [
         "ObservationIncomplete",
         "NoLeader",
         "ChangeInFlight",
@@ -41,6 +41,7 @@ fn every_reason_appears_in_a_script() {
         "RequestRefused",
         "MemberSilent",
         "DomainMajority",
+        "VoterUnscheduled",
     ];
     let text: String = crate::script::all().into_iter().map(|s| s.text).collect();
     for reason in REASONS {

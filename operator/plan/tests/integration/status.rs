@@ -1,4 +1,4 @@
-//! Conditions are dated when they change, and only then; each is seen both ways.
+//! Tests the status over time: transitions, timestamps and deadlines.
 
 use crate::world::World;
 use quorate_api::{ConsistentClusterStatus, names, status_differs};
@@ -29,7 +29,7 @@ fn reason(status: &ConsistentClusterStatus, kind: &str) -> String {
 }
 
 #[test]
-fn an_idle_cluster_is_not_written_again_and_keeps_its_dates() {
+fn an_idle_cluster_needs_no_status_write_and_keeps_its_transition_times() {
     let mut world = settled();
     let first = tell(&world, None, None);
     assert_eq!(reason(&first, "Ready"), "True Reconciled");
@@ -45,7 +45,7 @@ fn an_idle_cluster_is_not_written_again_and_keeps_its_dates() {
 }
 
 #[test]
-fn a_change_is_dated_when_it_happens_and_undated_conditions_stay() {
+fn only_conditions_that_change_get_a_new_transition_time() {
     let mut world = settled();
     let before = tell(&world, None, None);
     let lost = world.followers()[0].clone();
@@ -65,7 +65,7 @@ fn a_change_is_dated_when_it_happens_and_undated_conditions_stay() {
 }
 
 #[test]
-fn a_failed_reconcile_is_told_and_does_not_hide_the_members() {
+fn a_failed_reconcile_is_reported_and_does_not_hide_the_members() {
     let world = settled();
     let told = tell(&world, None, Some("patch orders-bbbbb: 500"));
     assert_eq!(reason(&told, "Ready"), "False ReconcileFailed");
@@ -75,7 +75,7 @@ fn a_failed_reconcile_is_told_and_does_not_hide_the_members() {
 }
 
 #[test]
-fn what_nobody_can_be_asked_is_unknown_and_the_committed_size_is_kept() {
+fn without_reports_health_is_unknown_and_the_voter_count_is_kept() {
     let mut world = settled();
     let before = tell(&world, None, None);
     let names: Vec<_> = world.records.keys().cloned().collect();
@@ -100,11 +100,12 @@ fn members_are_joined_by_id_and_at_most_one_leads() {
 }
 
 #[test]
-fn every_condition_is_seen_both_ways_in_the_scripts() {
+fn the_scripts_show_each_main_condition_as_true_and_as_false() {
     let text: String = crate::script::all().into_iter().map(|s| s.text).collect();
     for kind in [
         "Ready",
         "Available",
+        "Writable",
         "Progressing",
         "Degraded",
         "LeaderServing",
@@ -136,7 +137,7 @@ fn certificates_that_cannot_be_renewed_make_a_cluster_degraded() {
 }
 
 #[test]
-fn a_cluster_that_sleeps_tells_of_its_certificates_too() {
+fn a_cluster_scaled_to_zero_reports_certificate_faults() {
     let mut world = settled();
     world.spec.replicas = 0;
     for _ in 0..100 {
@@ -160,7 +161,7 @@ fn a_cluster_that_sleeps_tells_of_its_certificates_too() {
 }
 
 #[test]
-fn data_that_nobody_audits_is_not_called_consistent_and_a_new_leader_has_time() {
+fn consistency_is_unknown_without_audits_except_just_after_an_election() {
     let world = settled();
     let (intent, observed) = (world.intent(), world.observe());
     let made = plan(&intent, &observed, world.now_ms, names::seed("c1"));
@@ -199,4 +200,62 @@ fn each_member_has_its_lag_as_the_leader_knows_it() {
         let wanted = if member.role == "Leader" { (None, None, None) } else { (Some(4_096), Some(2), Some(1)) };
         assert_eq!(lag, wanted, "{}", member.name);
     }
+}
+
+/// Takes one step, and returns the status that follows from `previous`.
+fn advance(world: &mut World, previous: &ConsistentClusterStatus) -> ConsistentClusterStatus {
+    let status = tell(world, Some(previous), None);
+    if let quorate_plan::Decision::Act(step) =
+        plan(&world.intent(), &world.observe(), world.now_ms, names::seed("c1")).next
+    {
+        world.apply(&step).expect("no other actor interferes");
+    }
+    world.tick();
+    status
+}
+
+#[test]
+fn a_scale_out_stays_stalled_across_learners_until_a_voter_joins() {
+    let mut world = settled();
+    world.learners_starve = true;
+    world.edit(|spec| (spec.replicas, spec.progress_deadline) = (4, "11m".to_owned()));
+    let mut status = tell(&world, None, None);
+    let mut members = std::collections::BTreeSet::new();
+    // A learner is replaced after ten minutes, so no single step reaches the deadline.
+    for second in 0..700 {
+        status = advance(&mut world, &status);
+        members.extend(world.records.keys().cloned());
+        let expected = if second > 660 { "True DeadlineExceeded" } else { "False NotStalled" };
+        assert_eq!(reason(&status, "Stalled"), expected, "after {second} s");
+    }
+    assert_eq!(members.len(), 5, "two learners were tried");
+    world.learners_starve = false;
+    (0..20).for_each(|_| status = advance(&mut world, &status));
+    assert_eq!((reason(&status, "Stalled").as_str(), status.awaited_voter), ("False NotStalled", None));
+}
+
+#[test]
+fn a_missing_leader_is_an_interruption_for_five_seconds_and_a_fault_after_that() {
+    let mut world = settled();
+    let mut status = tell(&world, None, None);
+    world.followers().iter().for_each(|name| world.cut_off(name));
+    for second in 0..10 {
+        status = advance(&mut world, &status);
+        assert_eq!(reason(&status, "Writable"), if second > 5 { "False NoLeader" } else { "False Interrupted" });
+    }
+}
+
+#[test]
+fn the_reference_lists_every_reason_under_the_conditions_that_the_scripts_show() {
+    let text: String = crate::script::all().into_iter().map(|script| script.text).collect();
+    let mut checked = 0;
+    for kind in quorate_api::ConditionType::ALL.iter().map(|kind| kind.as_str()) {
+        for line in text.lines().filter_map(|line| line.strip_prefix(kind)?.strip_prefix('=')) {
+            let name = line.split([' ', ':']).nth(1).expect("a reason follows the status");
+            let reason = quorate_api::ConditionReason::ALL.iter().find(|reason| reason.as_str() == name);
+            assert!(reason.is_some_and(|reason| reason.tags().contains(&kind)), "{name} is not listed under {kind}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 100, "only {checked} conditions were found");
 }

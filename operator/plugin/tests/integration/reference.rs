@@ -1,8 +1,9 @@
-//! Generates the references for the CRDs, the chart and the Kubernetes-side commands. `UPDATE=1` rewrites the pages.
+//! Generates the references for the CRDs, conditions, labels, the chart and the Kubernetes-side commands. `UPDATE=1` rewrites the pages.
 
 use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
+use quorate_api::{ConditionReason, ConditionType, EventReason};
 use serde_json::Value;
 
 const REGENERATE: &str = "UPDATE=1 cargo test -p quorate-kubectl reference";
@@ -81,6 +82,65 @@ fn the_crd_reference_is_current() {
     }
     assert!(body.contains("`storage.size`"), "nested fields are missing");
     check_page("docs/reference/crd.md", "Custom resources", &body);
+}
+
+#[test]
+fn the_condition_reference_is_current() {
+    let mut body = String::from(
+        "This page covers the ConsistentCluster. A condition is Unknown if the operator cannot observe it. \
+         [Troubleshooting](../operate/troubleshooting.md) gives the remedies.\n",
+    );
+    for kind in ConditionType::ALL {
+        let about = cell(kind.description());
+        body.push_str(&format!("\n## {}\n\nTrue if: {about}\n\n| Reason | Meaning |\n|---|---|\n", kind.as_str()));
+        for reason in ConditionReason::ALL.iter().filter(|reason| reason.tags().contains(&kind.as_str())) {
+            body.push_str(&format!("| `{}` | {} |\n", reason.as_str(), cell(reason.description())));
+        }
+    }
+    body.push_str("\n## Events\n\n| Reason | Type | Meaning |\n|---|---|---|\n");
+    for event in EventReason::ALL {
+        body.push_str(&format!(
+            "| `{}` | {} | {} |\n",
+            event.as_str(),
+            event.tags().concat(),
+            cell(event.description())
+        ));
+    }
+    check_page("docs/reference/conditions.md", "Conditions and Events", &body);
+}
+
+/// The value and the comment of each string constant in the API crate whose name has this prefix.
+fn documented_constants(prefix: &str) -> std::collections::BTreeMap<String, String> {
+    let mut found = std::collections::BTreeMap::new();
+    for entry in std::fs::read_dir(root().join("operator/api/src")).expect("the sources are readable") {
+        let mut comment = String::new();
+        for line in read(&entry.expect("a readable entry").path()).lines() {
+            if let Some(text) = line.strip_prefix("///") {
+                comment.push_str(text);
+                continue;
+            }
+            let comment = std::mem::take(&mut comment);
+            if line.strip_prefix("pub const ").is_some_and(|name| name.starts_with(prefix)) {
+                assert!(!comment.is_empty(), "{line} needs a comment for the reference");
+                // A link to a Rust item means nothing in the manual.
+                let about = comment.split(" See [`").next().unwrap_or_default();
+                found.insert(line.split('"').nth(1).expect("a string constant").to_owned(), cell(about));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn the_label_reference_is_current() {
+    let mut body = String::from("The operator writes these keys, unless the description tells you to set one.\n");
+    for (title, prefix) in [("Labels", "LABEL_"), ("Annotations", "ANNOTATION_"), ("Finalizers", "FINALIZER_")] {
+        body.push_str(&format!("\n## {title}\n\n| Key | Description |\n|---|---|\n"));
+        let constants = documented_constants(prefix);
+        assert!(!constants.is_empty(), "no constant begins with {prefix}");
+        constants.iter().for_each(|(key, about)| body.push_str(&format!("| `{key}` | {about} |\n")));
+    }
+    check_page("docs/reference/labels.md", "Labels, annotations and finalizers", &body);
 }
 
 #[test]

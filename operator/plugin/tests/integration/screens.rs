@@ -100,3 +100,37 @@ fn clusters_are_listed_a_line_each() {
     assert_eq!(text.lines().count(), 3, "{text}");
     assert!(text.contains("orders-b7xk2") && text.contains("no operator manages this cluster"), "{text}");
 }
+
+fn first_line(text: &str) -> &str {
+    text.lines().next().unwrap_or_default()
+}
+
+#[test]
+fn pods_that_contradict_a_recent_status_make_it_out_of_date() {
+    let mut details = details("healthy");
+    details.get_mut("orders-c4mzq").unwrap().is_running = Some(false);
+    let text = screen::screen(&named("healthy"), &details, NOW_MS, Colors::NONE);
+    assert_eq!(first_line(&text), "CLUSTER    orders in shop: the status is out of date");
+    assert!(
+        text.contains("STATE      Unknown: members that the status calls ready are not running: orders-c4mzq"),
+        "{text}"
+    );
+}
+
+#[test]
+fn refused_writes_appear_in_the_first_line_whatever_else_the_status_says() {
+    for name in ["healthy", "paused", "one_member_down", "bad_spec"] {
+        let mut cluster = named(name);
+        let conditions = &mut cluster.status.as_mut().unwrap().conditions;
+        conditions.push(quorate_api::Condition {
+            kind: "Writable".to_owned(),
+            status: quorate_api::ConditionStatus::False,
+            reason: "NoSpace".to_owned(),
+            message: "puts are refused: the NOSPACE alarm is active".to_owned(),
+            ..conditions[0].clone()
+        });
+        let text = screen(name, &cluster, NOW_MS, Colors::NONE);
+        assert_eq!(first_line(&text), "CLUSTER    orders in shop: puts are refused", "{name}");
+        assert!(text.contains("Not writable: puts are refused: the NOSPACE alarm is active"), "{text}");
+    }
+}

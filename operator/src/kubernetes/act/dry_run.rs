@@ -1,41 +1,138 @@
-//! Asks the API server whether it would make a pod, before one that runs is given up for it. A priority class with a typo, a limit of
-//! the namespace or a policy then cost nothing, and are told in the API server's own words.
+//! Asks the API server whether it would admit new objects, before a running member is stopped for them.
+//!
+//! A mistyped priority class, an exhausted quota or an admission policy then causes no outage, and is reported in the API server's words.
 
+use std::fmt::Debug;
+
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::api::PostParams;
-use kube::{Api, Client, ResourceExt};
-use quorate_api::names;
+use kube::api::{ListParams, PostParams};
+use kube::{Api, Client, Resource, ResourceExt};
+use quorate_api::{BackupLocation, names};
+use quorate_plan::recovery::{SeedAdmission, VolumeTask};
+use quorate_plan::{Observation, Running, StartAs, ValidatedCluster};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::kubernetes::client::request::{MANAGER, timed};
-use crate::kubernetes::render::objects;
+use super::quota::{fits_after, usage};
+use crate::kubernetes::client::request::{MANAGER, timed, verdict};
+use crate::kubernetes::render::objects::{self, RecordFacts};
+use crate::kubernetes::render::volume_task;
 use crate::platform::ActError;
 
-/// Answers that say nothing of the pod.
-const SAYS_NOTHING: [&str; 3] = [
-    // This operator may not ask.
-    "cannot create resource",
-    // A webhook may not be asked.
-    "does not support dry run",
-    // The pod that is to go is still counted.
-    "exceeded quota",
-];
+/// Refusals of the dry run itself, which say nothing about the object: the operator lacks the permission, or a webhook has side effects.
+const INCONCLUSIVE: [&str; 2] = ["cannot create resource", "does not support dry run"];
 
-/// Tries the pod that the StatefulSet's controller would make.
+/// The API server's reason to refuse the object after `freed` thousandths of each quota resource are released. None if it has none.
+async fn refusal_of<K>(client: &Client, object: &K, freed: impl Fn(&str) -> u128) -> Result<Option<String>, kube::Error>
+where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()> + Clone + Debug + Serialize + DeserializeOwned,
+{
+    let api = Api::<K>::namespaced(client.clone(), &object.namespace().unwrap_or_default());
+    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
+    match timed(api.create(&params, object)).await {
+        Ok(_) => Ok(None),
+        Err(kube::Error::Api(status)) => Ok(is_refusal(status.code, &status.message, freed).then_some(status.message)),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_refusal(code: u16, message: &str, freed: impl Fn(&str) -> u128) -> bool {
+    // A name conflict is detected last, after admission has passed.
+    code != 409 && !INCONCLUSIVE.iter().any(|words| message.contains(words)) && !fits_after(message, freed)
+}
+
+/// Tries the pod that the StatefulSet's controller would create in place of the current one.
 ///
 /// # Errors
-/// The API server refuses it.
-pub(crate) async fn would_be_made(client: &Client, set: &StatefulSet) -> Result<(), ActError> {
+/// The API server would refuse it, or did not answer.
+pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<(), ActError> {
+    let (new, member) = (pod(set), set.name_any());
+    let failed = |error| verdict(&format!("dry run of the new pod of {member}"), &error);
     let api = Api::<Pod>::namespaced(client.clone(), &set.namespace().unwrap_or_default());
-    let params = PostParams { dry_run: true, field_manager: Some(MANAGER.to_owned()) };
-    let refused = timed(api.create(&params, &pod(set))).await.err().and_then(|error| refusal(&error));
-    refused.map_or(Ok(()), |words| {
+    let old = timed(api.get_opt(&new.name_any())).await.map_err(failed)?;
+    let freed = |resource: &str| old.as_ref().map_or(0, |old| usage(old, resource));
+    refusal_of(client, &new, freed).await.map_err(failed)?.map_or(Ok(()), |why| {
         Err(ActError::Failed(format!(
-            "the new pod of {} would be refused, so the old one stays: {words}; correct or revert the spec, or what refuses it",
-            set.name_any()
+            "the new pod of {member} would be refused, so the old one stays: {why}; correct or revert the spec, or what refuses it"
         )))
     })
+}
+
+/// Sets `seed_admission` in the inventory while a recovery has not reached its commit point.
+pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, observed: &mut Observation) {
+    let mut requests = observed.inventory.iter().flat_map(|inventory| &inventory.requests);
+    let Some(request) = requests.find(|request| request.metadata.uid != cluster.identity.recovery) else { return };
+    let admission = match seed_refusal(client, cluster, observed, request.spec.backup.clone()).await {
+        Ok(None) => SeedAdmission::Admitted,
+        Ok(Some(why)) => SeedAdmission::Refused(why),
+        Err(error) => {
+            tracing::warn!("the dry run for a recovery failed: {error}");
+            SeedAdmission::Unchecked
+        }
+    };
+    if let Some(inventory) = &mut observed.inventory {
+        inventory.seed_admission = admission;
+    }
+}
+
+async fn seed_refusal(
+    client: &Client,
+    cluster: &ValidatedCluster,
+    observed: &Observation,
+    backup: Option<BackupLocation>,
+) -> Result<Option<String>, kube::Error> {
+    let identity = &cluster.identity;
+    let name = names::member(&identity.name, names::seed(&identity.uid), u64::MAX, 0);
+    // A recovery keeps the old claims, so they free nothing.
+    if let Some(why) = refusal_of(client, &objects::claim(cluster, &name, ""), |_| 0).await? {
+        return Ok(Some(why));
+    }
+    // A quota's usage lags behind deleted pods, so the remaining checks would fail spuriously once the recovery stops members.
+    let mut stopped =
+        observed.records.iter().filter(|record| record.running == Running::Stopped && record.start.is_some());
+    if stopped.any(|record| !cluster.asked.fenced.contains(&record.name)) {
+        return Ok(None);
+    }
+    let facts = RecordFacts {
+        name: &name,
+        start: Some(StartAs::Seed),
+        template_hash: "",
+        is_voter: true,
+        others: &[],
+        succeeds: None,
+    };
+    let mut set = objects::stateful_set(cluster, facts);
+    let per_member = |_: &str| observed.records.len() as u128 * 1_000;
+    if let Some(why) = refusal_of(client, &set, per_member).await? {
+        return Ok(Some(why));
+    }
+    // An owner reference needs a UID, which the StatefulSet does not have yet.
+    set.metadata.uid = Some(identity.uid.clone());
+    if let Some(why) = refusal_of(client, &objects::member_service(identity, &name, &identity.uid), per_member).await? {
+        return Ok(Some(why));
+    }
+    let of_cluster =
+        format!("{}={},{}={}", names::LABEL_CLUSTER, identity.name, names::LABEL_MANAGED_BY, names::MANAGED_BY);
+    let api = Api::<Pod>::namespaced(client.clone(), &identity.namespace);
+    let mut old = timed(api.list(&ListParams::default().labels(&of_cluster))).await?.items;
+    old.retain(|pod| [names::LABEL_MEMBER, names::LABEL_TASK].iter().any(|label| pod.labels().contains_key(*label)));
+    let freed = |resource: &str| old.iter().map(|pod| usage(pod, resource)).sum::<u128>();
+    let restore = VolumeTask {
+        name: format!("{name}-restore"),
+        source: Box::new(backup.unwrap_or_else(|| BackupLocation::on_claim(format!("{name}-source"), String::new()))),
+        fetch_image: Some(&observed.objects.operator_image)
+            .filter(|own| !own.is_empty())
+            .unwrap_or(&cluster.image)
+            .clone(),
+        restore_into: Some(name.clone()),
+    };
+    match refusal_of(client, &pod(&set), freed).await? {
+        None => refusal_of(client, &volume_task::render(cluster, &restore), freed).await,
+        refusal => Ok(refusal),
+    }
 }
 
 fn pod(set: &StatefulSet) -> Pod {
@@ -50,34 +147,26 @@ fn pod(set: &StatefulSet) -> Pod {
     Pod { metadata, spec: template.spec, status: None }
 }
 
-/// Why the pod would not be made; nothing where it would, or where nobody can say.
-fn refusal(error: &kube::Error) -> Option<String> {
-    let kube::Error::Api(status) = error else { return None };
-    // The name is taken by the pod that runs: that is found out last, when all the rest has passed.
-    let says_nothing = status.code == 409 || SAYS_NOTHING.iter().any(|words| status.message.contains(words));
-    (!says_nothing).then(|| status.message.clone())
-}
-
 #[cfg(test)]
 mod tests {
-    use kube::core::Status;
-
     use super::*;
 
     #[test]
-    fn what_the_api_server_says_of_the_pod_is_told_and_what_it_says_of_the_question_is_not() {
-        let answer = |code: u16, message: &str| {
-            refusal(&kube::Error::Api(Box::new(Status { code, message: message.to_owned(), ..Status::default() })))
-        };
+    fn refusals_of_the_object_count_and_refusals_of_the_dry_run_do_not() {
+        let one_pod = |resource: &str| if resource == "pods" { 1_000 } else { 0 };
         for (code, words) in [
             (403, "pods \"orders-x-0\" is forbidden: no PriorityClass with name hihg was found"),
             (403, "pods \"orders-x-0\" is forbidden: maximum memory usage per Container is 1Gi, but limit is 2Gi"),
             (403, "pods \"orders-x-0\" is forbidden: violates PodSecurity \"restricted:latest\""),
             (400, "admission webhook \"validate.kyverno.svc-fail\" denied the request: only images of ours"),
             (422, "Pod \"orders-x-0\" is invalid: spec.containers[0].env[0].name: Required value"),
+            (
+                403,
+                "exceeded quota: few, requested: persistentvolumeclaims=1, used: persistentvolumeclaims=6, limited: persistentvolumeclaims=6",
+            ),
             (500, "Internal error occurred: failed calling webhook \"policy.example\""),
         ] {
-            assert_eq!(answer(code, words).as_deref(), Some(words));
+            assert!(is_refusal(code, words, one_pod), "{words}");
         }
         for (code, words) in [
             (409, "pods \"orders-x-0\" already exists"),
@@ -88,7 +177,7 @@ mod tests {
             ),
             (400, "admission webhook \"inject.example\" does not support dry run"),
         ] {
-            assert_eq!(answer(code, words), None, "{words}");
+            assert!(!is_refusal(code, words, one_pod), "{words}");
         }
     }
 }

@@ -3,8 +3,9 @@
 //! Records are changed by reading them live, comparing UID and resource version with the step's, and writing the whole object
 //! back under that version. Objects that only we write (Services, the budget) are applied server-side.
 
-mod dry_run;
+pub(super) mod dry_run;
 pub(super) mod orphans;
+mod quota;
 mod recovery;
 
 use std::fmt::Debug;
@@ -338,7 +339,7 @@ impl Act<'_> {
         if self.runs(record) {
             let mut set = self.live_record(&self.api(), record).await?;
             self.render(&mut set, cluster, start, template_hash);
-            dry_run::would_be_made(self.client, &set).await?;
+            dry_run::check_restart(self.client, &set).await?;
         }
         self.edit_record(record, |set| self.render(set, cluster, start, template_hash)).await
     }
@@ -397,6 +398,7 @@ impl Act<'_> {
             term: config_at.term,
             index: config_at.index,
             reason: reason.as_str().to_owned(),
+            marked_ms: crate::clock::now_ms(),
         };
         let mark = serde_json::to_string(&mark).expect("plain data has a JSON form");
         self.edit_record(record, |set| {
@@ -431,7 +433,7 @@ impl Act<'_> {
     ) -> ActResult {
         if self.runs(record) {
             // Its template may be refused by what was not there when the pod was made.
-            dry_run::would_be_made(self.client, &self.live_record(&self.api(), record).await?).await?;
+            dry_run::check_restart(self.client, &self.live_record(&self.api(), record).await?).await?;
         }
         match evict {
             Eviction::Delete => self.delete_pod(record, pod_uid).await,

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
-use quorate_api::{ConsistentCluster, names};
+use quorate_api::{ConsistentCluster, EventReason, names};
 use quorate_plan::{Decision, Intent, ObjectStep, Step};
 
 use super::KubernetesPlatform;
@@ -151,7 +151,7 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     let started = Instant::now();
     let namespace = cached.namespace().unwrap_or_default();
     let name = cached.name_any();
-    // What is wanted is read live too: an old requested must not be carried out.
+    // Read the spec live, so that a stale request is never executed.
     let api = Api::<ConsistentCluster>::namespaced(context.platform.client.clone(), &namespace);
     let Some(cluster) = timed(api.get_opt(&name)).await? else {
         context.forget(&namespace, &name, cached.metadata.uid.as_deref().unwrap_or_default());
@@ -248,7 +248,7 @@ impl Context {
             "the operator of namespace {other} looks after this cluster, and the one of {home} leaves it alone; let only one of them \
              watch {namespace}"
         );
-        self.publisher.tell_once(cluster, "KeptByAnother", text).await;
+        self.publisher.tell_once(cluster, EventReason::KeptByAnother, text).await;
     }
 
     fn note<T>(&self, uid: &str, look: impl FnOnce(&mut ClusterMemory) -> T) -> T {

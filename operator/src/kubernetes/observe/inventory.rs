@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use quorate_api::names;
 use quorate_plan::recovery::{
     ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, NamespaceInventory, ObjectGroup, ObjectOwner,
+    SeedAdmission,
 };
 use quorate_plan::{ClusterIdentity, RecordRef};
 
@@ -31,6 +32,7 @@ pub(crate) fn read(objects: &Objects, identity: &ClusterIdentity) -> NamespaceIn
         shared: shared.collect(),
         tasks: objects.pods.iter().filter_map(|pod| volume_task::read(pod)).collect(),
         requests: requests.map(|request| request.as_ref().clone()).collect(),
+        seed_admission: SeedAdmission::Unchecked,
     };
     inventory.records.sort_by(|a, b| a.record.name.cmp(&b.record.name));
     inventory.pods.sort_by(|a, b| a.member.cmp(&b.member));

@@ -48,6 +48,9 @@ pub struct RetirementMark {
     pub term: u64,
     pub index: u64,
     pub reason: String,
+    /// Milliseconds since the Unix epoch. Operators before 0.4 did not write it.
+    #[serde(default)]
+    pub marked_ms: u64,
 }
 
 /// A node is asked for its zone again after this long: one of the same name may be made anew elsewhere.
@@ -359,6 +362,8 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
     let text = |key| annotation(meta, key);
     let replicas = set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1);
     let template = set.spec.as_ref().map(|s| &s.template);
+    let mark: Option<RetirementMark> =
+        text(names::ANNOTATION_RETIRING).and_then(|mark| serde_json::from_str(mark).ok());
     MemberRecord {
         name: meta.name.clone().unwrap_or_default(),
         uid: meta.uid.clone().unwrap_or_default(),
@@ -375,7 +380,8 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
             .unwrap_or_default()
             .to_owned(),
         running: if replicas == 0 { Running::Stopped } else { Running::Started },
-        retirement: text(names::ANNOTATION_RETIRING).and_then(retirement),
+        marked_ms: mark.as_ref().map_or(0, |mark| mark.marked_ms),
+        retirement: mark.and_then(retirement),
         deletion: deletion(meta),
         created_ms: millis(meta.creation_timestamp.as_ref()),
         tls_modes: template.and_then(|t| t.metadata.as_ref()).map_or_else(TlsModes::default, spoken),
@@ -388,8 +394,8 @@ fn parse_id(text: &str) -> Option<MemberId> {
     u64::from_str_radix(text, 16).ok().filter(|id| *id != 0).map(MemberId)
 }
 
-fn retirement(text: &str) -> Option<Retirement> {
-    let RetirementMark { member_id, incarnation, term, index, reason } = serde_json::from_str(text).ok()?;
+fn retirement(mark: RetirementMark) -> Option<Retirement> {
+    let RetirementMark { member_id, incarnation, term, index, reason, marked_ms: _ } = mark;
     Some(Retirement {
         member_id: member_id.as_deref().and_then(parse_id),
         config_at: ConfigId { incarnation, term, index },
@@ -424,9 +430,16 @@ fn observed_pod(pod: &core::Pod, zones: &BTreeMap<String, String>) -> Pod {
         image: spec.and_then(member_image).unwrap_or_default(),
         zone: node.as_ref().and_then(|n| zones.get(n).cloned()),
         node,
+        scheduled_ms: scheduled_ms(pod),
         created_ms: millis(meta.creation_timestamp.as_ref()),
         tls_modes: spoken(meta),
     }
+}
+
+fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    let scheduled = conditions.find(|c| c.type_ == "PodScheduled" && c.status == "True")?;
+    Some(millis(scheduled.last_transition_time.as_ref()))
 }
 
 /// A pod that ends in order and that the Service of its member still selects. One that is not ready may be deleted because its node

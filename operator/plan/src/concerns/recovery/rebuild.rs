@@ -11,7 +11,7 @@ use quorate_api::{
 use super::choice::{CandidateCopy, choose, rank};
 use super::delete_tasks;
 use super::restore::version_problem;
-use crate::model::inventory::{CopyContents, FoundClaim, NamespaceInventory, VolumeTaskState};
+use crate::model::inventory::{CopyContents, FoundClaim, NamespaceInventory, SeedAdmission, VolumeTaskState};
 use crate::model::member::{Deletion, Pod, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::ObjectStep;
@@ -30,15 +30,19 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
     let attempt =
         RebuildAttempt { pass, inventory, spec, request_uid: request.and_then(|request| request.metadata.uid.clone()) };
     let mut status = RecoveryStatus::default();
-    let decision =
-        attempt.obstacle().or_else(|| attempt.stop_before_inspection()).unwrap_or_else(|| attempt.inspect(&mut status));
+    let decision = attempt
+        .obstacle()
+        .or_else(|| attempt.admission_obstacle())
+        .or_else(|| attempt.stop_before_inspection())
+        .unwrap_or_else(|| attempt.inspect(&mut status));
     let is_approved = status.plan_hash.is_some() && attempt.spec.approve == status.plan_hash;
     let keeps_serving = attempt.is_replacement() && !is_approved;
     if let Some(request) = request {
         if matches!(decision, Decision::Blocked(Blocked::RecoveryBlocked { .. })) {
             status.phase = RecoveryPhase::Blocked;
         }
-        set_status(pass, request, RecoveryStatus { message: describe(&decision), ..status });
+        let message = describe(pass, &decision);
+        set_status(pass, request, RecoveryStatus { message, ..status });
     }
     if keeps_serving {
         // Repairs must not wait for a person, nor for an inspection pod that Kubernetes refuses.
@@ -56,14 +60,19 @@ pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
     let (phase, message) = if has_endpoint && pass.view.leader.is_some_and(|leader| leader.report.ready) {
         (RecoveryPhase::Completed, "the cluster serves clients; it is Ready when all members have joined".to_owned())
     } else {
-        (RecoveryPhase::Restoring, describe(next))
+        // A refused step that was postponed is not the decision, but may be what the recovery waits for.
+        let postponed = pass.report.refused.clone();
+        (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
     };
     set_status(pass, request, RecoveryStatus { phase, message, ..request.status.clone().unwrap_or_default() });
 }
 
-fn describe(decision: &Decision) -> String {
+fn describe(pass: &Pass<'_>, decision: &Decision) -> String {
     match decision {
-        Decision::Act(step) => format!("next step: {}", step.name()),
+        Decision::Act(step) => match pass.recent_failure(step) {
+            Some(why) => format!("cannot {}: {why}. The operator keeps trying", step.name().action()),
+            None => step.name().announcement(),
+        },
         Decision::Wait(waiting) => waiting.to_string(),
         Decision::Blocked(blocked) => blocked.to_string(),
         Decision::Steady => "waiting for a member to become ready".to_owned(),
@@ -180,6 +189,19 @@ impl RebuildAttempt<'_> {
             "the pod of {} is initializing, so its files may still be being restored; if not, run `kubectl quorate recover`",
             restoring.member
         )))
+    }
+
+    /// A recovery cannot be cancelled after its commit point, so the new member's objects must be admissible before any member stops.
+    fn admission_obstacle(&self) -> Next {
+        self.request_uid.as_ref()?;
+        match &self.inventory.seed_admission {
+            SeedAdmission::Admitted => None,
+            SeedAdmission::Unchecked => Some(waiting("checking that a new member can be created".to_owned())),
+            SeedAdmission::Refused(why) => Some(blocked(format!(
+                "Kubernetes would refuse the first member of the rebuilt cluster: {why}. Fix the quota or admission rule; the claims \
+                 that earlier recoveries left behind count against a quota until you delete them"
+            ))),
+        }
     }
 
     fn stop_before_inspection(&self) -> Next {

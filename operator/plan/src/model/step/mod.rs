@@ -1,7 +1,7 @@
-//! The steps a shell can take. A step names everything it was decided on; a shell has nothing left to choose.
+//! The steps that a shell executes. A step includes everything that it was decided on, so the shell makes no choices.
 //!
-//! Each step is one mutating call. Its preconditions travel with it: a record's UID and resource version, a pod's or volume's
-//! UID, a member's id, the committed configuration. A precondition that fails is no error: the shell observes again.
+//! Each step is one mutating call with its preconditions: a record's UID and resource version, a pod's or volume's UID, a member ID
+//! or the committed configuration. A failed precondition is not an error, and the shell observes again.
 
 pub(crate) mod recovery;
 
@@ -13,7 +13,7 @@ use quorate_api::names;
 use super::member::{ClusterId, ConfigId, MemberId, RecordRef, RetireReason, StartAs, VolumeRef};
 use recovery::RecoveryStep;
 
-/// Why a record is made.
+/// Why a record is created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RecordFor {
     /// The first member of a new cluster.
@@ -24,18 +24,18 @@ pub enum RecordFor {
     Successor(MemberId),
     /// A member of the committed configuration whose record vanished: same name, same id, its own volume.
     Returning(MemberId),
-    /// A member of which only the volume is left. No other member can say its id, but its disk has it.
+    /// A member of which only the volume remains. Its ID is known only to its own disk.
     Remembered,
 }
 
-/// One change, by who carries it out.
+/// One change, grouped by what executes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     Member(MemberStep),
     Object(ObjectStep),
 }
 
-/// A member of the cluster carries it out when it is asked: these steps change Raft's configuration, or who leads.
+/// A step that is sent to a member. It changes the configuration, the leader or a setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberStep {
     /// Adds the record's member as a learner. The record's UID is the idempotency key. Sent to `leader`.
@@ -48,7 +48,7 @@ pub enum MemberStep {
     RemoveMember { name: String, member_id: MemberId, leader: MemberId, expect: ConfigId },
     /// Asks the leader to hand over. Refused by a leader of another term.
     TransferLeader { leader: MemberId, to: MemberId, expect_term: u64 },
-    /// Changes settings of the cluster; an empty value is the default. Any member takes it.
+    /// Changes cluster settings. An empty value restores the default. Any member accepts this step.
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
     /// Enables or disables client authentication.
     SetAuthentication { member_id: MemberId, enabled: bool },
@@ -56,7 +56,7 @@ pub enum MemberStep {
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
 }
 
-/// The platform carries it out: Kubernetes' API server, or directories and processes in local mode.
+/// A step that the platform executes: the Kubernetes API server, or directories and processes in local mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ObjectStep {
     /// Puts the finalizer on the cluster, so that deletion can clean up.
@@ -74,12 +74,12 @@ pub enum ObjectStep {
     RecordMemberId { record: RecordRef, member_id: MemberId },
     /// Renders the template with `start` and sets `replicas: 1`. For `Member` the id is known.
     StartMember { record: RecordRef, start: StartAs, member_id: Option<MemberId>, template_hash: String },
-    /// Renders the seed's template as an ordinary member's, so that an empty disk is never a new cluster again. Restarts nothing.
+    /// Gives the seed a regular member's template, so that an empty disk never bootstraps a cluster again. It restarts nothing.
     SealSeed { record: RecordRef, member_id: MemberId, template_hash: String },
-    /// Renders the record's template anew. Restarts nothing: pods change on delete only.
+    /// Updates the record's template. It restarts nothing, because a pod changes only when it is deleted.
     ApplyTemplate { record: RecordRef, template_hash: String },
-    /// Lets the pod be made again from the record's template: an eviction with UID while the member is up (a refusal for
-    /// readiness is overruled, `plan` has proven the margin), a plain delete by UID while it is down.
+    /// Recreates the pod from the record's template. A running member is evicted, and a lasting refusal by the cluster's own budget
+    /// is overruled because the planner has checked the quorum. A member that is down is deleted. Both use the pod's UID.
     RestartMember { record: RecordRef, pod_uid: String, evict: Eviction },
     /// Writes the durable retirement mark, and takes the voter label away.
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
@@ -98,7 +98,7 @@ pub enum ObjectStep {
     GrowVolume { volume: VolumeRef, size: String },
     /// Deletes a volume by UID and resource version.
     DeleteVolume { volume: VolumeRef },
-    /// Keeps a volume but takes it out of the cluster's care: labels and owner go, the data stays.
+    /// Stops managing a volume by removing its labels and owner. Its data is kept.
     ReleaseVolume { volume: VolumeRef },
     /// Takes the finalizer off the cluster, which ends its deletion.
     RemoveFinalizer,
@@ -110,11 +110,11 @@ pub enum ObjectStep {
 pub enum Eviction {
     /// The member is up: the restart shares the budget with every drain.
     Evict,
-    /// The member is down already, or the size has no margin and the change was asked for.
+    /// The member is already down, or the cluster is too small to tolerate a failure and the user requested the change.
     Delete,
 }
 
-/// What a step is called in `status.plan`, in messages and in metrics: by the variant's own name.
+/// The name of a step in `status.plan`, messages and metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepName {
     AddLearner,
@@ -150,8 +150,55 @@ pub enum StepName {
     ReleaseRecord,
     InspectVolume,
     RestoreVolume,
-    /// Not a step: nothing is planned but to observe again.
+    /// A placeholder in the plan while the operator only waits.
     Observe,
+}
+
+impl StepName {
+    /// What the step does, as a verb phrase for messages.
+    pub fn action(self) -> &'static str {
+        match self {
+            StepName::AddLearner => "add a learner",
+            StepName::Promote => "promote the learner to a voter",
+            StepName::SwapVoter => "exchange the outgoing voter for the learner",
+            StepName::RemoveMember => "remove a member from the cluster",
+            StepName::TransferLeader => "transfer leadership",
+            StepName::Configure => "change the cluster's settings",
+            StepName::SetAuthentication => "apply spec.authentication",
+            StepName::Activate => "let the first member serve clients",
+            StepName::AddFinalizer => "add the finalizer",
+            StepName::ApplyObjects => "apply the Services and the NetworkPolicy",
+            StepName::SetBudget => "update the PodDisruptionBudget",
+            StepName::RecordBootstrap => "record that the cluster exists",
+            StepName::CreateMember => "create a member",
+            StepName::RecordMemberId => "record the ID of a member",
+            StepName::StartMember => "start a member",
+            StepName::SealSeed => "turn the first member into a regular member",
+            StepName::ApplyTemplate => "update the pod template of a member",
+            StepName::RestartMember => "restart a member",
+            StepName::MarkRetiring => "mark a member for removal",
+            StepName::StopMember => "stop a member",
+            StepName::DeletePod => "delete a pod",
+            StepName::DeleteRecord => "delete a removed member",
+            StepName::CreateVolume => "create a volume",
+            StepName::AdoptVolume => "adopt a volume",
+            StepName::GrowVolume => "expand a volume",
+            StepName::DeleteVolume => "delete a volume",
+            StepName::ReleaseVolume => "stop managing a retained volume",
+            StepName::RemoveFinalizer => "remove the finalizer",
+            StepName::SetIdentity => "record the origin of the cluster's data",
+            StepName::AdoptRecord => "adopt a StatefulSet",
+            StepName::ReleaseRecord => "release a StatefulSet",
+            StepName::InspectVolume => "inspect a copy of the data",
+            StepName::RestoreVolume => "restore the data into the first member's volume",
+            StepName::Observe => "observe the cluster",
+        }
+    }
+
+    /// The message that announces this step.
+    pub(crate) fn announcement(self) -> String {
+        format!("next step: {} ({self})", self.action())
+    }
 }
 
 impl fmt::Display for StepName {
@@ -263,7 +310,6 @@ impl ObjectStep {
         step
     }
 
-    /// It adds, mends or clears away an object.
     fn may_be_put_off(&self) -> bool {
         match self {
             ObjectStep::ApplyObjects { .. }

@@ -1,7 +1,7 @@
 //! Objects of a simulated API server around members that run the shipped core and log.
 //!
-//! Records, pods and volumes are plain data with versions; a kubelet starts and ends processes as records say. Everything about
-//! membership is asked of the cores, and what a member says of itself is what its core says.
+//! Records, pods and volumes are plain versioned data, and a kubelet starts and stops processes according to them. Membership changes
+//! and reports go through the real cores.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,10 +23,10 @@ use quorate_sim::world::{Shape, World};
 const START_MS: u64 = 1_760_000_000_000;
 /// How long a kubelet takes to start a process, in microseconds.
 const START_US: (u64, u64) = (200_000, 3_000_000);
-/// The founder's id: the simulated cluster begins with it.
+/// The ID of the member that bootstraps the simulated cluster.
 const FOUNDER: core::MemberId = core::MemberId(1);
 
-/// Not carried out: a precondition failed, or nobody was there to ask.
+/// The step was not executed, because a precondition failed or no member answered.
 #[derive(Debug)]
 pub struct Refused(pub String);
 
@@ -42,14 +42,14 @@ pub struct Cluster {
     pub unreachable: BTreeSet<String>,
     /// When a pod's process starts, by record.
     starts: BTreeMap<String, u64>,
-    /// Ids that were given, by the record's UID.
+    /// The assigned member IDs, by record UID.
     ids: BTreeMap<String, core::MemberId>,
     /// Whose data is on a volume, by the volume's UID.
     data: BTreeMap<String, core::MemberId>,
     names: BTreeMap<core::MemberId, String>,
     images: BTreeMap<String, String>,
     activated: bool,
-    /// The term and leader that were last heard, and since when.
+    /// The last observed term and leader, and when they were first observed.
     led: Option<(u64, core::MemberId, u64)>,
     serial: u64,
     rng: Rng,
@@ -100,7 +100,7 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let mut world = World::new(rng.next_u64(), shape());
         world.start()?;
-        // The founder runs once its record says so.
+        // The first member runs only once its record is started.
         world.crash(FOUNDER, false)?;
         let mut spec = ConsistentClusterSpec::default();
         spec.repair.replace_unhealthy_after = "1m".to_owned();
@@ -159,9 +159,7 @@ impl Cluster {
         self.records.keys().find(|name| self.member_of(name) == Some(id))
     }
 
-    // Time.
-
-    /// Lets time pass for processes and network, then lets the kubelets look.
+    /// Advances the processes and the network, then runs the kubelets.
     pub fn pass_time(&mut self, us: u64) -> Result<(), BrokenPromise> {
         self.world.run(self.world.now + us, &mut |_| Ok(()))?;
         let names: Vec<String> = self.records.keys().cloned().collect();
@@ -195,6 +193,7 @@ impl Cluster {
                     image,
                     node: None,
                     zone: None,
+                    scheduled_ms: None,
                     created_ms: now_ms,
                     tls_modes: TlsModes::default(),
                 });
@@ -220,7 +219,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A process starts: on its own data, or on an empty disk as what it was told to be.
+    /// Starts a process on its own data, or on an empty disk in the mode that its record specifies.
     fn start(&mut self, name: &str, start: Option<StartAs>, known: Option<MemberId>) -> Result<(), BrokenPromise> {
         let Some(volume) = self.volumes.get(name).map(|volume| volume.uid.clone()) else { return Ok(()) };
         let owner = self.data.get(&volume).copied();
@@ -230,7 +229,7 @@ impl Cluster {
             (None, Some(StartAs::Member), Some(id)) if !self.data.values().any(|other| *other == core_id(id)) => {
                 core_id(id)
             }
-            // It refuses to begin with nothing where it, or somebody, has begun before.
+            // It refuses an empty disk if the member or the cluster has run before.
             _ => return Ok(()),
         };
         self.data.insert(volume, id);
@@ -238,8 +237,6 @@ impl Cluster {
         self.world.provision(id);
         self.world.restart(id)
     }
-
-    // Observing.
 
     pub fn observe(&mut self) -> Observation {
         let reports: Vec<MemberReport> = self.records.values().filter_map(|record| self.report(record)).collect();
@@ -306,6 +303,8 @@ impl Cluster {
             applied_index: status.applied,
             last_index: status.last_index,
             idle_ms: 0,
+            flush_wait_ms: 0,
+            commit_wait_ms: 0,
             pending_entries: status.commit - status.applied,
             leader_contact_age_ms: age_ms(now, status.leader_contact),
             cluster_version: "0.1".to_owned(),
@@ -333,6 +332,7 @@ impl Cluster {
             audit_age_ms: None,
             settings: None,
             transactions: None,
+            alarms: None,
         })
     }
 
@@ -351,8 +351,6 @@ impl Cluster {
         };
         config.members.keys().map(member).collect()
     }
-
-    // Acting.
 
     /// Carries out one step as a shell does: preconditions, then one call.
     pub fn apply(&mut self, step: &Step) -> Result<Result<(), Refused>, BrokenPromise> {
@@ -485,7 +483,7 @@ impl Cluster {
         }
     }
 
-    /// The record that was read; what is done with it gives it another version.
+    /// Checks the record's preconditions and gives it a new version.
     fn record(&mut self, at: &RecordRef) -> Result<&mut MemberRecord, Refused> {
         let version = self.fresh("");
         let found = self.records.get_mut(&at.name);
@@ -519,6 +517,7 @@ impl Cluster {
             template_hash: template_hash.to_owned(),
             running: Running::Stopped,
             retirement: None,
+            marked_ms: 0,
             deletion: Deletion::No,
             created_ms: self.now_ms(),
             tls_modes: TlsModes::default(),

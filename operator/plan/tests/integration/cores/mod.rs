@@ -1,8 +1,7 @@
-//! The planner that ships over members that run the core and log that ship, in one simulation, from a seed.
+//! Runs the planner against members with the real core and log, in a seeded simulation.
 //!
-//! Whatever a person edits and whatever fails, the cores keep what they promise (the simulator's own oracles watch every step of
-//! every member), no step takes a member apart that is still counted on, and once the faults are over the cluster becomes what
-//! was asked for last, serves without a break while it is worked on, and has lost and duplicated nothing.
+//! Under any edits and faults, the simulator's invariants must hold and no step may destroy a member that is still needed. Once the
+//! faults end, the cluster must converge to the last spec, keep serving meanwhile, and have lost nothing.
 //!
 //! `SEEDS=1000 START=5000 cargo test -p quorate-plan --test integration cores` runs more of them.
 
@@ -20,25 +19,24 @@ use quorate_sim::rng::Rng;
 const SEEDS: u64 = 20;
 /// Simulated length of the part with faults, in microseconds.
 const FAULTY_US: u64 = 240_000_000;
-/// Kubelets look this often.
+/// The interval of the kubelets.
 const TICK_US: u64 = 250_000;
-/// Passes of the operator within which a cluster without faults must be what was asked for.
+/// A cluster without faults must match its spec within this many passes.
 const PASSES_MAX: u64 = 600;
-/// Without faults a write is acknowledged at least this often, whatever the operator does: ten election timeouts, and a client
-/// that waits in vain.
+/// The longest gap between acknowledged writes without faults: ten election timeouts, and one client timeout.
 const OUTAGE_US: u64 = 5_000_000;
-/// What was decided just before a disk is lost for good is the one thing that no planner can take back.
+/// No planner can undo a step that was decided just before a disk was permanently lost.
 const HOLD_AFTER_LOSS_US: u64 = 2_000_000;
 const CONVERGE_US: u64 = 20_000_000;
 
 struct Story {
     cluster: Cluster,
     rng: Rng,
-    /// Decided some passes ago, carried out only now.
+    /// A step that was decided some passes ago and is executed late.
     late: Option<(Step, u64)>,
-    /// The operator is away until then.
+    /// The operator is down until this time.
     away_until: u64,
-    /// What is cut off is let in again.
+    /// Partitioned members, and when they are reconnected.
     cut: Vec<(MemberId, u64)>,
     trace: Vec<String>,
     faults: u64,
@@ -76,7 +74,7 @@ impl Story {
         Ok(())
     }
 
-    /// Observe, plan, act; with faults, the step may be lost, or be carried out when others were decided meanwhile.
+    /// Observes, plans and acts. With faults, the step may be lost or executed after later ones.
     fn pass(&mut self, with_faults: bool) -> Result<Decision, Failure> {
         let observed = self.cluster.observe();
         let next = plan(&self.cluster.intent(), &observed, self.cluster.now_ms(), names::seed("c1")).next;
@@ -134,7 +132,7 @@ impl Story {
         Ok(())
     }
 
-    /// Network between a member and everybody, the operator too.
+    /// Connects or disconnects a member from all peers and the operator.
     fn reach(&mut self, id: MemberId, whole: bool) {
         let others: Vec<MemberId> = self.cluster.world.ids().into_iter().filter(|other| *other != id).collect();
         for other in others {
@@ -210,7 +208,7 @@ impl Story {
         }
     }
 
-    /// Ends every fault; then the last edit must come true, while clients are served.
+    /// Ends all faults. The last edit must then take effect while clients are served.
     fn calm_part(&mut self) -> Result<(), Failure> {
         let cut: Vec<MemberId> = self.cut.drain(..).map(|(id, _)| id).collect();
         cut.into_iter().for_each(|id| self.reach(id, true));
@@ -231,7 +229,7 @@ impl Story {
             if acknowledged > served {
                 (served, since) = (acknowledged, now);
             }
-            // One or two voters have no margin: their restarts are pauses that were asked for.
+            // With one or two voters, a requested restart interrupts service.
             if self.cluster.world.config().voters.len() <= 2 {
                 since = now;
             }
@@ -290,7 +288,7 @@ fn the_planner_over_real_cores_ends_every_story_well() {
         story.cluster.steps.iter().for_each(|(step, count)| *steps.entry(*step).or_default() += *count);
     }
     println!("{seeds} seeds, {faults} faults, steps {steps:?}");
-    // A story in which nothing is replaced proves nothing about replacements.
+    // The runs must include each of these steps, or they would not test them.
     use StepName::{DeleteVolume, Promote, RemoveMember, RestartMember, SwapVoter, TransferLeader};
     let told = [SwapVoter, RemoveMember, Promote, TransferLeader, RestartMember, DeleteVolume];
     let missing: Vec<_> = told.iter().filter(|step| steps.get(*step).copied().unwrap_or(0u64) < seeds / 4).collect();

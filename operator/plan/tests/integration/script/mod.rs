@@ -1,21 +1,23 @@
-//! Scripts: a cluster in a few words, what happens to it, and what the planner and the status say. Golden: `UPDATE=1` rewrites.
+//! Runs scripts that describe a cluster and record the planner's decision and the status. `UPDATE=1` rewrites the results.
 //!
 //! Members have one-letter names. `cluster b c d leader=b` makes three caught-up voters on the wanted template; each further
-//! line changes one thing; `plan` shows the decision and what would follow, `status` the conditions.
+//! line changes one thing; `plan` shows the decision and what would follow, `status` the conditions, and
+//! `conditions Ready Writable` only the named ones.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
 mod recovery;
+mod writes;
 
 use std::fmt::Write as _;
 use std::path::Path;
 
 use quorate_api::{ConsistentCluster, ConsistentClusterSpec, ParticipantRef, TlsMode, names};
 use quorate_plan::{
-    AuthenticationReport, Blocked, ClusterAccess, ClusterId, ConfigId, ConfigMember, Decision, Defaults, Deletion,
-    Intent, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours, ObjectStep, Observation,
-    OtherCluster, Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason, Retirement,
-    Role, Running, StartAs, StatusInput, Step, Termination, TlsModes, TransactionsReport, Volume, Waiting,
+    AlarmReport, AuthenticationReport, Blocked, ClusterAccess, ClusterId, ConfigId, ConfigMember, Decision, Defaults,
+    Deletion, Intent, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours, ObjectStep,
+    Observation, OtherCluster, Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, ReplicationHealth, RetireReason,
+    Retirement, Role, Running, StartAs, StatusInput, Step, Termination, TlsModes, TransactionsReport, Volume, Waiting,
     budget_floor, plan, status,
 };
 
@@ -39,7 +41,7 @@ pub fn all() -> Vec<Script> {
     paths.iter().map(|p| Script { name: named(p), text: std::fs::read_to_string(p).unwrap() }).collect()
 }
 
-/// Runs a script: the same text with the answers of today.
+/// Returns the script with its current results.
 pub fn run(text: &str) -> String {
     let mut stage = Stage::new();
     let mut out = String::new();
@@ -52,14 +54,19 @@ pub fn run(text: &str) -> String {
             [first, ..] if first.starts_with('#') => continue,
             ["plan"] => stage.plan(),
             ["status"] => stage.status(),
+            ["conditions", kinds @ ..] => {
+                let is_wanted = |line: &&str| line.split_once('=').is_some_and(|(kind, _)| kinds.contains(&kind));
+                stage.status().split_inclusive('\n').filter(is_wanted).collect()
+            }
             ["run"] => stage.run_steps(),
+            ["requests"] => stage.recovery_messages(),
             _ => {
                 stage.change(&words).unwrap_or_else(|| panic!("no such line: {line}"));
                 continue;
             }
         };
         write!(out, "---\n{answer}").unwrap();
-        // The old answer goes: from the rule to the next empty line.
+        // Skips the old result, which ends at the next empty line.
         while lines.peek().is_some_and(|l| !l.is_empty()) {
             lines.next();
         }
@@ -73,7 +80,7 @@ struct Stage {
     leader: Option<String>,
     config_index: u64,
     deletion: bool,
-    /// Requests of a person, as annotations.
+    /// The annotations of the resource.
     asked: std::collections::BTreeMap<String, String>,
 }
 
@@ -128,7 +135,7 @@ impl Stage {
         }
     }
 
-    /// One line of the script; nothing when it is not understood.
+    /// Applies one line of the script. None if the line is invalid.
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
     fn change(&mut self, words: &[&str]) -> Option<()> {
         match *words {
@@ -149,7 +156,7 @@ impl Stage {
                 self.neighbours();
             }
             ["allow", namespace] => self.spec.transactions.allowed_namespaces.push(namespace.to_owned()),
-            // Both kinds of ports, with certificates by the operator.
+            // TLS on both listeners, with certificates from the operator.
             ["speaks-tls"] => self.neighbours().own = Some(access("TLS")),
             ["other", name, ref rest @ ..] => self.other(name, rest),
             ["transactions", ref rest @ ..] => {
@@ -211,7 +218,7 @@ impl Stage {
                 self.observed.volumes.iter_mut().find(|v| v.record == full(name))?.deletion = Deletion::Requested;
             }
             ["fault", name, what] => self.report(Some(&full(name)))?.fault = what.to_owned(),
-            // Those that the policy misses; `degraded` before them when writes go on without.
+            // Lists the missing domains, preceded by `degraded` if writes proceed without them.
             ["policy", policy, ref words @ ..] => {
                 let is_degraded = words.first() == Some(&"degraded");
                 let missing: Vec<_> =
@@ -238,7 +245,7 @@ impl Stage {
                 volume.size_bytes = mebibytes.parse::<u64>().ok()? << 20;
                 volume.asked_bytes = Some(volume.size_bytes);
             }
-            // Somebody made it larger than the spec has it.
+            // The claim was expanded outside the operator.
             ["volume-by-hand", name, mebibytes] => {
                 let volume = self.observed.volumes.iter_mut().find(|v| v.record == full(name))?;
                 volume.asked_bytes = Some(volume.size_bytes);
@@ -255,13 +262,13 @@ impl Stage {
             ["namespace-ends"] => self.observed.objects.namespace_ends = true,
             ["services-incomplete"] => self.observed.objects.applied_hash = None,
             ["no-service", name] => self.observed.objects.unserved.push(full(name)),
-            // What would be next was tried a moment ago, and refused.
+            // The next step was refused a moment ago.
             ["put-off", ref words @ ..] => {
                 let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
                 let Decision::Act(step) = plan.next else { return None };
                 self.observed.put_off.push(PutOff { step, why: words.join(" ") });
             }
-            // An injected container does; the member runs on.
+            // An injected container crashes, and the member keeps running.
             ["sidecar-crashes", name] => self.get(&full(name))?.pod.as_mut()?.readiness = PodReadiness::NotReady,
             ["crashes", name] => {
                 let pod = self.get(&full(name))?.pod.as_mut()?;
@@ -293,7 +300,13 @@ impl Stage {
                 self.asked.insert(format!("quorate.dev/{what}"), value.collect::<Vec<_>>().join(","));
             }
             ["retire", name, reason] => self.retire(&full(name), RetireReason::parse(reason)?)?,
-            _ => self.change_recovery(words)?,
+            ["marked-for", name, seconds] => {
+                self.get(&full(name))?.marked_ms = NOW_MS - seconds.parse::<u64>().ok()? * 1_000
+            }
+            ["scheduled-for", name, seconds] => {
+                self.get(&full(name))?.pod.as_mut()?.scheduled_ms = Some(NOW_MS - seconds.parse::<u64>().ok()? * 1_000);
+            }
+            _ => self.change_writes(words).or_else(|| self.change_recovery(words))?,
         }
         Some(())
     }
@@ -303,7 +316,7 @@ impl Stage {
         self.observed.neighbours.get_or_insert(plain)
     }
 
-    /// Another cluster: whom it names and allows, `tls`, `leaving`, or `unseen`.
+    /// Adds another cluster, with the options `names=`, `allows=`, `tls`, `leaving` and `unseen`.
     fn other(&mut self, name: &str, words: &[&str]) {
         let (name, namespace) = name.split_once('.').unwrap_or((name, "default"));
         let mut cluster = ConsistentCluster::new(name, ConsistentClusterSpec::default());
@@ -336,7 +349,7 @@ impl Stage {
     }
 
     fn cluster(&mut self, words: &[&str]) {
-        // The next one of a script knows nothing of the last.
+        // Each cluster in a script starts from a clean state.
         if !self.observed.records.is_empty() {
             *self = Stage::new();
         }
@@ -386,6 +399,7 @@ impl Stage {
             image,
             node: None,
             zone: None,
+            scheduled_ms: Some(NOW_MS - 60_000),
             created_ms: NOW_MS - 60_000,
             tls_modes: TlsModes::default(),
         });
@@ -402,6 +416,7 @@ impl Stage {
             template_hash: self.template_hash(),
             running: Running::Stopped,
             retirement: None,
+            marked_ms: 0,
             deletion: Deletion::No,
             created_ms: NOW_MS - 100_000 + older * 1_000,
             tls_modes: TlsModes::default(),
@@ -460,6 +475,8 @@ impl Stage {
             applied_index: COMMIT,
             last_index: COMMIT,
             idle_ms: 0,
+            flush_wait_ms: 0,
+            commit_wait_ms: 0,
             pending_entries: 0,
             leader_contact_age_ms: 15,
             cluster_version: "0.1".to_owned(),
@@ -487,6 +504,7 @@ impl Stage {
             audit_age_ms: Some(1_000),
             settings: None,
             transactions: None,
+            alarms: Some(AlarmReport::default()),
         }
     }
 
@@ -527,10 +545,9 @@ impl Stage {
                 _ => return None,
             }
         }
-        // The budget is a step of its own; scripts about it say so.
+        // The budget already matches, unless the script sets it.
         let voters = self.report(None).map_or(0, |w| w.members.iter().filter(|m| !m.is_learner).count());
-        let wanted = usize::try_from(self.spec.replicas).unwrap_or(0);
-        self.observed.objects.budget_min_available = Some(budget_floor(voters.max(wanted)));
+        self.observed.objects.budget_min_available = Some(budget_floor(voters));
         Some(())
     }
 
@@ -561,7 +578,7 @@ impl Stage {
         self.observed.reports.iter_mut().for_each(|w| w.members.push(member.clone()));
     }
 
-    /// The leader's word, or a member's.
+    /// The report of the named member, or of the leader.
     fn report(&mut self, name: Option<&str>) -> Option<&mut MemberReport> {
         let name = name.map(str::to_owned).or_else(|| self.leader.clone())?;
         self.observed.reports.iter_mut().find(|w| w.record == name)
@@ -576,7 +593,7 @@ impl Stage {
         self.report(None)?.progress.iter_mut().find(|p| p.member_id == id)
     }
 
-    /// It answers nobody, and nothing else is known.
+    /// The member answers neither the operator nor the leader.
     fn silent(&mut self, name: &str) {
         self.observed.reports.retain(|w| w.record != name);
         if let Some(progress) = self.progress(name) {
@@ -595,7 +612,7 @@ impl Stage {
         }
     }
 
-    /// Who answers was told a moment ago; who is silent hangs on a dead node.
+    /// A member that answers has just begun to terminate. One that does not is stuck on a dead node.
     fn ending(&mut self, name: &str) -> Option<()> {
         let answers = self.report(Some(name)).is_some();
         let pod = self.get(name)?.pod.as_mut()?;
@@ -638,6 +655,7 @@ impl Stage {
         let config_at = ConfigId { incarnation: 1, term: 4, index: self.config_index };
         let record = self.get(name)?;
         record.retirement = Some(Retirement { member_id: record.member_id, config_at, reason });
+        record.marked_ms = NOW_MS - 50_000;
         Some(())
     }
 
@@ -695,7 +713,7 @@ impl Stage {
     }
 }
 
-/// Of a cluster whose ports all speak TLS, or plain text.
+/// The access to a cluster that requires TLS, or that has none if `authorities` is empty.
 fn access(authorities: &str) -> ClusterAccess {
     let is_secure = !authorities.is_empty();
     let mode = if is_secure { TlsMode::Required } else { TlsMode::Disabled };

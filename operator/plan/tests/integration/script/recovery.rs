@@ -6,7 +6,7 @@ use quorate_api::{BackupLocation, ClusterBootstrap, ConsistentRecovery, Consiste
 use quorate_plan::backup::BackupOutput;
 use quorate_plan::recovery::{
     ClaimProvenance, FoundClaim, FoundPod, FoundRecord, FoundShared, FoundTask, NamespaceInventory, ObjectGroup,
-    ObjectOwner, RecoveryStep, VolumeTaskState,
+    ObjectOwner, RecoveryStep, SeedAdmission, VolumeTaskState,
 };
 use quorate_plan::{ClusterId, Decision, ObjectStep, RecordFor, RecordRef, Running, StartAs, Step, Termination, plan};
 use serde_json::json;
@@ -29,7 +29,7 @@ fn group(text: &str) -> ObjectGroup {
 impl Stage {
     /// Lists the cluster's present objects on first use.
     fn inventory(&mut self) -> &mut NamespaceInventory {
-        let mut found = NamespaceInventory::default();
+        let mut found = NamespaceInventory { seed_admission: SeedAdmission::Admitted, ..NamespaceInventory::default() };
         for r in &self.observed.records {
             let record = RecordRef { name: r.name.clone(), uid: r.uid.clone(), resource_version: "1".to_owned() };
             found.records.push(FoundRecord {
@@ -120,6 +120,9 @@ impl Stage {
                 self.inventory().requests.push(request);
             }
             ["lost", member] => self.inventory().requests[0].spec.lost_members.push(full(member)),
+            ["seed-admitted"] => self.inventory().seed_admission = SeedAdmission::Admitted,
+            ["seed-unchecked"] => self.inventory().seed_admission = SeedAdmission::Unchecked,
+            ["seed-refused", ref why @ ..] => self.inventory().seed_admission = SeedAdmission::Refused(why.join(" ")),
             ["cancel"] => self.inventory().requests.clear(),
             ["approve"] => {
                 let request = &mut self.inventory().requests[0];
@@ -144,6 +147,16 @@ impl Stage {
             _ => return None,
         }
         Some(())
+    }
+
+    /// The message that the next pass gives each request.
+    pub(super) fn recovery_messages(&self) -> String {
+        let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
+        let requests = self.observed.inventory.iter().flat_map(|inventory| &inventory.requests);
+        let statuses = requests.filter_map(|request| {
+            plan.report.recoveries.get(request.metadata.name.as_ref()?).or(request.status.as_ref())
+        });
+        short(&statuses.map(|status| format!("{:?}: {}\n", status.phase, status.message)).collect::<String>())
     }
 
     pub(super) fn run_steps(&mut self) -> String {

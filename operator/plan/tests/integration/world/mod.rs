@@ -1,11 +1,14 @@
-//! A model of everything around the planner: API objects with versions, pods that take time, disks, and a Raft cluster that
-//! commits, elects and catches up. Steps are carried out as a shell would, preconditions first; what must never happen is
-//! written down as a violation the moment it does.
+//! A model of the planner's environment: versioned API objects, pods that take time to start, disks, and a Raft cluster that elects,
+//! commits and catches up. Steps are executed as a shell would, preconditions first. A broken invariant is recorded as a violation at
+//! once.
 
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
+mod liveness;
+mod nodes;
 pub mod run;
 pub mod scenarios;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +16,7 @@ use quorate_api::{ConsistentCluster, ConsistentClusterSpec};
 use quorate_plan::view::LAG_ENTRIES_MAX;
 use quorate_plan::{
     ClusterId, ConfigId, ConfigMember, Defaults, Deletion, Eviction, Intent, MemberId, MemberProgress, MemberRecord,
-    MemberReport, MemberStep, ObjectStep, Observation, Pod, PodPhase, PodReadiness, Presence, Probe, RecordFor,
+    MemberReport, MemberStep, ObjectStep, Observation, Pod, PodPhase, PodReadiness, Presence, Probe, PutOff, RecordFor,
     RecordRef, RetireReason, Retirement, Role, Running, SharedObjects, StartAs, Step, Termination, TlsModes,
     ValidatedCluster, Volume, VolumeRef,
 };
@@ -24,9 +27,9 @@ const START_MS: u64 = 1_760_000_000_000;
 const WRITES_PER_TICK: u64 = 400;
 /// A member that just started needs this many ticks to catch up from nothing.
 const CATCH_UP_TICKS: u64 = 4;
-/// What one that crawls gains on clients in each tick: it needs more than ten minutes.
+/// How many entries a slow learner gains on the leader per tick. It needs more than ten minutes to catch up.
 const CRAWL_PER_TICK: u64 = 20;
-/// A pod gets this long to end.
+/// The termination grace period.
 const GRACE_MS: u64 = 30_000;
 
 /// A step that was not carried out because a precondition failed.
@@ -56,7 +59,7 @@ pub struct Raft {
     pub commit: u64,
     pub activated: bool,
     led_since_ms: u64,
-    /// When each member was last alive, as the leader of then heard it.
+    /// When a leader last heard from each member.
     heard_ms: BTreeMap<MemberId, u64>,
     /// When each member last took an entry.
     took_ms: BTreeMap<MemberId, u64>,
@@ -68,16 +71,16 @@ pub struct Raft {
 pub struct World {
     pub spec: ConsistentClusterSpec,
     pub generation: i64,
-    /// Requests of a person, as annotations.
+    /// The annotations of the resource.
     pub asked: BTreeMap<String, String>,
-    /// Members that were fenced at some time: a late step may stop them still.
+    /// Members that were ever fenced. A late step may still stop them.
     pub was_fenced: BTreeSet<String>,
-    /// All were to be stopped at some time: a late step may stop one still.
+    /// The cluster was scaled to zero at some time, so a late step may still stop a member.
     pub was_zero: bool,
     pub now_ms: u64,
     pub deletion_since_ms: Option<u64>,
     pub objects: SharedObjects,
-    /// The cluster's own object is gone: deletion ended.
+    /// The ConsistentCluster is gone.
     pub finished: bool,
     pub records: BTreeMap<String, MemberRecord>,
     pub disks: BTreeMap<String, Disk>,
@@ -92,13 +95,26 @@ pub struct World {
     pub learners_crawl: bool,
     /// Nodes whose pods never start again, by member name.
     pub dead: BTreeSet<String>,
-    /// Members that nobody can reach: what runs there runs on, and ends for nobody.
+    /// Partitioned members. Their processes keep running, and their pods never finish terminating.
     pub cut_off: BTreeSet<String>,
-    /// Zones with room; empty: nodes are in none. Pods go where the fewest are, and back to their volume.
+    /// The zones that have capacity. Empty: nodes have no zone. A pod goes to its volume's zone, or else to the emptiest one.
     pub zones: BTreeSet<String>,
     pub placed: BTreeMap<String, String>,
+    /// Nodes that take one member each and have local volumes. Empty: every pod finds a node.
+    pub nodes: BTreeSet<String>,
+    /// No other member may run on this member's node.
+    reserved_for: Option<String>,
+    /// The node of each member's volume.
+    volume_nodes: BTreeMap<String, String>,
+    /// A ResourceQuota on the number of claims.
+    pub claims_max: Option<usize>,
+    /// The steps that this quota has refused.
+    over_quota: Vec<PutOff>,
+    /// Why writes fail although a leader serves, and since when.
+    write_fault: Option<(writes::WriteFault, u64)>,
+    lasting: liveness::LastingStates,
     images: BTreeMap<String, String>,
-    /// Which record UID had a name; a second one is a violation once the first had a member.
+    /// The record UID that used each name. Reusing a name that had a member is a violation.
     name_owners: BTreeMap<String, (String, Option<MemberId>)>,
     /// Faults of the scenario excuse a lost quorum until this time.
     excused_until_ms: u64,
@@ -106,7 +122,7 @@ pub struct World {
     pub violations: Vec<String>,
 }
 
-/// Tells a pod to end.
+/// Starts the termination of a pod.
 fn end(pod: &mut Pod, now_ms: u64) {
     pod.termination = Termination::Terminating;
     pod.ends_ms.get_or_insert(now_ms + GRACE_MS);
@@ -139,6 +155,13 @@ impl World {
             cut_off: BTreeSet::new(),
             zones: BTreeSet::new(),
             placed: BTreeMap::new(),
+            nodes: BTreeSet::new(),
+            reserved_for: None,
+            volume_nodes: BTreeMap::new(),
+            claims_max: None,
+            over_quota: Vec::new(),
+            write_fault: None,
+            lasting: liveness::LastingStates::default(),
             images: BTreeMap::new(),
             name_owners: BTreeMap::new(),
             excused_until_ms: 0,
@@ -177,7 +200,7 @@ impl World {
         self.was_zero |= self.spec.replicas == 0;
     }
 
-    /// What follows is the scenario's doing, not the planner's.
+    /// Tolerates a lost quorum for this many ticks, because the scenario causes it.
     pub fn excuse(&mut self, ticks: u64) {
         self.excused_until_ms = self.now_ms + ticks * TICK_MS;
     }
@@ -197,8 +220,8 @@ impl World {
         self.raft.members.iter().filter(|m| !m.is_learner).collect()
     }
 
-    /// The record whose process runs as this member now. One whose pod ends serves on till the next tick: that is how the trap of a
-    /// member that answers and is about to go is laid.
+    /// The record whose process runs as this member. A terminating pod serves until the next tick, which tests that the planner does
+    /// not count on it.
     pub fn alive(&self, id: MemberId) -> Option<&MemberRecord> {
         self.records.values().find(|r| {
             let runs = r.pod.as_ref().is_some_and(|p| p.phase == PodPhase::Running && p.waiting_reason.is_none());
@@ -236,18 +259,20 @@ impl World {
 
     // ---- time ------------------------------------------------------------------------------------------------------------
 
-    /// One second of everybody else's work.
+    /// Advances everything but the operator by one second.
     pub fn tick(&mut self) {
         self.now_ms += TICK_MS;
+        self.schedule();
         self.controllers();
         self.processes();
         self.elect();
         self.replicate();
         self.commit_change();
         self.check();
+        self.check_liveness();
     }
 
-    /// StatefulSet and kubelet: pods end, are made, start. Volumes under deletion go when no pod holds them.
+    /// The StatefulSet controller and the kubelet. A volume that is being deleted disappears when no pod uses it.
     #[allow(clippy::too_many_lines, reason = "each controller of Kubernetes in a few lines")]
     fn controllers(&mut self) {
         let names: Vec<String> = self.records.keys().cloned().collect();
@@ -257,7 +282,7 @@ impl World {
             let pullable = !self.images.get(&image).is_some_and(|i| self.bad_images.contains(i));
             let refuses = self.images.get(&image).is_some_and(|i| self.refused_images.contains(i));
             if self.cut_off.contains(&name) {
-                // The API server marks it, and nobody there hears of it.
+                // The API server marks the pod, but its node never learns of that.
                 let record = self.records.get_mut(&name).unwrap();
                 if let Some(pod) = record.pod.as_mut().filter(|_| record.running == Running::Stopped) {
                     end(pod, self.now_ms);
@@ -271,6 +296,7 @@ impl World {
             match &mut record.pod {
                 Some(pod) if pod.termination == Termination::Terminating => record.pod = None,
                 Some(pod) if record.running == Running::Stopped && record.deletion == Deletion::No => end(pod, now_ms),
+                Some(pod) if !self.nodes.is_empty() && pod.node.is_none() => {}
                 Some(pod) if pod.phase == PodPhase::Pending => {
                     pod.waiting_reason = match (volume, dead) {
                         (_, true) => Some("Unschedulable".to_owned()),
@@ -306,6 +332,7 @@ impl World {
                         image: self.images.get(&image).cloned().unwrap_or_default(),
                         node: None,
                         zone,
+                        scheduled_ms: None,
                         created_ms: now_ms,
                         tls_modes: TlsModes::default(),
                     });
@@ -334,7 +361,7 @@ impl World {
         Some(self.placed.entry(name.to_owned()).or_insert(freest).clone())
     }
 
-    /// A process that starts on an empty disk becomes what it was told to be, or refuses.
+    /// A process on an empty disk bootstraps, joins as a learner, or refuses to start.
     fn processes(&mut self) {
         let starting: Vec<(String, Option<StartAs>, Option<MemberId>)> = self
             .records
@@ -360,7 +387,7 @@ impl World {
         }
     }
 
-    /// A learner that never had anything may begin with nothing.
+    /// Only a learner that never had data may start on an empty disk.
     fn may_start_empty(&self, id: MemberId) -> bool {
         self.raft.members.iter().any(|m| m.id == id && m.is_learner) && self.data(id).is_none()
     }
@@ -405,7 +432,7 @@ impl World {
     }
 
     fn replicate(&mut self) {
-        if !self.serves() {
+        if !self.serves() || self.commit_wait_ms().is_some() {
             return;
         }
         if self.raft.activated {
@@ -450,7 +477,7 @@ impl World {
         if self.raft.members.iter().filter(|m| m.is_learner).count() > 1 {
             self.violate("two learners at once");
         }
-        // Asleep there is nobody to evict.
+        // A cluster without pods needs no budget.
         let has_pods = self.records.values().any(|r| r.pod.is_some());
         if self.deletion_since_ms.is_none() && self.objects.bootstrapped.is_some() && has_pods {
             let floor = (voters / 2 + 1).max(voters.saturating_sub(1));
@@ -497,7 +524,7 @@ impl World {
             reports,
             probe: Some(Probe { age_ms: 0, outcome: serves.then_some(self.raft.commit).ok_or("no leader".to_owned()) }),
             tls: None,
-            put_off: Vec::new(),
+            put_off: self.over_quota.iter().filter(|_| self.claims_max.is_some()).cloned().collect(),
             neighbours: None,
             inventory: None,
         }
@@ -554,6 +581,8 @@ impl World {
             applied_index: matched,
             last_index: matched,
             idle_ms: self.now_ms - self.raft.took_ms.get(&id).copied().unwrap_or(pod.created_ms),
+            flush_wait_ms: 0,
+            commit_wait_ms: self.commit_wait_ms().filter(|_| leads).unwrap_or(0),
             pending_entries: 0,
             leader_contact_age_ms: if led { 20 } else { 60_000 },
             cluster_version: "0.1".to_owned(),
@@ -580,11 +609,12 @@ impl World {
             fault: fault.to_owned(),
             disk_low: false,
             rot_open: 0,
-            replication: None,
+            replication: self.replication().filter(|_| leads),
             consistency_violation: String::new(),
             audit_age_ms: Some(1_000),
             settings: None,
             transactions: None,
+            alarms: Some(self.alarms(id)),
         })
     }
 
@@ -679,8 +709,10 @@ impl World {
                 record.template_hash = template_hash.clone();
             }
             ObjectStep::MarkRetiring { record, member_id, config_at, reason } => {
-                self.write(record)?.retirement =
-                    Some(Retirement { member_id: *member_id, config_at: *config_at, reason: *reason });
+                let now_ms = self.now_ms;
+                let marked = self.write(record)?;
+                marked.retirement = Some(Retirement { member_id: *member_id, config_at: *config_at, reason: *reason });
+                marked.marked_ms = now_ms;
                 if *reason == RetireReason::Abandoned {
                     self.check_abandoned(*member_id);
                 }
@@ -791,6 +823,7 @@ impl World {
                 template_hash: template_hash.to_owned(),
                 running: Running::Stopped,
                 retirement: None,
+                marked_ms: 0,
                 deletion: Deletion::No,
                 created_ms: self.now_ms,
                 tls_modes: TlsModes::default(),
@@ -805,6 +838,12 @@ impl World {
         self.record(at)?;
         if self.disks.contains_key(&at.name) {
             return Err(Refused(format!("volume of {} exists", at.name)));
+        }
+        if self.claims_max.is_some_and(|max| self.disks.len() >= max) {
+            let why = "exceeded quota".to_owned();
+            self.over_quota
+                .push(PutOff { step: ObjectStep::CreateVolume { record: at.clone() }.into(), why: why.clone() });
+            return Err(Refused(why));
         }
         let uid = self.fresh("v");
         let size_bytes = quorate_api::units::size_bytes(&self.spec.storage.size).unwrap();
@@ -912,7 +951,7 @@ impl World {
         }
     }
 
-    /// Who is given up was heard by nobody for as long as the spec says.
+    /// A member is replaced as unreachable only after the full timeout in the spec.
     fn check_patience(&mut self, id: Option<MemberId>) {
         let heard_ms = id.and_then(|id| self.raft.heard_ms.get(&id)).copied().unwrap_or_default();
         let silent_ms = self.now_ms - heard_ms;
@@ -922,8 +961,8 @@ impl World {
         }
     }
 
-    /// Who is marked is out of the disruption budget, though it votes and may have the only other copy: never more at once than
-    /// a quorum can spare. Where that is more than one, an old reading may mark a second while the first is on its way out.
+    /// A marked voter leaves the disruption budget but still votes, so no more may be marked than the quorum can spare. If it can
+    /// spare several, a stale observation may mark a second one.
     fn check_budget_holds(&mut self) {
         let serves = |r: &&MemberRecord| {
             let votes = |id| self.voters().iter().any(|m| m.id == id) && self.is_caught_up(id);
@@ -936,7 +975,7 @@ impl World {
         }
     }
 
-    /// The only one that is on its way, and comes on.
+    /// The only learner is not removed while it makes progress.
     fn check_abandoned(&mut self, id: Option<MemberId>) {
         let took_ms = id.and_then(|id| self.raft.took_ms.get(&id)).copied().unwrap_or_default();
         let is_wanted = self.voters().len() < usize::try_from(self.spec.replicas).unwrap_or_default();
@@ -971,7 +1010,7 @@ impl World {
         if inside && self.was_zero {
             return self.check_sleep(name);
         }
-        if inside && self.deletion_since_ms.is_none() {
+        if inside && self.deletion_since_ms.is_none() && !self.may_vacate(name) {
             self.violate(format!("{name} stopped while in the configuration"));
         }
     }
@@ -1081,7 +1120,7 @@ impl World {
         self.lose_pod(name);
     }
 
-    /// Somebody deletes every claim. They go when no pod holds them any more.
+    /// Deletes every claim. Each disappears when no pod uses it.
     pub fn delete_claims(&mut self) {
         self.disks.values_mut().for_each(|disk| disk.volume.deletion = Deletion::Requested);
     }
@@ -1103,7 +1142,7 @@ impl World {
         record.resource_version = version;
     }
 
-    /// Somebody took the finalizer off, too: record and pod are gone, the volume is not.
+    /// Deletes a record without its finalizer. Its pod goes with it, and its volume remains.
     pub fn vanish_record(&mut self, name: &str) {
         self.records.remove(name);
     }
@@ -1120,8 +1159,7 @@ impl World {
         self.generation += 1;
     }
 
-    /// What two runs must agree on, whatever names and ids they gave.
-    /// Requests that are not fulfilled.
+    /// The number of requests that are not fulfilled.
     fn open_requests(&self) -> usize {
         let asked = quorate_api::Requests::of(Some(&self.asked));
         let pod = |name: &str| self.records.get(name)?.pod.as_ref().map(|p| p.uid.clone());

@@ -1,24 +1,25 @@
-//! Runs a scenario: observe, plan, act, tick; and once more for every step with something going wrong around it.
+//! Runs a scenario once without faults, and again with a fault around each step.
 
-use quorate_plan::{Decision, Observation, Plan, Step, plan};
+use quorate_api::ConsistentClusterStatus;
+use quorate_plan::{Decision, Observation, Plan, StatusInput, Step, plan, status};
 
 use super::World;
 
-/// Passes until a phase must have settled: more than any clean run takes, less than patience.
+/// A phase must finish within this many passes.
 const PASSES_MAX: usize = 900;
-/// After the end nothing may be done for ten minutes, in ticks of one second.
+/// No step may be taken for ten minutes after the end. A tick is one second.
 const QUIET_TICKS: usize = 600;
 
 pub enum Phase {
-    /// The scenario's own deed.
+    /// Changes the model.
     Do(fn(&mut World)),
-    /// Goes on until this many steps were taken.
+    /// Runs until this many steps have been executed.
     Steps(usize),
-    /// Goes on until nothing is to be done.
+    /// Runs until the planner is steady.
     Settle,
-    /// Goes on until a person is needed, for this reason.
+    /// Runs until the planner is blocked for this reason.
     Blocked(&'static str),
-    /// Time passes; the operator looks on.
+    /// Runs for this many ticks.
     Ticks(usize),
 }
 
@@ -39,7 +40,7 @@ pub enum Fault {
     Conflict,
     /// Not applied, and time went by.
     Timeout,
-    /// Applied, after the planner decided anew without it.
+    /// Applied only after the planner's next decision.
     AppliedLate,
     /// Applied, and the next readings of objects are from before it.
     StaleObjects,
@@ -71,17 +72,19 @@ pub struct Outcome {
 
 struct Runner {
     world: World,
-    /// Steps asked for.
+    /// Steps that the planner decided.
     taken: usize,
     /// Steps that were carried out.
     applied: usize,
     fault: Option<(usize, Fault)>,
     stale: Option<(Observation, usize, Fault)>,
-    /// The last plan was made on an old reading.
+    /// The last plan was made from a stale observation.
     was_stale: bool,
     late: Option<Step>,
-    /// A second operator believes it leads, and acts on the reading of the pass before.
+    /// A second operator that acts on the observation of the previous pass.
     second: Option<Observation>,
+    /// The last status that was written. It is all that a restarted operator remembers.
+    status: Option<ConsistentClusterStatus>,
     trace: Vec<String>,
 }
 
@@ -116,6 +119,7 @@ fn run_with(
         was_stale: false,
         late: None,
         second,
+        status: None,
         trace: Vec::new(),
     };
     for phase in &scenario.phases {
@@ -197,7 +201,21 @@ impl Runner {
 
     fn pass(&mut self) -> Result<Plan, String> {
         let observed = self.observation();
-        let plan = plan(&self.world.intent(), &observed, self.world.now_ms, quorate_api::names::seed("c1"));
+        let (intent, now_ms) = (self.world.intent(), self.world.now_ms);
+        let plan = plan(&intent, &observed, now_ms, quorate_api::names::seed("c1"));
+        if self.world.needs_status() && !self.was_stale {
+            let previous = self.status.as_ref();
+            let status = status(StatusInput {
+                intent: &intent,
+                observed: &observed,
+                plan: &plan,
+                previous,
+                now_ms,
+                failure: None,
+            });
+            self.world.check_status(&status);
+            self.status = Some(status);
+        }
         if let Decision::Act(step) = &plan.next
             && !self.world.finished
         {

@@ -1,4 +1,4 @@
-//! The stories the planner must end well, whatever goes wrong around any of their steps.
+//! The scenarios that must converge, whatever fault strikes any of their steps.
 
 use quorate_api::requests::{ANNOTATION_FENCE, ANNOTATION_REPLACE, ANNOTATION_RESTART, ANNOTATION_TRANSFER};
 use quorate_plan::MemberRecord;
@@ -6,6 +6,7 @@ use quorate_plan::MemberRecord;
 use super::World;
 use super::run::Phase::{Blocked, Do, Settle, Steps, Ticks};
 use super::run::{Phase, Scenario};
+use super::writes::WriteFault;
 
 fn scenario(name: &'static str, replicas: i32, phases: Vec<Phase>) -> Scenario {
     Scenario { name, replicas, phases }
@@ -94,7 +95,7 @@ fn expect_all_but_one(w: &mut World) {
         w.violate(format!("{up} members are up"));
     }
 }
-/// A voter that is well goes silent while the canary is down: nobody leads.
+/// A healthy voter becomes unreachable while the canary is down, which leaves no leader.
 fn cut_off_another(w: &mut World) {
     let canary = w.records.values().find(|r| r.refused.is_some() || r.pod.as_ref().is_some_and(|p| !p.has_started));
     let canary = canary.unwrap().name.clone();
@@ -155,7 +156,7 @@ fn vanish_follower_record(w: &mut World) {
     w.excuse(20);
     w.vanish_record(&name);
 }
-/// Somebody took all finalizers off, too: volumes and Services are left.
+/// Deletes all records without their finalizers. Volumes and Services remain.
 fn vanish_all_records(w: &mut World) {
     let names: Vec<_> = w.records.keys().cloned().collect();
     w.excuse(60);
@@ -184,7 +185,7 @@ fn kill_follower_node(w: &mut World) {
 fn revive_nodes(w: &mut World) {
     w.dead.clear();
 }
-/// Whole minutes would only make the runs longer.
+/// Shortens the repair timeout to keep the runs short.
 fn hurry(w: &mut World) {
     w.edit(|s| s.repair.replace_unhealthy_after = "1m".to_owned());
 }
@@ -209,13 +210,13 @@ fn never_replace(w: &mut World) {
 fn three_zones(w: &mut World) {
     w.zones.extend(["a", "b", "c"].map(str::to_owned));
 }
-/// A whole zone is gone for a while: nobody hears its member, and there is no room in it.
+/// A zone is lost for a while. Its member is unreachable, and it has no capacity.
 fn lose_zone(w: &mut World) {
     cut_off_follower(w);
     let zone = w.placed[w.cut_off.first().unwrap()].clone();
     w.zones.remove(&zone);
 }
-/// As above, and its volume is gone for good.
+/// Loses a zone, and its member's volume permanently.
 fn lose_zone_and_volume(w: &mut World) {
     lose_zone(w);
     let name = w.cut_off.pop_first().unwrap();
@@ -296,7 +297,113 @@ fn transfer(w: &mut World) {
     w.asked.insert(ANNOTATION_TRANSFER.to_owned(), value);
 }
 
-/// All of them; the first ones are the main job.
+fn fill_quota(w: &mut World) {
+    w.fail_writes(WriteFault::Quota);
+}
+fn exhaust_follower_memory(w: &mut World) {
+    let id = w.records[&w.followers()[0]].member_id.unwrap();
+    w.fail_writes(WriteFault::Memory(id));
+}
+fn raise_corrupt_alarm(w: &mut World) {
+    w.fail_writes(WriteFault::Corrupt);
+}
+fn stall_disks(w: &mut World) {
+    w.fail_writes(WriteFault::StalledDisks);
+}
+fn require_unknown_zone(w: &mut World) {
+    w.fail_writes(WriteFault::UnknownZone);
+}
+fn end_write_fault(w: &mut World) {
+    w.write_fault = None;
+}
+fn three_nodes(w: &mut World) {
+    w.nodes.extend(["n1", "n2", "n3"].map(str::to_owned));
+    w.edit(|s| s.topology.pod_anti_affinity = quorate_api::PodAntiAffinity::Required);
+}
+fn add_node(w: &mut World) {
+    w.nodes.insert("n4".to_owned());
+}
+fn scale_to_4(w: &mut World) {
+    w.edit(|s| s.replicas = 4);
+}
+/// The pending learner takes this follower's node.
+fn lose_other_follower_pod(w: &mut World) {
+    let name = w.followers()[1].clone();
+    w.excuse(60);
+    w.lose_pod(&name);
+}
+/// The outgoing member's node takes no further member, as if it were reserved for another workload.
+fn replace_on_a_node_without_room(w: &mut World) {
+    let name = w.followers()[0].clone();
+    w.reserved_for = Some(name.clone());
+    replace(w, &name);
+}
+fn end_reservation(w: &mut World) {
+    w.reserved_for = None;
+}
+fn short_deadline(w: &mut World) {
+    w.edit(|s| s.progress_deadline = "1m".to_owned());
+}
+fn exhaust_claim_quota(w: &mut World) {
+    w.claims_max = Some(w.disks.len());
+}
+fn lift_claim_quota(w: &mut World) {
+    w.claims_max = None;
+}
+
+/// Faults that the status must report, and repairs that compete for nodes or quota.
+fn scarcity() -> Vec<Scenario> {
+    let write_faults = [fill_quota, exhaust_follower_memory, raise_corrupt_alarm, stall_disks, require_unknown_zone];
+    let each = write_faults.into_iter().flat_map(|fault| [Do(fault), Ticks(17), Do(end_write_fault), Ticks(2)]);
+    let on_three_nodes =
+        |name, phases: Vec<Phase>| scenario(name, 3, [Do(three_nodes), Settle].into_iter().chain(phases).collect());
+    vec![
+        scenario("refused_writes_are_reported", 3, [Settle].into_iter().chain(each).chain([Settle]).collect()),
+        on_three_nodes("no_spare_node_for_a_replacement", vec![Do(replace_follower), Settle]),
+        on_three_nodes(
+            "no_spare_node_and_the_replacement_takes_that_of_a_voter",
+            vec![Do(replace_follower), Steps(5), Ticks(3), Do(lose_other_follower_pod), Settle],
+        ),
+        on_three_nodes(
+            "no_spare_node_and_a_scale_out_takes_that_of_a_voter",
+            vec![
+                Do(short_deadline),
+                Do(scale_to_4),
+                Ticks(20),
+                Do(lose_other_follower_pod),
+                Ticks(200),
+                Do(add_node),
+                Settle,
+            ],
+        ),
+        on_three_nodes(
+            "no_spare_node_even_without_the_outgoing_voter",
+            vec![
+                Do(short_deadline),
+                Do(replace_on_a_node_without_room),
+                Ticks(240),
+                Do(end_reservation),
+                Do(add_node),
+                Settle,
+            ],
+        ),
+        scenario(
+            "scale_out_over_the_claim_quota_stalls_and_blocks_no_drain",
+            3,
+            vec![
+                Do(short_deadline),
+                Settle,
+                Do(exhaust_claim_quota),
+                Do(scale_to_5),
+                Do(new_image),
+                Ticks(110),
+                Do(lift_claim_quota),
+                Settle,
+            ],
+        ),
+    ]
+}
+
 #[allow(clippy::too_many_lines, reason = "a list of scenarios")]
 pub fn all() -> Vec<Scenario> {
     let mut all = vec![
@@ -624,6 +731,7 @@ pub fn all() -> Vec<Scenario> {
             scenario(name, 5, vec![Settle, Do(scale_to_3), Steps(*after), Do(scale_to_5), Settle])
         }),
     );
+    all.extend(scarcity());
     all
 }
 

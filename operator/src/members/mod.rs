@@ -2,6 +2,9 @@
 //!
 //! Every call has a deadline, and every membership call carries the configuration it was decided on. Nothing is retried here.
 
+mod alarms;
+mod stalls;
+
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
 use std::sync::Mutex;
@@ -9,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quorate_plan::{
-    AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord, MemberReport,
-    MemberStep, Probe, ReplicationHealth, Role, TransactionsReport, supports_authentication,
+    AlarmReport, AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord,
+    MemberReport, MemberStep, Probe, ReplicationHealth, Role, TransactionsReport, supports_authentication,
 };
 use quorate_proto::admin::v1 as wire;
 use quorate_proto::admin::v1::admin_client::AdminClient;
@@ -31,39 +34,12 @@ const CHANGE_LIMIT: Duration = Duration::from_secs(5);
 const CHANNELS_MAX: usize = 96;
 /// A connection that was not used for this long makes room for another; every cluster that is looked after is looked at more often.
 const UNUSED: Duration = Duration::from_secs(60);
-/// How far a member came is forgotten when nobody heard it for this long.
-const UNSEEN: Duration = Duration::from_secs(300);
 
 /// Connections to members.
 #[derive(Debug, Default)]
 pub struct MemberClients {
     channels: Mutex<Channels>,
-    progress: Mutex<Advances>,
-}
-
-/// How far members have come, by the UID of their pod.
-#[derive(Debug, Default)]
-struct Advances(HashMap<String, Advance>);
-
-#[derive(Debug)]
-struct Advance {
-    /// The last entry, and parts of snapshots.
-    to: (u64, u64),
-    since: Instant,
-    looked: Instant,
-}
-
-impl Advances {
-    /// How long the member has come no further, as far as anybody looked on.
-    fn idle(&mut self, pod_uid: &str, to: (u64, u64), now: Instant) -> Duration {
-        self.0.retain(|_, advance| now.duration_since(advance.looked) < UNSEEN);
-        let advance = self.0.entry(pod_uid.to_owned()).or_insert(Advance { to, since: now, looked: now });
-        if advance.to != to {
-            *advance = Advance { to, since: now, looked: now };
-        }
-        advance.looked = now;
-        now.duration_since(advance.since)
-    }
+    stalls: Mutex<stalls::StallTimers>,
 }
 
 /// By admin URL and certificate, with when each was used last.
@@ -227,11 +203,16 @@ impl MemberClients {
             }
         }
         seen.tls = listeners.into_iter().collect();
-        let (probe, authentication) = tokio::join!(self.probe(&told, seen), self.authentication(&told, seen));
+        let alarms = join_all(told.iter().map(|(report, _)| self.alarms(&report.record, seen)));
+        let (probe, authentication, alarms) =
+            tokio::join!(self.probe(&told, seen), self.authentication(&told, seen), alarms);
         seen.observation.authentication = authentication;
         let age = |since: &Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        seen.observation.reports =
-            told.into_iter().map(|(report, since)| MemberReport { age_ms: age(&since), ..report }).collect();
+        seen.observation.reports = told
+            .into_iter()
+            .zip(alarms)
+            .map(|((report, since), alarms)| MemberReport { age_ms: age(&since), alarms, ..report })
+            .collect();
         seen.observation.probe = probe;
     }
 
@@ -250,11 +231,14 @@ impl MemberClients {
             Ok(Ok(response)) => {
                 let mut response = response.into_inner();
                 let listeners = std::mem::take(&mut response.tls);
-                let to = (response.last_index, response.snapshot_chunks);
+                let positions = stalls::LogPositions::of(&response);
                 let mut report = member_report(response, record, pod_uid).ok_or(None)?;
-                let mut progress = self.progress.lock().expect("no panic happens while progress is noted");
-                let idle = progress.idle(&report.pod_uid, to, asked);
-                report.idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
+                let mut timers = self.stalls.lock().expect("the lock is never held across a panic");
+                stalls::LogStalls {
+                    append_ms: report.idle_ms,
+                    flush_ms: report.flush_wait_ms,
+                    commit_ms: report.commit_wait_ms,
+                } = timers.observe(&report.pod_uid, positions, asked);
                 Ok((report, asked, listeners))
             }
             Ok(Err(status)) => {
@@ -283,6 +267,12 @@ impl MemberClients {
             },
         };
         Some(Probe { age_ms: u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX), outcome })
+    }
+
+    async fn alarms(&self, record: &str, seen: &ObservedCluster) -> Option<AlarmReport> {
+        let url = seen.admin_urls.get(record)?;
+        let channel = self.channel(url, seen.admin_tls.get(url)).ok()?;
+        tokio::time::timeout(PROBE_LIMIT, alarms::read(channel)).await.ok()?.ok()
     }
 
     async fn authentication(
@@ -410,6 +400,8 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         applied_index: answer.applied_index,
         last_index: answer.last_index,
         idle_ms: 0,
+        flush_wait_ms: 0,
+        commit_wait_ms: 0,
         pending_entries: answer.pending_entries,
         leader_contact_age_ms: answer.leader_contact_age_ms,
         elections: answer.elections,
@@ -436,6 +428,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         audit_age_ms: answer.audit_age_ms,
         settings: knows_settings(&answer.cluster_version).then(|| answer.settings.into_iter().collect()),
         transactions: answer.transactions.map(transactions),
+        alarms: None,
     })
 }
 
@@ -509,18 +502,6 @@ mod tests {
         assert!(channels.get("0", soon).is_some());
         channels.keep("one more".to_owned(), channel(), start + UNUSED);
         assert_eq!(channels.0.keys().map(String::as_str).collect::<BTreeSet<_>>(), ["0", "one more"].into());
-    }
-
-    #[test]
-    fn who_takes_a_part_of_a_snapshot_gets_on() {
-        let (mut advances, start) = (Advances::default(), Instant::now());
-        let mut idle =
-            |minutes: u64, to| advances.idle("pod", to, start + Duration::from_secs(60 * minutes)).as_secs() / 60;
-        assert_eq!(
-            [idle(0, (0, 0)), idle(3, (0, 0)), idle(6, (0, 1)), idle(9, (0, 1)), idle(10, (5, 1))],
-            [0, 3, 0, 3, 0]
-        );
-        assert_eq!(idle(16, (5, 1)), 0, "nobody looked on meanwhile");
     }
 
     #[test]

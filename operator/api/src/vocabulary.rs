@@ -1,0 +1,359 @@
+//! The conditions, reasons and Events of a ConsistentCluster. The comments here are the source of docs/reference/conditions.md.
+
+/// Defines an enum whose variants know their name, their comment, and the words in brackets.
+macro_rules! vocabulary {
+    ($(#[$meta:meta])* $name:ident { $($(#[doc = $doc:literal])+ $variant:ident [$($tag:ident),*],)+ }) => {
+        $(#[$meta])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum $name {
+            $($(#[doc = $doc])+ $variant,)+
+        }
+
+        impl $name {
+            pub const ALL: &[$name] = &[$($name::$variant),+];
+
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $($name::$variant => stringify!($variant),)+
+                }
+            }
+
+            pub fn description(self) -> &'static str {
+                match self {
+                    $($name::$variant => concat!($($doc),+).trim_start(),)+
+                }
+            }
+
+            pub fn tags(self) -> &'static [&'static str] {
+                match self {
+                    $($name::$variant => &[$(stringify!($tag)),*],)+
+                }
+            }
+        }
+
+        impl PartialEq<$name> for String {
+            fn eq(&self, other: &$name) -> bool {
+                self == other.as_str()
+            }
+        }
+    };
+}
+
+vocabulary! {
+    /// Each comment says when the condition is True.
+    ConditionType {
+        /// The cluster matches its spec and serves reads and writes, or is scaled to zero as requested.
+        Ready [],
+        /// A linearizable read succeeded.
+        Available [],
+        /// The leader commits writes, no alarm restricts them, and the replication policy can be met.
+        Writable [],
+        /// An operation is in progress.
+        Progressing [],
+        /// The cluster has a fault, whether or not clients notice it.
+        Degraded [],
+        /// Manual intervention is required, or an operation has exceeded `spec.progressDeadline`.
+        Stalled [],
+        /// The leader has applied an entry of its own term.
+        LeaderServing [],
+        /// The cluster can lose its leader, and a caught-up follower can take over.
+        FailoverReady [],
+        /// No member is joining, leaving or unmanaged.
+        MembershipStable [],
+        /// The quorum survives the loss of any one failure domain.
+        TopologySatisfied [],
+        /// The members that respond have free space, responsive disks and intact logs.
+        StorageHealthy [],
+        /// The auditor has run and found no violation.
+        DataConsistent [],
+        /// The replicas that `spec.replication` requires are reachable.
+        ReplicationSatisfied [],
+        /// A prepared transaction has waited more than 10 s for its outcome.
+        TransactionsInDoubt [],
+        /// All transaction participants are configured on both sides. Absent if there are none.
+        ParticipantsReady [],
+        /// The certificates are valid. Absent without TLS.
+        TLSReady [],
+    }
+}
+
+vocabulary! {
+    /// The tags name the conditions that can have the reason.
+    ConditionReason {
+        /// The cluster matches its spec.
+        Reconciled [Ready],
+        /// The operator is changing the cluster, or waits for a member.
+        OperationInProgress [Ready],
+        /// Linearizable reads fail.
+        Unavailable [Ready],
+        /// Writes fail. The condition `Writable` has the cause.
+        WritesRefused [Ready],
+        /// A step failed, usually because of a quota, a permission or an admission rule.
+        ReconcileFailed [Ready, Degraded],
+        /// No member's pod is ready, so the Services have no endpoints.
+        NoEndpoints [Ready, Writable],
+        /// No voter reported its alarms. Members of release 0.1 never do.
+        AlarmsUnknown [Ready, Writable],
+        /// A linearizable read succeeded.
+        QuorumHealthy [Available],
+        /// There is a leader, but a linearizable read failed.
+        ProbeFailed [Available, Writable, Degraded],
+        /// Nothing is known to restrict writes.
+        WritesAccepted [Writable],
+        /// Writes have failed for at most 5 s, as during an election.
+        Interrupted [Writable],
+        /// The members of a new or resumed cluster are starting.
+        Starting [Writable],
+        /// A NOSPACE alarm is active: the data has reached the quota, a member is short of memory, or an administrator
+        /// raised it.
+        NoSpace [Writable, Degraded, StorageHealthy],
+        /// The disk of the leader, or of too many voters, is nearly full.
+        DiskFull [Writable, Degraded],
+        /// An administrator raised the CORRUPT alarm.
+        CorruptAlarm [Writable, Degraded],
+        /// The leader has entries that no majority has stored for at least 3 s.
+        CommitStalled [Writable, Degraded],
+        /// Writes wait for replicas that the replication policy requires.
+        ReplicationUnsatisfied [Writable, Degraded],
+        /// There is nothing to do.
+        Idle [Progressing],
+        /// The operator is updating an object or a setting, expanding volumes, or waiting for a member.
+        Reconciling [Progressing],
+        /// Members are being added or removed.
+        Scaling [Progressing],
+        /// All members are being stopped.
+        ScalingToZero [Progressing],
+        /// Members are being restarted with a changed spec.
+        Upgrading [Progressing],
+        /// A member is being replaced.
+        Replacing [Progressing],
+        /// The cluster is being deleted.
+        Deleting [Progressing],
+        /// The cluster is being created.
+        Bootstrapping [Progressing, Writable, Degraded],
+        /// The cluster is being rebuilt, or is resuming from retained volumes.
+        Recovering [Progressing, Available, Writable],
+        /// No fault is known.
+        AllCaughtUp [Degraded],
+        /// A voter is down or behind, or there is no leader.
+        MemberUnhealthy [Degraded],
+        /// A pod cannot be created, scheduled or started.
+        PodRejected [Degraded, Stalled],
+        /// Writes are acknowledged without a replica that the policy requires.
+        ReplicationDegraded [Degraded],
+        /// Transactions in doubt hold locks, so requests for their keys fail.
+        TransactionsInDoubt [Degraded],
+        /// No step is blocked or overdue.
+        NotStalled [Stalled],
+        /// One step, or the addition of one voter, has taken longer than `spec.progressDeadline`.
+        DeadlineExceeded [Stalled],
+        /// The only remaining step failed, and is retried at least once a minute.
+        StepRefused [Stalled],
+        /// The spec is invalid, so nothing is changed.
+        InvalidSpec [Ready, Progressing, Stalled],
+        /// `spec.paused` holds back a step.
+        Paused [Ready, Progressing, Stalled],
+        /// `spec.approval` holds back a step.
+        WaitingForApproval [Ready, Progressing, Stalled],
+        /// A member is stopped by request.
+        MemberFenced [Ready, Progressing, Stalled],
+        /// An annotation that requests an action is invalid.
+        RequestRefused [Ready, Progressing, Stalled],
+        /// The first member with a changed spec did not start, so the rolling update stopped.
+        CanaryFailed [Ready, Progressing, Stalled],
+        /// A learner that the operator did not add prevents it from adding one.
+        ForeignLearner [Ready, Progressing, Stalled],
+        /// Two members have the same name.
+        AmbiguousMember [Ready, Progressing, Stalled],
+        /// Volumes exist without members, and a new cluster would hide their data.
+        BootstrapRefused [Ready, Progressing, Stalled],
+        /// It is not clear which retained volumes to adopt.
+        AdoptionAmbiguous [Ready, Progressing, Stalled],
+        /// A recovery has no usable copy, or a setting or quota prevents it.
+        RecoveryBlocked [Ready, Progressing, Stalled],
+        /// A recovery waits for approval.
+        RecoveryUnapproved [Ready, Progressing, Stalled],
+        /// The first member could not be restored from its source.
+        RestoreFailed [Ready, Progressing, Stalled],
+        /// Too few voters have a volume to elect a leader.
+        QuorumLost [Ready, Progressing, Stalled, Available, Writable],
+        /// The leader serves requests.
+        OwnTermApplied [LeaderServing],
+        /// No leader is confirmed by a majority.
+        ElectionInProgress [LeaderServing],
+        /// The new leader is still applying its log.
+        ReplayingLog [LeaderServing],
+        /// A quorum would remain without the leader.
+        CaughtUpFollower [FailoverReady],
+        /// The cluster has one voter.
+        SingleMember [FailoverReady],
+        /// No quorum would remain without the leader.
+        NoMargin [FailoverReady],
+        /// All followers are behind.
+        NoCaughtUpFollower [FailoverReady],
+        /// The membership is not changing.
+        Stable [MembershipStable],
+        /// A learner is joining.
+        LearnerCatchingUp [MembershipStable],
+        /// A member is leaving, or a membership change is not committed.
+        RemovalPending [MembershipStable],
+        /// A member was not added by the operator.
+        ConfigDrift [MembershipStable],
+        /// No failure domain is needed for the quorum.
+        Spread [TopologySatisfied],
+        /// The loss of one zone would break the quorum.
+        ZoneMajority [TopologySatisfied],
+        /// The loss of one node would break the quorum.
+        NodeMajority [TopologySatisfied],
+        /// The zone or node of a voter is unknown.
+        TopologyUnknown [TopologySatisfied],
+        /// No storage fault is known.
+        Healthy [StorageHealthy],
+        /// No storage fault is known, but the memory limit is too low for the quota.
+        MemoryBelowQuota [StorageHealthy],
+        /// A member's disk is nearly full.
+        SpaceAlarm [StorageHealthy, Degraded],
+        /// A member's disk has completed no write for at least 3 s.
+        DiskStalled [StorageHealthy, Degraded],
+        /// A member's log has damage that is not repaired.
+        CorruptionDetected [StorageHealthy, Degraded],
+        /// The latest audits passed.
+        NoViolation [DataConsistent],
+        /// No audit has finished recently.
+        NotAudited [DataConsistent],
+        /// The auditor found a stale read or diverged data.
+        ViolationFound [DataConsistent, Degraded],
+        /// A member's data differs from the majority's, so that member refuses clients.
+        MemberQuarantined [DataConsistent, Degraded],
+        /// Writes reach all required replicas.
+        PolicyMet [ReplicationSatisfied],
+        /// Writes skip a required replica, because `spec.replication.onUnavailable` is Degrade.
+        Degraded [ReplicationSatisfied],
+        /// Writes wait for a required replica.
+        WritesWait [ReplicationSatisfied],
+        /// No prepared transaction is overdue.
+        NoneInDoubt [TransactionsInDoubt],
+        /// A prepared transaction waits for another cluster.
+        OutcomeUnknown [TransactionsInDoubt],
+        /// The leader is too old to report this.
+        NotTold [ReplicationSatisfied, TransactionsInDoubt],
+        /// All participants are configured.
+        Known [ParticipantsReady],
+        /// The operator has not reconciled a participant since it started.
+        NotSeenYet [ParticipantsReady],
+        /// A participant does not exist, is being deleted, or is in a namespace that is not watched.
+        ParticipantMissing [ParticipantsReady],
+        /// A participant does not name this cluster.
+        NotMutual [ParticipantsReady],
+        /// A participant does not allow this namespace.
+        NotAllowed [ParticipantsReady],
+        /// One side requires TLS, and the operator does not issue the necessary certificates.
+        NoCertificates [ParticipantsReady],
+        /// There are more participants than a cluster supports.
+        TooManyParticipants [ParticipantsReady],
+        /// All certificates are valid.
+        CertificatesValid [TLSReady],
+        /// The CA or a TLS mode is being changed.
+        Rotating [TLSReady],
+        /// A certificate cannot be issued, renewed or read.
+        CertificateFault [TLSReady, Degraded],
+        /// The cluster has no serving leader.
+        NoLeader [Available, Writable, FailoverReady, MembershipStable, TopologySatisfied, DataConsistent, ReplicationSatisfied, TransactionsInDoubt],
+        /// The operator cannot reach any member, or cannot read the cluster's objects.
+        Unreachable [Ready, Available, Writable, Degraded, LeaderServing, StorageHealthy],
+        /// `spec.replicas` is 0.
+        ScaledToZero [Ready, Available, Writable, Progressing, Degraded, Stalled, LeaderServing, FailoverReady, MembershipStable, TopologySatisfied, StorageHealthy, DataConsistent, ReplicationSatisfied, TransactionsInDoubt],
+    }
+}
+
+vocabulary! {
+    /// The tag is the type of the Event.
+    EventReason {
+        /// The first member of a new or rebuilt cluster leads.
+        Bootstrapped [Normal],
+        /// A learner was added.
+        MemberAdded [Normal],
+        /// A learner became a voter.
+        MemberPromoted [Normal],
+        /// A learner took the place of a voter.
+        MemberReplaced [Normal],
+        /// A member was marked for removal.
+        MemberRetiring [Normal],
+        /// A member was removed.
+        MemberRemoved [Normal],
+        /// There is a new leader or term.
+        LeaderChanged [Normal],
+        /// The operator asked the leader to hand over.
+        LeaderTransferred [Normal],
+        /// The operator changed cluster settings.
+        SettingsChanged [Normal],
+        /// Clients must authenticate from now on.
+        AuthenticationEnabled [Normal],
+        /// Clients no longer authenticate.
+        AuthenticationDisabled [Normal],
+        /// The expansion of a volume was requested.
+        VolumeGrown [Normal],
+        /// A volume was deleted.
+        VolumeDeleted [Normal],
+        /// The cluster continues with the data on its volumes.
+        VolumesAdopted [Normal],
+        /// Retained volumes may be copies, so the cluster is rebuilt from them.
+        VolumesFound [Normal],
+        /// A rolling update began.
+        UpgradeStarted [Normal],
+        /// All members have the changed spec.
+        UpgradeFinished [Normal],
+        /// A certificate was renewed or replaced.
+        CertificateRotated [Normal],
+        /// The cluster serves again after `QuorumLost`.
+        QuorumRestored [Normal],
+        /// The cluster accepts writes again after `WritesRefused`.
+        WritesResumed [Normal],
+        /// `Writable` became False, or has a new cause. Elections, starts and scaling to zero are exempt.
+        WritesRefused [Warning],
+        /// Fewer members respond than an election needs.
+        QuorumLost [Warning],
+        /// `StorageHealthy` became False, or has a new cause.
+        StorageUnhealthy [Warning],
+        /// `DataConsistent` became False.
+        ConsistencyViolated [Warning],
+        /// An operation exceeded `spec.progressDeadline`.
+        Stalled [Warning],
+        /// A step failed.
+        ReconcileFailed [Warning],
+        /// A new member is removed before it became a voter. The message gives the cause.
+        LearnerAbandoned [Warning],
+        /// A member was not added by the operator.
+        ForeignMember [Warning],
+        /// The spec is invalid.
+        InvalidSpec [Warning],
+        /// The first member with a changed spec did not start.
+        UpgradePaused [Warning],
+        /// A step waits for approval.
+        ApprovalNeeded [Warning],
+        /// A step needs manual intervention for another reason, which `Ready` names.
+        StepBlocked [Warning],
+        /// A prepared transaction is overdue.
+        TransactionsInDoubt [Warning],
+        /// Stopping or deleting the cluster waits for transactions.
+        TransactionsOpen [Warning],
+        /// `ParticipantsReady` became False.
+        ParticipantsNotReady [Warning],
+        /// It is not clear which retained volumes to adopt.
+        AdoptionAmbiguous [Warning],
+        /// An earlier cluster left its CA but no volumes, so the new cluster is empty.
+        NoVolumesRetained [Warning],
+        /// The repository has no data of this cluster, so it starts empty.
+        NoBackupFound [Warning],
+        /// A recovery waits for approval.
+        RecoveryUnapproved [Warning],
+        /// A recovery cannot reach a plan.
+        RecoveryBlocked [Warning],
+        /// A recovery passed the point after which it cannot be cancelled.
+        RecoveryStarted [Warning],
+        /// The first member could not be restored from its source.
+        RestoreFailed [Warning],
+        /// Another operator manages this cluster, so this one leaves it alone.
+        KeptByAnother [Warning],
+    }
+}

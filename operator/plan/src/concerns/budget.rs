@@ -1,0 +1,45 @@
+//! Sizes the PodDisruptionBudget for the voters that exist, rather than for `spec.replicas`.
+//!
+//! The budget rises just before a promotion and falls after a removal. A scale-out that cannot proceed therefore blocks no drain.
+
+use quorate_api::PodDisruptionBudget;
+
+use super::growth::is_about_to_promote;
+use crate::model::report::Decision;
+use crate::model::step::ObjectStep;
+use crate::pass::{Next, Pass};
+use crate::view::quorum;
+
+/// The `minAvailable` for this many voters: all but one, and at least a quorum.
+///
+/// It is absolute because `maxUnavailable: 1` admits further evictions while the number of pods changes.
+pub fn budget_floor(voters: usize) -> u32 {
+    let floor = quorum(voters).max(voters.saturating_sub(1));
+    u32::try_from(floor).expect("a configuration has fewer than 2^32 voters")
+}
+
+pub(crate) fn budget(pass: &mut Pass<'_>) -> Next {
+    let current = pass.view.observed.objects.budget_min_available;
+    let wanted = match pass.cluster.budget {
+        PodDisruptionBudget::Disabled => None,
+        PodDisruptionBudget::Enabled => min_available(pass, current),
+    };
+    let step = ObjectStep::SetBudget { min_available: wanted }.into();
+    (wanted != current && !pass.is_put_off(&step)).then_some(Decision::Act(step))
+}
+
+fn min_available(pass: &Pass<'_>, current: Option<u32>) -> Option<u32> {
+    if let Some(leader) = pass.view.leader {
+        let floor = Some(budget_floor(leader.voters().count() + usize::from(is_about_to_promote(pass, leader))));
+        // The uncommitted change may be a promotion.
+        return if leader.is_changing() { floor.max(current) } else { floor };
+    }
+    if pass.cluster.replicas == 0 {
+        // A budget without pods would be reported as violated for as long as the cluster is scaled to zero.
+        let has_pods = pass.view.records.values().any(|record| record.pod.is_some());
+        return current.filter(|_| has_pods || pass.cluster.paused);
+    }
+    // The voters are unknown. An existing budget stays, and a new one counts every member that may vote.
+    let members = pass.view.records.values().filter(|record| record.member_id.is_some()).count();
+    current.or(Some(budget_floor(members.max(pass.view.observed.volumes.len()))))
+}

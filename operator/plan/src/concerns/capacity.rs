@@ -1,0 +1,184 @@
+//! Resolves the competition between voters and a new member for nodes and pod quota.
+//!
+//! A voter that stays has priority: no learner starts while it is unscheduled, and a learner that may have taken its place is removed.
+//! An outgoing voter gives up its node if there is no other, and gets it back if the learner still cannot run.
+
+use quorate_api::PodAntiAffinity;
+
+use super::health::{LEARNER_DEADLINE_MS, is_tied, is_unplaced};
+use super::placement::{may_share_domain, recorded_domain};
+use super::records::start;
+use super::removal::{abandon, mark};
+use super::repair::RESTART_MS_MAX;
+use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running, Termination, record_ref};
+use crate::model::report::{Decision, Operation, Waiting};
+use crate::model::step::{Eviction, ObjectStep};
+use crate::pass::{Next, Pass, act};
+use crate::view::{ClusterView, ConfirmedLeader, DiskState};
+
+/// How long the scheduler may look for a spare node before another member has to give up its own.
+const SPARE_NODE_WAIT_MS: u64 = 15_000;
+/// A voter is stopped only for a learner's pod that is at most this old. That leaves time for the voter to terminate before the pod
+/// counts as failed, at `RESTART_MS_MAX`.
+const VACATE_UNTIL_MS: u64 = 75_000;
+/// A member releases its node up to a grace period before its next pod is created.
+const HANDOVER_MS: u64 = 30_000;
+
+fn age_ms(pass: &Pass<'_>, pod: &Pod) -> u64 {
+    pass.now_ms.saturating_sub(pod.created_ms)
+}
+
+fn silence_ms(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> u64 {
+    record.member_id.map_or(0, |id| leader.silence_ms(id))
+}
+
+fn exceeds_quota(record: &MemberRecord) -> bool {
+    record.pod.is_none() && record.refused.as_ref().is_some_and(|why| why.contains("exceeded quota"))
+}
+
+/// The voters that have their data and should run, but lack a node or quota.
+fn unscheduled_voters<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<&'a MemberRecord> {
+    let should_run = |r: &MemberRecord| r.running == Running::Started && pass.view.disk(r) == DiskState::Sound;
+    pass.voter_records(leader).into_iter().filter(|r| should_run(r) && (is_unplaced(r) || exceeds_quota(r))).collect()
+}
+
+fn stays(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
+    voter.retirement.is_none() && pass.replaced.is_none_or(|replaced| replaced.record.name != voter.name)
+}
+
+/// A voter's priority expires, or one whose node is gone would block the repair of all others.
+fn has_priority(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, voter: &MemberRecord) -> bool {
+    let limit_ms = pass.cluster.replace_after_ms.map_or(LEARNER_DEADLINE_MS, |ms| ms.min(LEARNER_DEADLINE_MS));
+    silence_ms(leader, voter) < limit_ms
+}
+
+fn waiting_for(voter: &MemberRecord) -> Waiting {
+    Waiting::VoterUnscheduled { voter: voter.name.clone(), reason: ClusterView::why_down(voter) }
+}
+
+/// Why no new member may start yet.
+pub(crate) fn await_unscheduled_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> Option<Waiting> {
+    let voters = pass.voter_records(leader);
+    // The node that a removed member frees goes to a voter, even to one whose priority has expired.
+    let frees_node = pass.records().into_iter().any(|r| {
+        r.retirement.is_some() && r.pod.is_some() && !ClusterView::hangs(r, pass.now_ms) && !voters.contains(&r)
+    });
+    let goes_first = |voter: &&MemberRecord| frees_node || (stays(pass, voter) && has_priority(pass, leader, voter));
+    unscheduled_voters(pass, leader).into_iter().find(goes_first).map(waiting_for)
+}
+
+/// Whether the learner may hold the node or the quota that the voter needs.
+fn may_displace(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord, voter: &MemberRecord) -> bool {
+    let Some(pod) = &learner.pod else { return false };
+    let down_ms = silence_ms(leader, voter).max(voter.pod.as_ref().map_or(0, |pod| age_ms(pass, pod)));
+    let came_later = |at_ms: u64| pass.now_ms.saturating_sub(at_ms) <= down_ms.saturating_add(HANDOVER_MS);
+    if exceeds_quota(voter) {
+        return came_later(pod.created_ms);
+    }
+    !is_unplaced(learner) && pod.scheduled_ms.is_some_and(came_later) && may_share_domain(pass, leader, learner, voter)
+}
+
+/// Removes a learner that may keep a voter down. Until that is decided, the learner is not promoted.
+pub(crate) fn yield_to_voter(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, learner: &MemberRecord) -> Next {
+    let outranks = |voter: &MemberRecord| stays(pass, voter) || (was_resumed(pass, voter) && has_failed(pass, learner));
+    let voter = unscheduled_voters(pass, leader).into_iter().find(|voter| {
+        outranks(voter) && has_priority(pass, leader, voter) && may_displace(pass, leader, learner, voter)
+    })?;
+    if silence_ms(leader, voter) < SPARE_NODE_WAIT_MS {
+        return Some(Decision::Wait(waiting_for(voter)));
+    }
+    Some(abandon(pass, leader, learner, displacement(voter)))
+}
+
+/// Why a learner that cannot vote from its failure domain should go early: a voter still has no node, although its priority has expired.
+pub(crate) fn lasting_displacement(
+    pass: &Pass<'_>,
+    leader: ConfirmedLeader<'_>,
+    learner: &MemberRecord,
+) -> Option<String> {
+    let is_settled = pass.now_ms.saturating_sub(learner.created_ms) > RESTART_MS_MAX;
+    unscheduled_voters(pass, leader).into_iter().find(|voter| is_settled && stays(pass, voter)).map(displacement)
+}
+
+fn displacement(voter: &MemberRecord) -> String {
+    format!("it may occupy the node or the quota that voter {} needs", voter.name)
+}
+
+/// The learner's pod has had its time, and cannot be scheduled or cannot start.
+fn has_failed(pass: &Pass<'_>, learner: &MemberRecord) -> bool {
+    ClusterView::refusal(learner).is_some()
+        && learner.pod.as_ref().is_some_and(|pod| age_ms(pass, pod) > RESTART_MS_MAX)
+}
+
+/// An outgoing voter that could serve again after it has been stopped.
+fn can_resume(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
+    let is_intact = |reason| !matches!(reason, RetireReason::Lost | RetireReason::Unreachable);
+    voter.retirement.as_ref().is_some_and(|mark| is_intact(mark.reason))
+        && voter.deletion == Deletion::No
+        && pass.view.disk(voter) == DiskState::Sound
+        && !pass.is_fenced(voter)
+}
+
+/// The outgoing voter got a new pod recently, late enough after its mark to have been stopped for a learner before.
+fn was_resumed(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
+    let Some(pod) = &voter.pod else { return false };
+    can_resume(pass, voter)
+        && pod.created_ms > voter.marked_ms.saturating_add(SPARE_NODE_WAIT_MS)
+        && age_ms(pass, pod) < LEARNER_DEADLINE_MS
+}
+
+/// Starts an outgoing voter again if no learner makes use of its node.
+pub(crate) fn resume_outgoing(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
+    let is_stopped = |voter: &&MemberRecord| voter.running == Running::Stopped && can_resume(pass, voter);
+    let voter = pass.voter_records(leader).into_iter().find(is_stopped)?;
+    if pass.joiners(leader).iter().any(|learner| learner.pod.is_some() && !has_failed(pass, learner)) {
+        return None;
+    }
+    pass.operate(Operation::ReplaceMember, Some(&voter.name));
+    act(start(voter, pass))
+}
+
+fn requires_own_node(pass: &Pass<'_>) -> bool {
+    let own_rules = pass.cluster.pods.affinity.as_ref().and_then(|affinity| affinity.pod_anti_affinity.as_ref());
+    pass.cluster.apart == PodAntiAffinity::Required
+        || own_rules.is_some_and(|rules| !rules.required_during_scheduling_ignored_during_execution.is_empty())
+}
+
+/// With required anti-affinity and no spare node, the outgoing member's pod keeps its successor from being scheduled. It is stopped first,
+/// provided that all other voters are caught up and form a quorum.
+pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, successor: &MemberRecord) -> Next {
+    let pending = successor.pod.as_ref().filter(|pod| pod.termination == Termination::No)?;
+    if !requires_own_node(pass) || !is_unplaced(successor) || age_ms(pass, pending) < SPARE_NODE_WAIT_MS {
+        return None;
+    }
+    let marked = pass.voter_records(leader).into_iter().find(|record| record.retirement.is_some());
+    let outgoing = marked.or(pass.replaced.map(|replaced| replaced.record))?;
+    let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
+    let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
+    if is_tied(successor) && has_run {
+        // It ran beside the outgoing member, so its volume is probably out of reach of that member's node.
+        return Some(abandon(pass, leader, successor, "no node that can mount its volume has room for it".to_owned()));
+    }
+    let mut others = leader.voters().filter(|voter| Some(voter.id) != outgoing.member_id);
+    if leader.voters().count() < 3 || !others.all(|voter| leader.is_caught_up(voter.id)) || was_resumed(pass, outgoing)
+    {
+        return None;
+    }
+    if marked.is_none() {
+        return act(mark(outgoing, leader, pass.replaced?.reason));
+    }
+    if outgoing.member_id == Some(leader.id()) {
+        return Some(pass.transfer_away(leader));
+    }
+    let record = record_ref(outgoing);
+    match (outgoing.deletion, outgoing.running) {
+        (Deletion::Requested, _) => act(ObjectStep::DeletePod { record, pod_uid: pod.uid.clone() }),
+        (Deletion::No, Running::Stopped) => None,
+        // The age of the successor's pod times the attempt, so a late attempt begins with a new pod.
+        (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
+            let (record, pod_uid) = (record_ref(successor), pending.uid.clone());
+            act(ObjectStep::RestartMember { record, pod_uid, evict: Eviction::Delete })
+        }
+        (Deletion::No, Running::Started) => act(ObjectStep::StopMember { record }),
+    }
+}

@@ -1,0 +1,66 @@
+//! Whether the cluster has a leader and serves linearizable reads.
+
+use quorate_api::{ConditionReason as Reason, ConditionStatus};
+
+use super::{ConditionText, StatusFacts, no, unknown, yes};
+use crate::model::member::MemberRecord;
+use crate::model::member_report::Role;
+use crate::model::report::{Blocked, Decision, Operation};
+
+/// An older linearizable read proves nothing about the present.
+const PROBE_AGE_MS_MAX: u64 = 10_000;
+
+pub(super) fn available(facts: &StatusFacts<'_>) -> ConditionText {
+    if let Decision::Blocked(blocked @ Blocked::QuorumLost { .. }) = &facts.input.plan.next {
+        return no(Reason::QuorumLost, blocked.to_string());
+    }
+    let has_pods = facts.view.records.values().any(|record| record.pod.is_some());
+    if !has_pods && facts.input.plan.report.operation == Some(Operation::Recover) {
+        return no(Reason::Recovering, "no member runs while the cluster is being recovered");
+    }
+    if let Some((status, reason, message)) = not_led(facts) {
+        return (status, if status == ConditionStatus::False { Reason::NoLeader } else { reason }, message);
+    }
+    match facts.input.observed.probe.as_ref().filter(|p| p.age_ms <= PROBE_AGE_MS_MAX).map(|p| &p.outcome) {
+        Some(Ok(_)) => yes(Reason::QuorumHealthy, "a linearizable read succeeded"),
+        Some(Err(error)) => no(Reason::ProbeFailed, format!("a linearizable read failed: {error}")),
+        None => unknown(Reason::Unreachable, "the operator could not try a linearizable read"),
+    }
+}
+
+/// Includes the connection error if a running member is unreachable.
+fn no_answer(facts: &StatusFacts<'_>) -> String {
+    let text = "no member answers the operator";
+    let reason = |r: &MemberRecord| {
+        Some(format!("{text}; the admin port of {}: {}", r.name, r.pod.as_ref()?.out_of_reach.as_ref()?))
+    };
+    facts.view.records.values().find_map(|r| reason(r)).unwrap_or_else(|| text.to_owned())
+}
+
+/// Why there is no confirmed leader. None if there is one.
+pub(super) fn not_led(facts: &StatusFacts<'_>) -> Option<ConditionText> {
+    if facts.leader.is_some() {
+        return None;
+    }
+    let answering = facts.fresh_reports().count();
+    let leads = facts.fresh_reports().filter(|w| w.role == Role::Leader).max_by_key(|w| w.term);
+    Some(match leads {
+        _ if answering == 0 && !facts.input.observed.unread.is_empty() => {
+            unknown(Reason::Unreachable, format!("could not be read: {}", facts.input.observed.unread.join("; ")))
+        }
+        _ if answering == 0 && facts.view.records.is_empty() => {
+            no(Reason::ElectionInProgress, "the cluster has no member yet")
+        }
+        _ if answering == 0 => unknown(Reason::Unreachable, no_answer(facts)),
+        Some(w) if w.own_term_committed && !w.own_term_applied => no(
+            Reason::ReplayingLog,
+            format!("the new leader has applied {} of {} log entries", w.applied_index, w.own_term_index),
+        ),
+        Some(w) if w.own_term_committed => no(
+            Reason::ElectionInProgress,
+            format!("the leader has not reached a majority for {} ms", w.quorum_confirmed_age_ms),
+        ),
+        _ if answering == 1 => no(Reason::ElectionInProgress, "one member answers, and it is not the leader"),
+        Some(_) | None => no(Reason::ElectionInProgress, format!("{answering} members answer, and none is the leader")),
+    })
+}

@@ -1,0 +1,407 @@
+//! Assembles the conditions, and derives `Ready` and `Degraded` from the others.
+
+use quorate_api::{Condition, ConditionReason as Reason, ConditionStatus, ConditionType, FailureDomainKey, units};
+
+use super::availability::{available, not_led};
+use super::progress::{progressing, stalled};
+use super::storage::storage_healthy;
+use super::writable::writable;
+use super::{ConditionText, StatusFacts, no, places, unknown, voters, yes};
+use crate::concerns::authentication::supports_authentication;
+use crate::model::intent::Intent;
+use crate::model::member::MemberRecord;
+use crate::model::member_report::{MemberReport, ReplicationHealth, TransactionsReport};
+use crate::model::observation::TlsReport;
+use crate::model::report::{Blocked, Decision};
+use crate::participants::Standing;
+use crate::topology::{domain_of, majority_domain};
+use crate::view::quorum;
+
+/// A prepared transaction that is younger than this is still in normal progress.
+const DOUBT_MS_MIN: u64 = 10_000;
+/// Audits run every few seconds. After this long without one, nothing is known about the data.
+const AUDIT_AGE_MS_MAX: u64 = 300_000;
+
+/// The conditions of a cluster that is scaled to zero.
+fn asleep() -> [(ConditionType, ConditionText); 14] {
+    const WHY: Reason = Reason::ScaledToZero;
+    let none = "all members are stopped because spec.replicas is 0; their volumes are kept";
+    [
+        (ConditionType::Ready, yes(WHY, none)),
+        (ConditionType::Available, no(WHY, none)),
+        (ConditionType::Writable, no(WHY, "writes are refused: spec.replicas is 0")),
+        (ConditionType::Progressing, no(WHY, none)),
+        (ConditionType::Degraded, no(WHY, none)),
+        (ConditionType::LeaderServing, no(WHY, none)),
+        (ConditionType::FailoverReady, no(WHY, none)),
+        (ConditionType::MembershipStable, unknown(WHY, "no member is running")),
+        (ConditionType::TopologySatisfied, unknown(WHY, "no member is running")),
+        (ConditionType::StorageHealthy, unknown(WHY, "no member is running")),
+        (ConditionType::DataConsistent, unknown(WHY, "no member is running")),
+        (ConditionType::ReplicationSatisfied, unknown(WHY, "no member is running")),
+        (ConditionType::TransactionsInDoubt, unknown(WHY, "no member is running")),
+        (ConditionType::Stalled, no(WHY, none)),
+    ]
+}
+
+pub(super) fn conditions(facts: &StatusFacts<'_>) -> Vec<Condition> {
+    let tls = facts.input.observed.tls.as_ref().map(|report| (ConditionType::TLSReady, tls_ready(report)));
+    let tls = tls.into_iter().chain(participants_ready(facts).map(|said| (ConditionType::ParticipantsReady, said)));
+    if facts.is_asleep() && facts.failure().is_none() {
+        return asleep().into_iter().chain(tls).map(|(kind, said)| dated(facts, kind, said)).collect();
+    }
+    let available = available(facts);
+    let writable = writable(facts, &available);
+    let degraded = degraded(facts, &available, &writable);
+    let said = [
+        (ConditionType::Ready, ready(facts, &available, &writable)),
+        (ConditionType::Available, available),
+        (ConditionType::Writable, writable),
+        (ConditionType::Progressing, progressing(facts)),
+        (ConditionType::Degraded, degraded),
+        (ConditionType::LeaderServing, leader_serving(facts)),
+        (ConditionType::FailoverReady, failover_ready(facts)),
+        (ConditionType::MembershipStable, membership_stable(facts)),
+        (ConditionType::TopologySatisfied, topology_satisfied(facts)),
+        (ConditionType::StorageHealthy, storage_healthy(facts)),
+        (ConditionType::DataConsistent, data_consistent(facts)),
+        (ConditionType::ReplicationSatisfied, replication_satisfied(facts)),
+        (ConditionType::TransactionsInDoubt, transactions_in_doubt(facts)),
+        (ConditionType::Stalled, stalled(facts)),
+    ];
+    said.into_iter().chain(tls).map(|(kind, said)| dated(facts, kind, said)).collect()
+}
+
+fn tls_ready(report: &TlsReport) -> ConditionText {
+    let until = report.not_after.and_then(|at| u64::try_from(at).ok()).map(|at| units::rfc3339(at * 1_000));
+    match (&report.fault, &report.waits) {
+        (Some(fault), _) => no(Reason::CertificateFault, fault.clone()),
+        (None, Some(waits)) => yes(Reason::Rotating, waits.clone()),
+        (None, None) => yes(
+            Reason::CertificatesValid,
+            until.map_or_else(String::new, |until| format!("the first certificate expires at {until}")),
+        ),
+    }
+}
+
+fn dated(facts: &StatusFacts<'_>, kind: ConditionType, (status, reason, message): ConditionText) -> Condition {
+    let before = facts.input.previous.and_then(|p| p.condition(kind.as_str())).filter(|c| c.status == status);
+    Condition {
+        kind: kind.as_str().to_owned(),
+        status,
+        observed_generation: Some(facts.input.intent.identity().generation),
+        last_transition_time: before
+            .map_or_else(|| units::rfc3339(facts.input.now_ms), |c| c.last_transition_time.clone()),
+        reason: reason.as_str().to_owned(),
+        message,
+    }
+}
+
+fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &ConditionText) -> ConditionText {
+    if let Some(failure) = facts.failure() {
+        return no(Reason::ReconcileFailed, failure);
+    }
+    let (status, _, why) = available;
+    match (&facts.input.plan.next, status) {
+        (Decision::Blocked(blocked), _) => no(blocked.condition_reason(), blocked.to_string()),
+        (_, ConditionStatus::Unknown) => unknown(Reason::Unreachable, why.clone()),
+        _ if refuses_only_writes(available, writable) => no(Reason::WritesRefused, writable.2.clone()),
+        (Decision::Steady, ConditionStatus::True) => ready_when_steady(facts, writable),
+        (Decision::Steady, ConditionStatus::False) => no(Reason::Unavailable, why.clone()),
+        (_, ConditionStatus::False) if facts.input.plan.report.operation.is_none() => {
+            no(Reason::Unavailable, why.clone())
+        }
+        (Decision::Act(step), _) => no(Reason::OperationInProgress, step.name().announcement()),
+        (Decision::Wait(waiting), _) => no(Reason::OperationInProgress, waiting.to_string()),
+    }
+}
+
+fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText) -> ConditionText {
+    // A client that waits for this condition connects next.
+    if !facts.has_ready_pod() {
+        return no(
+            Reason::NoEndpoints,
+            "the members serve, but none of their pods is ready, so the Services have no endpoints",
+        );
+    }
+    // The release that added authentication also added alarms to the admin port. Older members must still become Ready.
+    let has_alarms = facts.leader.is_some_and(|leader| supports_authentication(&leader.report.cluster_version));
+    match writable {
+        ConditionStatus::False => no(Reason::WritesRefused, why.clone()),
+        ConditionStatus::Unknown if has_alarms => unknown(Reason::AlarmsUnknown, why.clone()),
+        ConditionStatus::True | ConditionStatus::Unknown => {
+            let voters = format!("{} voters, all caught up", facts.told.map_or(0, |w| voters(w).count()));
+            let notes = facts.input.plan.report.notes.iter().cloned();
+            yes(Reason::Reconciled, std::iter::once(voters).chain(notes).collect::<Vec<_>>().join("; "))
+        }
+    }
+}
+
+/// The cluster serves reads, so no other condition explains why writes fail.
+fn refuses_only_writes(available: &ConditionText, (status, reason, _): &ConditionText) -> bool {
+    let is_cause = matches!(
+        *reason,
+        Reason::NoSpace
+            | Reason::DiskFull
+            | Reason::CorruptAlarm
+            | Reason::CommitStalled
+            | Reason::ReplicationUnsatisfied
+    );
+    available.0 == ConditionStatus::True && *status == ConditionStatus::False && is_cause
+}
+
+fn leader_serving(facts: &StatusFacts<'_>) -> ConditionText {
+    not_led(facts).unwrap_or_else(|| {
+        let term = facts.leader.map_or(0, |l| l.report.term);
+        yes(Reason::OwnTermApplied, format!("the leader of term {term} serves requests"))
+    })
+}
+
+fn failover_ready(facts: &StatusFacts<'_>) -> ConditionText {
+    let Some(leader) = facts.leader else {
+        return unknown(Reason::NoLeader, "there is no leader, so it is not known which members are caught up");
+    };
+    let voters: Vec<_> = leader.voters().collect();
+    let others = || voters.iter().filter(|v| v.id != leader.id());
+    let reachable = others().filter(|v| leader.is_reachable(v.id)).count();
+    let caught_up = others().filter(|v| leader.is_caught_up(v.id)).count();
+    let required = quorum(voters.len());
+    let told = format!(
+        "besides the leader, {reachable} voters are reachable and {caught_up} caught up; {required} are needed"
+    );
+    match (voters.len(), reachable >= required, caught_up > 0) {
+        (1, _, _) => no(Reason::SingleMember, "no other voter can take over from the only one; set spec.replicas to 3"),
+        (_, false, _) => no(Reason::NoMargin, told),
+        (_, true, false) => no(Reason::NoCaughtUpFollower, told),
+        (_, true, true) => yes(Reason::CaughtUpFollower, told),
+    }
+}
+
+fn membership_stable(facts: &StatusFacts<'_>) -> ConditionText {
+    let Some(leader) = facts.leader else {
+        return unknown(Reason::NoLeader, "there is no leader, so the current membership is not known");
+    };
+    let inside = |r: &MemberRecord| leader.report.members.iter().any(|m| r.member_id == Some(m.id));
+    let leaving = facts.view.records.values().filter(|r| r.retirement.is_some() && inside(r)).count();
+    let learners = leader.learners().count();
+    let foreign = &facts.input.plan.report.foreign;
+    if !foreign.is_empty() {
+        let ids: Vec<_> = foreign.iter().map(ToString::to_string).collect();
+        no(
+            Reason::ConfigDrift,
+            format!(
+                "these members were not added by the operator: {}. Remove them, or keep them if they are meant to be there",
+                ids.join(", ")
+            ),
+        )
+    } else if learners > 0 {
+        no(Reason::LearnerCatchingUp, format!("{learners} learner(s) are catching up"))
+    } else if leader.is_changing() || leaving > 0 {
+        no(Reason::RemovalPending, format!("{leaving} member(s) are being removed"))
+    } else {
+        yes(Reason::Stable, format!("the last membership change is the log entry {}", leader.config_at().index))
+    }
+}
+
+/// No failure domain holds a majority.
+fn topology_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
+    let Some(leader) = facts.leader else {
+        return unknown(Reason::NoLeader, "there is no leader, so the current voters are not known");
+    };
+    let keys = match facts.input.intent {
+        Intent::Run(cluster) => cluster.domains.clone(),
+        // Without a valid spec, the default failure domains apply.
+        Intent::Delete(_) | Intent::Refused(_) => FailureDomainKey::all(),
+    };
+    let of = |key| places(facts, leader, move |pod| domain_of(pod, key));
+    for key in &keys {
+        let places = of(*key);
+        if let Some((domain, inside)) = majority_domain(&places) {
+            let reason = match key {
+                FailureDomainKey::Zone => Reason::ZoneMajority,
+                FailureDomainKey::Hostname => Reason::NodeMajority,
+            };
+            return no(reason, format!("{domain} holds {inside} of {} voters", places.len()));
+        }
+    }
+    let domain_kind = |key: &FailureDomainKey| match key {
+        FailureDomainKey::Zone => "zone",
+        FailureDomainKey::Hostname => "node",
+    };
+    match keys.iter().find(|key| of(**key).iter().any(|p| p.domain.is_none())) {
+        Some(key) => {
+            unknown(Reason::TopologyUnknown, format!("the {}s of some voters are not known", domain_kind(key)))
+        }
+        None if keys.is_empty() => yes(Reason::Spread, "spec.topology names no failure domains"),
+        None => {
+            let kinds: Vec<_> = keys.iter().map(domain_kind).collect();
+            yes(Reason::Spread, format!("the cluster survives the loss of any one {}", kinds.join(" or ")))
+        }
+    }
+}
+
+/// Whether writes reach all replicas that `spec.replication` requires.
+fn replication_satisfied(facts: &StatusFacts<'_>) -> ConditionText {
+    let Some(leader) = facts.leader else {
+        return unknown(Reason::NoLeader, "there is no leader, so nothing is written");
+    };
+    let Some(ReplicationHealth { policy, is_satisfied, is_degraded, missing }) = &leader.report.replication else {
+        return unknown(Reason::NotTold, "the leader does not report its replication state");
+    };
+    let missing = missing.join(", ");
+    match (is_satisfied, is_degraded) {
+        (true, _) => yes(Reason::PolicyMet, format!("every write reaches the members that {policy} asks for")),
+        (false, true) => no(
+            Reason::Degraded,
+            format!(
+                "writes are acknowledged without {missing}, as spec.replication.onUnavailable is Degrade; {policy} asks for it"
+            ),
+        ),
+        (false, false) => no(
+            Reason::WritesWait,
+            format!("writes wait for {missing}, which {policy} asks for; bring it back, or change spec.replication"),
+        ),
+    }
+}
+
+/// Whether a prepared transaction has waited unusually long for its outcome.
+fn transactions_in_doubt(facts: &StatusFacts<'_>) -> ConditionText {
+    let Some(leader) = facts.leader else {
+        return unknown(Reason::NoLeader, "there is no leader, so no transaction can finish");
+    };
+    let Some(TransactionsReport { in_doubt, in_doubt_since_ms, .. }) = &leader.report.transactions else {
+        return unknown(Reason::NotTold, "the leader does not report cross-cluster transactions");
+    };
+    let is_long = |since: &u64| facts.input.now_ms.saturating_sub(*since) >= DOUBT_MS_MIN;
+    match in_doubt_since_ms.filter(is_long) {
+        None => no(Reason::NoneInDoubt, "no transaction with another cluster waits for its outcome"),
+        Some(since) => yes(
+            Reason::OutcomeUnknown,
+            format!(
+                "{in_doubt} transactions wait for another cluster to send their outcome, the oldest since {} ({} s); their keys are \
+                 locked. Bring that cluster back; `kubectl quorate tx list` shows them",
+                units::rfc3339(since),
+                facts.input.now_ms.saturating_sub(since) / 1_000
+            ),
+        ),
+    }
+}
+
+/// None for a cluster without participants.
+fn participants_ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
+    let all = &facts.participants;
+    let lacking = all.iter().filter_map(|one| match &one.standing {
+        Standing::Lacks(reason, why) => Some((*reason, why.as_str())),
+        Standing::Ready(_) | Standing::NotSeenYet => None,
+    });
+    let lacking: Vec<_> = lacking.collect();
+    let names: Vec<_> = all.iter().map(|one| one.name.as_str()).collect();
+    match lacking.first() {
+        _ if all.is_empty() => None,
+        Some((reason, _)) => Some(no(*reason, lacking.iter().map(|(_, why)| *why).collect::<Vec<_>>().join("; "))),
+        None if all.iter().any(|one| one.standing == Standing::NotSeenYet) => {
+            Some(unknown(Reason::NotSeenYet, "the operator has not reconciled all of these clusters yet"))
+        }
+        None => Some(yes(Reason::Known, format!("transactions with {} are possible", names.join(", ")))),
+    }
+}
+
+/// What the auditor inside the cluster found.
+fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
+    // The alarm outlasts the auditor's report, which a member forgets when it restarts.
+    let alarms = facts.leader.and_then(|leader| leader.report.alarms.as_ref());
+    if let Some(alarms) = alarms.filter(|alarms| !alarms.corrupt.is_empty() && !alarms.is_write_protected) {
+        let names = facts.names_of(alarms.corrupt.iter().copied());
+        return no(
+            Reason::MemberQuarantined,
+            format!(
+                "the data of {names} differs from the majority's, so it refuses clients; use kubectl quorate replace"
+            ),
+        );
+    }
+    match facts.fresh_reports().find(|report| !report.consistency_violation.is_empty()) {
+        Some(report) => no(
+            Reason::ViolationFound,
+            format!(
+                "{}; stop writing to the cluster, keep its volumes, and replace the member that is named",
+                report.consistency_violation
+            ),
+        ),
+        None => match facts.leader {
+            Some(leader) if is_audited(facts, leader.report) => {
+                yes(Reason::NoViolation, "the members agree, and reads see what was written before them")
+            }
+            Some(leader) if leader.report.led_ms <= AUDIT_AGE_MS_MAX => {
+                unknown(Reason::NotAudited, "the first audit of this leader has not ended yet")
+            }
+            Some(_) => unknown(
+                Reason::NotAudited,
+                format!(
+                    "no audit has ended for {} min; audits need all members on a version that has them, and --audit-interval above 0",
+                    AUDIT_AGE_MS_MAX / 60_000
+                ),
+            ),
+            None => unknown(Reason::NoLeader, "there is no leader, so nothing is audited"),
+        },
+    }
+}
+
+/// The previous leader's audit stays valid for a while. Members of earlier releases audit without reporting when.
+fn is_audited(facts: &StatusFacts<'_>, leader: &MemberReport) -> bool {
+    let before = facts.input.previous.and_then(|p| p.condition(ConditionType::DataConsistent.as_str()));
+    let was_audited = before.is_some_and(|c| c.status == ConditionStatus::True);
+    let is_new = leader.led_ms <= AUDIT_AGE_MS_MAX;
+    leader.audit_age_ms.is_none_or(|age| age <= AUDIT_AGE_MS_MAX) || (is_new && was_audited)
+}
+
+fn degraded(facts: &StatusFacts<'_>, available: &ConditionText, writable: &ConditionText) -> ConditionText {
+    if refuses_only_writes(available, writable) {
+        return yes(writable.1, writable.2.clone());
+    }
+    if let Some(failure) = facts.failure() {
+        return yes(Reason::ReconcileFailed, failure);
+    }
+    if let Decision::Blocked(blocked @ (Blocked::CanaryFailed { .. } | Blocked::QuorumLost { .. })) =
+        &facts.input.plan.next
+    {
+        return yes(Reason::MemberUnhealthy, blocked.to_string());
+    }
+    if let Some(rejected) = facts.rejected_pod() {
+        return yes(Reason::PodRejected, rejected);
+    }
+    let Some(leader) = facts.leader else {
+        return match not_led(facts) {
+            Some((ConditionStatus::Unknown, reason, message)) => unknown(reason, message),
+            _ if facts.input.observed.objects.bootstrapped.is_none() => {
+                no(Reason::Bootstrapping, "the cluster is being created")
+            }
+            _ => yes(Reason::MemberUnhealthy, "the cluster has no leader"),
+        };
+    };
+    if !leader.report.activated {
+        return no(Reason::Bootstrapping, "the cluster is being created");
+    }
+    let behind: Vec<_> = leader.voters().filter(|v| !leader.is_caught_up(v.id)).map(|v| v.name.as_str()).collect();
+    if !behind.is_empty() {
+        return yes(Reason::MemberUnhealthy, format!("these members are not caught up: {}", behind.join(", ")));
+    }
+    for (status, reason, message) in [data_consistent(facts), storage_healthy(facts)] {
+        if status == ConditionStatus::False {
+            return yes(reason, message);
+        }
+    }
+    if let (ConditionStatus::False, _, message) = available {
+        return yes(Reason::ProbeFailed, message.clone());
+    }
+    if let (ConditionStatus::False, _, message) = replication_satisfied(facts) {
+        return yes(Reason::ReplicationDegraded, message);
+    }
+    if let (ConditionStatus::True, _, message) = transactions_in_doubt(facts) {
+        return yes(Reason::TransactionsInDoubt, message);
+    }
+    // Clients are unaffected until the certificates expire, so the fault would otherwise go unnoticed until then.
+    match facts.input.observed.tls.as_ref().and_then(|report| report.fault.clone()) {
+        Some(fault) => yes(Reason::CertificateFault, fault),
+        None => no(Reason::AllCaughtUp, "every voter is caught up"),
+    }
+}

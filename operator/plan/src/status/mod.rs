@@ -1,0 +1,340 @@
+//! Builds the status from the observation on which the plan was made.
+//!
+//! Members are joined by ID. What could not be observed is `Unknown`, never healthy. An unknown value keeps its previous one only if
+//! it states a committed fact, such as the number of voters.
+
+mod availability;
+mod conditions;
+mod progress;
+mod storage;
+mod writable;
+
+use quorate_api::status::MEMBERS_MAX;
+use quorate_api::{
+    ConditionReason as Reason, ConditionStatus, ConsistentClusterStatus, FailoverStatus, LeaderStatus, MemberStatus,
+    MembershipStatus, ParticipantStatus, PlannedStepStatus, QuorumStatus, RaftStatus, SurvivesStatus, names, units,
+};
+
+use crate::concerns::volumes::expanding_from;
+use crate::model::intent::Intent;
+use crate::model::member::{MemberId, MemberRecord, Pod};
+use crate::model::member_report::{ConfigMember, MemberReport, Role};
+use crate::model::observation::Observation;
+use crate::model::report::{Decision, Plan, Waiting};
+use crate::participants::{FoundParticipant, Standing, participants};
+use crate::topology::{VoterPlace, survives};
+use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};
+
+#[derive(Debug, Clone, Copy)]
+pub struct StatusInput<'a> {
+    pub intent: &'a Intent,
+    pub observed: &'a Observation,
+    pub plan: &'a Plan,
+    pub previous: Option<&'a ConsistentClusterStatus>,
+    pub now_ms: u64,
+    /// The error of the step that this pass executed, if it failed.
+    pub failure: Option<&'a str>,
+}
+
+/// Builds the whole status. `quorate_api::status_differs` decides whether it needs to be written.
+pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
+    let identity = input.intent.identity();
+    let view = ClusterView::new(input.observed);
+    let participants = match input.intent {
+        Intent::Run(cluster) => participants(cluster, input.observed),
+        Intent::Delete(_) | Intent::Refused(_) => Vec::new(),
+    };
+    let facts = StatusFacts { input, leader: view.leader, told: view.configuration(), view, participants };
+    let previous = input.previous;
+    ConsistentClusterStatus {
+        observed_generation: Some(identity.generation),
+        // A cluster that is scaled to zero has no members to observe.
+        last_observed_time: if input.observed.reports.is_empty() && !facts.is_asleep() {
+            previous.and_then(|p| p.last_observed_time.clone())
+        } else {
+            Some(units::rfc3339(input.now_ms))
+        },
+        operator: None,
+        replicas: if facts.is_asleep() {
+            0
+        } else {
+            facts.told.map_or(previous.map_or(0, |p| p.replicas), |w| count(voters(w).count()))
+        },
+        ready_replicas: count(facts.ready_voters()),
+        selector: Some(names::selector(&identity.lineage)),
+        cluster_id: cluster_id(&facts),
+        incarnation: facts.leader.map(|l| number(l.report.incarnation)).or_else(|| previous?.incarnation),
+        cluster_version: facts
+            .leader
+            .map(|l| l.report.cluster_version.clone())
+            .filter(|version| !version.is_empty())
+            .or_else(|| previous?.cluster_version.clone()),
+        leader: facts.leader.map(|l| leader_status(&facts, l)),
+        // The configuration cannot change while the cluster is scaled to zero.
+        membership: facts.told.map(membership).or_else(|| previous.filter(|_| facts.is_asleep())?.membership.clone()),
+        raft: facts.leader.map(|l| raft(&facts, l)),
+        quorum: facts.told.map(|w| quorum_status(&facts, w)),
+        failover: failover(&facts),
+        operation: progress::operation(&facts),
+        awaited_voter: progress::awaited_voter(&facts),
+        plan_hash: input.plan.report.plan_hash.clone(),
+        plan: shown(&input.plan.upcoming),
+        members: members(&facts),
+        authentication_enabled: input
+            .observed
+            .authentication
+            .map_or_else(|| previous.is_some_and(|p| p.authentication_enabled), |report| report.enabled),
+        expanding_from: expanding_from(input.intent, input.observed).map(|bytes| bytes.to_string()),
+        participants: facts.participants.iter().map(participant).collect(),
+        conditions: conditions::conditions(&facts),
+    }
+}
+
+struct StatusFacts<'a> {
+    input: StatusInput<'a>,
+    view: ClusterView<'a>,
+    leader: Option<ConfirmedLeader<'a>>,
+    /// The report with the newest committed configuration.
+    told: Option<&'a MemberReport>,
+    participants: Vec<FoundParticipant>,
+}
+
+impl<'a> StatusFacts<'a> {
+    /// The error of a step that failed in this pass or recently.
+    fn failure(&self) -> Option<String> {
+        self.input.failure.map(str::to_owned).or_else(|| self.input.plan.report.refused.clone())
+    }
+
+    fn fresh_reports(&self) -> impl Iterator<Item = &'a MemberReport> {
+        self.input.observed.reports.iter().filter(|w| w.age_ms <= EVIDENCE_AGE_MS_MAX)
+    }
+
+    fn report_of(&self, member: &ConfigMember) -> Option<&'a MemberReport> {
+        self.fresh_reports().find(|w| w.member_id == member.id)
+    }
+
+    /// The cluster is scaled to zero, and all members have stopped.
+    fn is_asleep(&self) -> bool {
+        let zero = matches!(self.input.intent, Intent::Run(cluster) if cluster.replicas == 0);
+        zero && self.input.plan.next == Decision::Steady
+    }
+
+    /// The names of the members whose reports match, in order. None if there is no such member.
+    fn members_that(&self, matches: impl Fn(&MemberReport) -> bool) -> Option<String> {
+        let mut names: Vec<_> = self.fresh_reports().filter(|w| matches(w)).map(|w| w.record.as_str()).collect();
+        names.sort_unstable();
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
+    /// An alarm may name a member that has been removed, which is then shown by its ID.
+    fn names_of(&self, ids: impl IntoIterator<Item = MemberId>) -> String {
+        let member = |id: MemberId| self.told?.members.iter().find(|member| member.id == id);
+        let name = |id: MemberId| member(id).map_or_else(|| format!("member {id}"), |member| member.name.clone());
+        Vec::from_iter(ids.into_iter().map(name).collect::<std::collections::BTreeSet<_>>()).join(", ")
+    }
+
+    /// The first member whose pod is refused or cannot start, with the reason.
+    fn rejected_pod(&self) -> Option<String> {
+        let record = self.view.records.values().find(|r| ClusterView::refusal(r).is_some())?;
+        Some(format!("{}: {}", record.name, ClusterView::why_down(record)))
+    }
+
+    /// Whether the client Service has an endpoint.
+    fn has_ready_pod(&self) -> bool {
+        self.view.records.values().any(|r| r.pod.as_ref().is_some_and(Pod::is_behind_service))
+    }
+
+    fn ready_voters(&self) -> usize {
+        let ready = |m: &&ConfigMember| self.report_of(m).is_some_and(|w| w.ready);
+        self.told.map_or(0, |w| voters(w).filter(ready).count())
+    }
+}
+
+fn voters(report: &MemberReport) -> impl Iterator<Item = &ConfigMember> {
+    report.members.iter().filter(|m| !m.is_learner && !m.is_outgoing)
+}
+
+fn number(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+fn count(value: usize) -> i32 {
+    i32::try_from(value).unwrap_or(i32::MAX)
+}
+
+fn cluster_id(facts: &StatusFacts<'_>) -> Option<String> {
+    let marked = facts.input.observed.objects.bootstrapped;
+    let told = marked.or_else(|| facts.leader.map(|l| l.report.cluster_id)).map(|id| id.to_string());
+    told.or_else(|| facts.input.previous.and_then(|p| p.cluster_id.clone()))
+}
+
+fn leader_status(facts: &StatusFacts<'_>, leader: ConfirmedLeader<'_>) -> LeaderStatus {
+    let named = facts.view.records.values().find(|r| r.member_id == Some(leader.id()));
+    LeaderStatus {
+        name: named.map_or_else(|| leader.report.record.clone(), |r| r.name.clone()),
+        id: leader.id().to_string(),
+        term: number(leader.report.term),
+        own_term_index: number(leader.report.own_term_index),
+        committed: leader.report.own_term_committed,
+        applied: leader.report.own_term_applied,
+    }
+}
+
+fn membership(report: &MemberReport) -> MembershipStatus {
+    MembershipStatus {
+        config_index: number(report.config_at.index),
+        voters: count(voters(report).count()),
+        learners: count(report.members.iter().filter(|m| m.is_learner).count()),
+    }
+}
+
+fn raft(facts: &StatusFacts<'_>, leader: ConfirmedLeader<'_>) -> RaftStatus {
+    let report = leader.report;
+    let followers = facts.fresh_reports().filter(|w| w.leader_id == Some(leader.id()) && w.member_id != leader.id());
+    RaftStatus {
+        term: number(report.term),
+        commit_index: number(report.commit_index),
+        last_applied: number(report.applied_index),
+        pending_entries: number(report.pending_entries),
+        leader_heartbeat_age_ms: number(followers.map(|w| w.leader_contact_age_ms).max().unwrap_or(0)),
+        elections: number(facts.fresh_reports().map(|w| w.elections).max().unwrap_or(0)),
+    }
+}
+
+fn quorum_status(facts: &StatusFacts<'_>, report: &MemberReport) -> QuorumStatus {
+    let required = quorum(voters(report).count());
+    let heard = |id| facts.leader.is_some_and(|l| l.is_reachable(id));
+    let caught_up = facts.leader.map_or(0, |l| l.caught_up_count());
+    QuorumStatus {
+        required: count(required),
+        reachable: count(voters(report).filter(|m| heard(m.id)).count()),
+        caught_up: count(caught_up),
+        tolerates: count(caught_up.saturating_sub(required)),
+        survives: facts.leader.and_then(|leader| survival(facts, leader)),
+    }
+}
+
+fn survival(facts: &StatusFacts<'_>, leader: ConfirmedLeader<'_>) -> Option<SurvivesStatus> {
+    let node = survives(&places(facts, leader, |pod| pod.node.as_deref()));
+    let zone = survives(&places(facts, leader, |pod| pod.zone.as_deref()));
+    (node.is_some() || zone.is_some()).then_some(SurvivesStatus { node, zone })
+}
+
+fn places<'a>(
+    facts: &StatusFacts<'a>,
+    leader: ConfirmedLeader<'a>,
+    of: impl Fn(&'a Pod) -> Option<&'a str>,
+) -> Vec<VoterPlace<'a>> {
+    let pod = |id| facts.view.records.values().find(|r| r.member_id == Some(id)).and_then(|r| r.pod.as_ref());
+    let place =
+        |v: &ConfigMember| VoterPlace { domain: pod(v.id).and_then(&of), is_caught_up: leader.is_caught_up(v.id) };
+    leader.voters().map(place).collect()
+}
+
+fn failover(facts: &StatusFacts<'_>) -> Option<FailoverStatus> {
+    let previous = facts.input.previous.and_then(|p| p.failover.clone()).unwrap_or_default();
+    // The member that took over measures each failover. It forgets its count when it restarts, so the status keeps the maximum.
+    let told: i64 = facts.fresh_reports().map(|w| number(w.failover_count)).sum();
+    let count = told.max(previous.count);
+    if count == 0 {
+        return None;
+    }
+    let measured = facts.leader.map(|l| l.report).filter(|w| w.failover_count > 0).map(|w| number(w.last_failover_ms));
+    Some(FailoverStatus {
+        count,
+        last_duration_ms: measured.or(previous.last_duration_ms),
+        last_reason: Some("LeaderUnreachable".to_owned()),
+    })
+}
+
+/// Steps as `status.plan` shows them.
+pub fn shown(steps: &[crate::model::report::PlannedStep]) -> Vec<PlannedStepStatus> {
+    steps.iter().map(planned).collect()
+}
+
+fn planned(step: &crate::model::report::PlannedStep) -> PlannedStepStatus {
+    let numbers = step.waits.as_ref().and_then(Waiting::have_need);
+    PlannedStepStatus {
+        step: step.step.to_string(),
+        member: step.member.clone(),
+        waits: step.waits.as_ref().map(|w| w.reason().to_owned()),
+        have: numbers.map(|(have, _)| number(have)),
+        need: numbers.map(|(_, need)| number(need)),
+    }
+}
+
+/// The members of the configuration and the records that are not in it, sorted by name.
+fn members(facts: &StatusFacts<'_>) -> Vec<MemberStatus> {
+    let inside = facts.told.map_or(&[][..], |w| w.members.as_slice()).iter().filter(|m| !m.is_outgoing);
+    let mut all: Vec<MemberStatus> = inside.map(|m| member(facts, m)).collect();
+    let alone = |r: &&&MemberRecord| !all.iter().any(|m| m.name == r.name);
+    let outside: Vec<_> = facts.view.records.values().filter(alone).map(|r| lone_record(facts, r)).collect();
+    all.extend(outside);
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all.dedup_by(|a, b| a.name == b.name);
+    all.truncate(MEMBERS_MAX);
+    all
+}
+
+fn member(facts: &StatusFacts<'_>, member: &ConfigMember) -> MemberStatus {
+    let record = facts.view.records.values().find(|r| r.member_id == Some(member.id));
+    let report = facts.report_of(member);
+    let progress = facts.leader.and_then(|l| l.progress(member.id));
+    // The status shows one leader. Another member's claim to lead is outdated.
+    let role = report
+        .map(|w| w.role)
+        .filter(|role| *role != Role::Leader || facts.leader.is_some_and(|l| l.id() == member.id));
+    MemberStatus {
+        name: record.map_or_else(|| member.name.clone(), |r| r.name.clone()),
+        id: Some(member.id.to_string()),
+        role: role.map_or("Unknown", Role::as_str).to_owned(),
+        ready: report.is_some_and(|w| w.ready),
+        version: report.map(|w| w.version.clone()),
+        match_lag: facts.leader.and_then(|l| l.lag(member.id)).map(number),
+        lag_bytes: progress.and_then(|p| p.behind_bytes).map(number),
+        lag_seconds: progress.and_then(|p| p.behind_ms).map(|ms| number(ms / 1_000)),
+        heartbeat_age_seconds: facts.leader.and_then(|l| l.heartbeat_age_ms(member.id)).map(|ms| number(ms / 1_000)),
+        zone: record.and_then(|r| r.pod.as_ref()?.zone.clone()),
+        source: if report.is_some() { "Direct" } else { "Leader" }.to_owned(),
+    }
+}
+
+fn lone_record(facts: &StatusFacts<'_>, record: &MemberRecord) -> MemberStatus {
+    let report = facts.view.report(record);
+    MemberStatus {
+        name: record.name.clone(),
+        id: record.member_id.map(|id| id.to_string()),
+        role: report.map_or("Unknown", |w| w.role.as_str()).to_owned(),
+        ready: false,
+        version: report.map(|w| w.version.clone()),
+        match_lag: None,
+        lag_bytes: None,
+        lag_seconds: None,
+        heartbeat_age_seconds: None,
+        zone: record.pod.as_ref().and_then(|p| p.zone.clone()),
+        source: if report.is_some() { "Direct" } else { "None" }.to_owned(),
+    }
+}
+
+/// The status, reason and message of a condition.
+type ConditionText = (ConditionStatus, Reason, String);
+
+fn yes(reason: Reason, message: impl Into<String>) -> ConditionText {
+    (ConditionStatus::True, reason, message.into())
+}
+fn no(reason: Reason, message: impl Into<String>) -> ConditionText {
+    (ConditionStatus::False, reason, message.into())
+}
+fn unknown(reason: Reason, message: impl Into<String>) -> ConditionText {
+    (ConditionStatus::Unknown, reason, message.into())
+}
+
+fn participant(found: &FoundParticipant) -> ParticipantStatus {
+    let FoundParticipant { name, standing } = found;
+    let message = match standing {
+        Standing::Ready(_) => None,
+        Standing::NotSeenYet => Some("the operator has not reconciled this cluster yet".to_owned()),
+        Standing::Lacks(_, why) => Some(why.clone()),
+    };
+    ParticipantStatus { name: name.clone(), ready: message.is_none(), message }
+}

@@ -1,0 +1,131 @@
+//! The condition `Writable`: whether a put that a client sends to the cluster's Service would succeed now.
+//!
+//! A successful read does not show that. This module covers every state in which members refuse or delay writes regardless of the
+//! request: no leader, no activation, an alarm, a log that does not commit, and a replication policy that cannot be met.
+//! Each message begins with the effect on clients, followed by a colon. The plugin shows that part in its first line.
+
+use quorate_api::{ConditionReason as Reason, ConditionStatus, ConditionType, names, units};
+
+use super::storage::{STALL_MS_MIN, full_disks, no_space, stalled_disks, voters_alarms};
+use super::{ConditionText, StatusFacts, no, unknown, yes};
+use crate::concerns::repair::RESTART_MS_MAX;
+use crate::model::member_report::{MemberReport, ReplicationHealth, Role};
+use crate::model::report::Operation;
+use crate::view::quorum;
+
+/// An election or a late readiness probe ends within this time. Until then the reason is `Interrupted`, which causes no Event.
+const INTERRUPTION_MS_MAX: u64 = 5_000;
+
+pub(super) fn writable(facts: &StatusFacts<'_>, available: &ConditionText) -> ConditionText {
+    let refusal = not_started(facts).or_else(|| alarm(facts)).or_else(|| unavailable(facts, available));
+    refusal.or_else(|| delay(facts, facts.leader?.report)).or_else(|| no_endpoints(facts)).unwrap_or_else(|| {
+        match voters_alarms(facts).next() {
+            Some(_) => yes(Reason::WritesAccepted, "the leader commits writes, and no alarm restricts them"),
+            None => unknown(
+                Reason::AlarmsUnknown,
+                "no voter reported its alarms; that needs members of version 0.3 or later",
+            ),
+        }
+    })
+}
+
+fn refused(reason: Reason, why: impl std::fmt::Display) -> ConditionText {
+    no(reason, format!("writes are refused: {why}"))
+}
+
+/// A refusal that usually ends by itself. It gets its own reason only once it has lasted.
+fn interrupted(facts: &StatusFacts<'_>, reason: Reason, why: impl std::fmt::Display) -> ConditionText {
+    let before = facts.input.previous.and_then(|status| status.condition(ConditionType::Writable.as_str()));
+    let has_lasted = before.filter(|before| before.status == ConditionStatus::False).is_some_and(|before| {
+        let since_ms = units::unix_ms(&before.last_transition_time).unwrap_or_default();
+        facts.input.now_ms.saturating_sub(since_ms) > INTERRUPTION_MS_MAX
+    });
+    // A cluster that has not served yet is not interrupted. Its members take a while to start and to become ready.
+    let mut pods = facts.view.records.values().filter_map(|record| record.pod.as_ref());
+    let is_starting = before.is_some_and(|c| {
+        [Reason::Bootstrapping, Reason::ScaledToZero, Reason::Starting].iter().any(|reason| c.reason == *reason)
+    }) && facts.rejected_pod().is_none()
+        && pods.all(|pod| facts.input.now_ms.saturating_sub(pod.created_ms) < RESTART_MS_MAX);
+    match (is_starting, has_lasted) {
+        (true, _) => refused(Reason::Starting, why),
+        (false, true) => refused(reason, why),
+        (false, false) => refused(Reason::Interrupted, why),
+    }
+}
+
+/// A new or rebuilt cluster refuses clients until the operator has activated its first member.
+fn not_started(facts: &StatusFacts<'_>) -> Option<ConditionText> {
+    let (observed, operation) = (facts.input.observed, facts.input.plan.report.operation);
+    let is_inactive = match facts.leader {
+        Some(leader) => !leader.report.activated,
+        None => matches!(operation, Some(Operation::Bootstrap | Operation::Recover)) && !facts.has_ready_pod(),
+    };
+    let is_rebuilt = facts.input.intent.identity().incarnation > names::FIRST_INCARNATION;
+    match operation {
+        Some(Operation::ScaleToZero) if facts.leader.is_none() => {
+            Some(refused(Reason::ScaledToZero, "spec.replicas is 0"))
+        }
+        _ if !is_inactive || !observed.unread.is_empty() => None,
+        _ if is_rebuilt || operation == Some(Operation::Recover) => {
+            Some(refused(Reason::Recovering, "the cluster is being recovered"))
+        }
+        _ => Some(refused(Reason::Bootstrapping, "the cluster is being created")),
+    }
+}
+
+fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
+    // Without a leader, no write succeeds, which is the graver state.
+    let leader = facts.leader?;
+    if voters_alarms(facts).any(|alarms| alarms.is_write_protected) {
+        let why = "an administrator raised the CORRUPT alarm; `etcdctl alarm disarm` clears it";
+        return Some(refused(Reason::CorruptAlarm, why));
+    }
+    let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);
+    // The leader's rule, which also holds for members that report no alarms.
+    let with_room = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
+    if leader.report.disk_low || with_room < quorum(leader.voters().count()) {
+        return Some(no(Reason::DiskFull, format!("puts are refused: {}", full_disks(facts)?)));
+    }
+    Some(no(Reason::NoSpace, format!("puts are refused: {}", no_space(facts)?)))
+}
+
+fn unavailable(facts: &StatusFacts<'_>, (status, reason, message): &ConditionText) -> Option<ConditionText> {
+    let why = || stalled_disks(facts).map_or_else(|| message.clone(), |disks| format!("{message}; {disks}"));
+    Some(match status {
+        ConditionStatus::True => return None,
+        ConditionStatus::False if matches!(*reason, Reason::QuorumLost | Reason::Recovering) => {
+            refused(*reason, message)
+        }
+        ConditionStatus::False => interrupted(facts, *reason, why()),
+        // No member answers the operator. The pods show whether the members are down, or only out of its reach.
+        ConditionStatus::Unknown => no_endpoints(facts).unwrap_or_else(|| unknown(*reason, message.clone())),
+    })
+}
+
+fn no_endpoints(facts: &StatusFacts<'_>) -> Option<ConditionText> {
+    (facts.input.observed.unread.is_empty() && !facts.has_ready_pod())
+        .then(|| interrupted(facts, Reason::NoEndpoints, "no member's pod is ready"))
+}
+
+/// Why writes that the leader accepts are not acknowledged.
+fn delay(facts: &StatusFacts<'_>, leader: &MemberReport) -> Option<ConditionText> {
+    if leader.commit_wait_ms >= STALL_MS_MIN {
+        let cause = stalled_disks(facts).unwrap_or_else(|| "check the members' disks and network".to_owned());
+        let seconds = leader.commit_wait_ms / 1_000;
+        return Some(no(
+            Reason::CommitStalled,
+            format!("writes time out: no majority has stored an entry for {seconds} s; {cause}"),
+        ));
+    }
+    let ReplicationHealth { policy, is_satisfied, is_degraded, missing } = leader.replication.as_ref()?;
+    // A degraded policy skips unreachable members, but still waits for one that responds while its disk is stalled.
+    let is_delayed = !is_satisfied
+        && (!is_degraded || facts.fresh_reports().any(|w| w.role != Role::Learner && w.flush_wait_ms >= STALL_MS_MIN));
+    is_delayed.then(|| {
+        let missing = missing.join(", ");
+        no(
+            Reason::ReplicationUnsatisfied,
+            format!("writes time out: the policy {policy} requires {missing}; restore those replicas, or change spec.replication"),
+        )
+    })
+}

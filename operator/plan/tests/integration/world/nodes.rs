@@ -1,0 +1,56 @@
+//! A scheduler for required anti-affinity and node-local volumes: one member per node, and each member on the node of its volume.
+
+use quorate_plan::{Termination, VOLUME_ELSEWHERE};
+
+use super::World;
+
+impl World {
+    /// The member whose pod is on this node.
+    fn occupant(&self, node: &str) -> Option<&str> {
+        let mut records = self.records.values();
+        records.find(|r| r.pod.as_ref().is_some_and(|pod| pod.node.as_deref() == Some(node))).map(|r| r.name.as_str())
+    }
+
+    /// Binds pending pods, the oldest first.
+    pub(super) fn schedule(&mut self) {
+        if self.nodes.is_empty() {
+            return;
+        }
+        let pods = self.records.values().filter_map(|record| Some((record.pod.as_ref()?, &record.name)));
+        let pending = pods.filter(|(pod, _)| pod.node.is_none() && pod.termination == Termination::No);
+        let mut pending: Vec<(u64, String)> = pending.map(|(pod, name)| (pod.created_ms, name.clone())).collect();
+        pending.sort();
+        for (_, name) in pending {
+            let bound = self.volume_nodes.get(&name).cloned();
+            let reserved =
+                self.reserved_for.as_ref().filter(|owner| **owner != name).map(|owner| &self.volume_nodes[owner]);
+            let fits = |node: &&String| {
+                self.occupant(node).is_none()
+                    && reserved != Some(*node)
+                    && bound.as_ref().is_none_or(|own| own == *node)
+            };
+            let node = self.nodes.iter().find(fits).cloned();
+            let pod = self.records.get_mut(&name).unwrap().pod.as_mut().unwrap();
+            let Some(node) = node else {
+                pod.waiting_reason = Some(if bound.is_some() { VOLUME_ELSEWHERE } else { "Unschedulable" }.to_owned());
+                continue;
+            };
+            (pod.node, pod.scheduled_ms, pod.waiting_reason) = (Some(node.clone()), Some(self.now_ms), None);
+            self.volume_nodes.insert(name, node);
+        }
+    }
+
+    /// A voter may be stopped to free its node if it is marked for removal and all other voters are caught up.
+    pub(super) fn may_vacate(&self, name: &str) -> bool {
+        !self.nodes.is_empty()
+            && self.records.get(name).is_some_and(|record| record.retirement.is_some())
+            && self.voters().iter().all(|voter| voter.name == name || self.is_caught_up(voter.id))
+    }
+
+    /// A voter that has its data and is down, although its node exists.
+    pub(super) fn voter_kept_down(&self) -> Option<String> {
+        let has_node = |name: &String| self.volume_nodes.get(name).is_some_and(|node| self.nodes.contains(node));
+        let voters = self.voters().into_iter().filter(|voter| has_node(&voter.name) && self.data(voter.id).is_some());
+        voters.filter(|voter| self.alive(voter.id).is_none()).map(|voter| voter.name.clone()).next()
+    }
+}
