@@ -19,6 +19,16 @@ groups:
           summary: "{{ $labels.namespace }}/{{ $labels.name }} is unavailable"
           description: "No linearizable read has succeeded for 30 s. `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}` says what is missing."
           runbook_url: docs/alerts.md#quoratenotavailable
+      - alert: QuorateWritesRefused
+        # While reads fail too, QuorateNotAvailable fires instead.
+        expr: quorate_operator_writable == 0 and quorate_operator_available == 1
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.name }} serves reads, but writes fail"
+          description: "The condition Writable names the cause. See `kubectl quorate status {{ $labels.name }} -n {{ $labels.namespace }}`."
+          runbook_url: docs/alerts.md#quoratewritesrefused
       - alert: QuorateNoLeader
         expr: quorate_operator_leader_serving == 0 and quorate_operator_voters > 0
         for: 30s

@@ -26,6 +26,24 @@ tests:
       - alertname: QuorateNoLeader
         eval_time: 2m
         exp_alerts: []
+  - name: failing writes alert while reads succeed
+    interval: 15s
+    input_series:
+      - series: 'quorate_operator_writable{namespace="shop",name="orders"}'
+        values: "1x3 0x40"
+      - series: 'quorate_operator_available{namespace="shop",name="orders"}'
+        values: "1x11 0x30"
+    alert_rule_test:
+      - { alertname: QuorateWritesRefused, eval_time: 1m, exp_alerts: [] }
+      - alertname: QuorateWritesRefused
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, name: orders }
+            exp_annotations:
+              summary: "shop/orders serves reads, but writes fail"
+              description: "The condition Writable names the cause. See `kubectl quorate status orders -n shop`."
+              runbook_url: docs/alerts.md#quoratewritesrefused
+      - { alertname: QuorateWritesRefused, eval_time: 4m, exp_alerts: [] }
   - name: a cluster that is still made alarms nobody
     interval: 15s
     input_series:
