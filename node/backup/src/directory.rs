@@ -13,20 +13,21 @@ use crate::partial::{PIECE_WITHIN, UNFINISHED, reserve};
 
 const PREFIX: &str = "quorate";
 
-/// Names ascend with time.
-pub fn file_name(begin: &str, now: OffsetDateTime) -> String {
+/// Names with the same prefix sort by time.
+pub fn file_name(prefix: &str, now: OffsetDateTime) -> String {
     let (year, month, day) = (now.year(), u8::from(now.month()), now.day());
     let (hour, minute, second) = now.to_hms();
-    format!("{begin}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
+    format!("{prefix}-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
 }
 
-/// The names that [`reserve_next`] produces, newest first.
+/// Whether [`reserve_next`] can have produced the name. Other files belong to the user.
+fn is_generated(name: &str) -> bool {
+    name.replace(|c: char| c.is_ascii_digit(), "0") == format!("{PREFIX}-00000000T000000Z.db")
+}
+
+/// The generated names, newest first.
 fn newest_first(names: impl Iterator<Item = String>) -> Vec<String> {
-    let is_backup = |name: &String| {
-        let time = name.strip_prefix(PREFIX).and_then(|name| name.strip_prefix('-')?.strip_suffix(".db"));
-        time.is_some_and(|time| time.len() == 16 && time.starts_with(|first: char| first.is_ascii_digit()))
-    };
-    let mut names: Vec<_> = names.filter(is_backup).collect();
+    let mut names: Vec<_> = names.filter(|name| is_generated(name)).collect();
     names.sort_unstable_by(|a, b| b.cmp(a));
     names
 }
@@ -56,7 +57,7 @@ fn may_descend(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     is_related && (is_restored || newer.revision >= older.revision)
 }
 
-/// Whether `newer` is a later state of the very history that `older` was taken from.
+/// Whether `newer` is a later state of the same history as `older`.
 fn supersedes(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     let history = |origin: &BackupOrigin| (origin.cluster_id, origin.incarnation, origin.dataset_id);
     history(newer) == history(older) && newer.revision >= older.revision
@@ -101,7 +102,7 @@ pub async fn reserve_next(directory: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Removes the partial files of saves that were killed. A running save writes more often than this allows for.
+/// Removes the partial files of saves that were killed. A running save writes within [`PIECE_WITHIN`] or fails.
 ///
 /// # Errors
 /// The directory cannot be read or changed.
@@ -109,7 +110,7 @@ pub fn remove_unfinished(directory: &Path, mut report: impl FnMut(String)) -> Re
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_partial = name.starts_with(PREFIX) && name.ends_with(UNFINISHED);
+        let is_partial = name.strip_suffix(UNFINISHED).is_some_and(is_generated);
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if is_partial && age().is_some_and(|age| age > 2 * PIECE_WITHIN) {
             fs::remove_file(entry.path())?;
