@@ -1,5 +1,10 @@
 //! Removes backups.
 
+#[cfg(test)]
+mod bucket;
+#[cfg(test)]
+mod tests;
+
 use std::path::Path;
 
 use jiff::Timestamp;
@@ -118,7 +123,7 @@ impl Repository {
         self.upload(file, manifest, progress).await.map_err(|error| error.about(notice))
     }
 
-    /// Deletes a backup by name, and tells whether it existed.
+    /// Deletes a backup by name, and returns whether it existed.
     pub async fn delete_backup(&self, name: &str, history: Option<HistoryId>, force: bool) -> Result<bool> {
         let inventory = self.inventory().await?;
         let mut folders = Vec::new();

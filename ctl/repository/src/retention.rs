@@ -79,19 +79,21 @@ mod tests {
         Timestamp::from_second(number * 3_600).unwrap()
     }
 
-    /// One backup per hour: verified, unverified, failed, empty, of a cut, or of another history.
+    /// One backup per hour: verified, unverified, failed, empty, with registers only, of a cut, or of another history.
+    /// A capital letter is an unverified backup of that kind.
     fn hourly(kinds: &str) -> Inventory {
-        let backup = |(revision, kind)| StoredBackup {
+        let backup = |(revision, kind): (i64, char)| StoredBackup {
             manifest: BackupManifest {
                 history: HistoryId { incarnation: if kind == 'o' { 2 } else { 1 }, ..HISTORY },
                 revision,
                 created_at: hour(revision),
-                keys: usize::from(kind != 'e'),
-                cut: Vec::from_iter((kind == 'c').then(String::new)),
+                keys: usize::from(!"erR".contains(kind)),
+                registers: usize::from("rR".contains(kind)),
+                cut: Vec::from_iter("cC".contains(kind).then(String::new)),
                 ..BackupManifest::default()
             },
             health: match kind {
-                'u' => BackupHealth::Unverified,
+                'u' | 'R' | 'C' => BackupHealth::Unverified,
                 'f' => BackupHealth::Failed(hour(revision)),
                 _ => BackupHealth::Verified(hour(revision)),
             },
@@ -119,6 +121,16 @@ mod tests {
             ("vvee", 1, None, &[0, 2]),
             ("ccvv", 1, None, &[0, 2]),
             ("ovoo", 1, None, &[]),
+            ("vvvu", 2, None, &[0]),
+            ("vuee", 1, None, &[2]),
+            ("ufee", 1, None, &[1, 2]),
+            ("RRee", 1, None, &[0, 2]),
+            ("rRvv", 1, None, &[1, 2]),
+            ("cCvv", 1, None, &[1, 2]),
+            ("ffff", 2, None, &[0, 1, 2]),
+            // The last three are dated in the future.
+            ("vvvvvvvv", 1, Some(1), &[0, 1, 2]),
+            ("vvvvvvvv", 1, None, &[0, 1, 2, 3, 5, 6]),
         ] {
             assert_eq!(expired(hourly(kinds), HISTORY, keep, hours), removed, "{kinds} {keep} {hours:?}");
         }
@@ -133,11 +145,13 @@ mod tests {
 
     #[test]
     fn the_latest_backup_of_a_rolled_back_cluster_is_kept() {
-        let mut inventory = hourly("vvv");
-        for (backup, revision) in inventory.backups.iter_mut().zip([50, 60, 20]) {
-            backup.manifest.revision = revision;
+        for (kinds, removed) in [("vvv", &[50][..]), ("vvvv", &[20, 50]), ("vvvuf", &[22, 50])] {
+            let mut inventory = hourly(kinds);
+            for (backup, revision) in inventory.backups.iter_mut().zip([50, 60, 20, 21, 22]) {
+                backup.manifest.revision = revision;
+            }
+            assert_eq!(expired(inventory, HISTORY, 1, None), removed, "{kinds}");
         }
-        assert_eq!(expired(inventory, HISTORY, 1, None), [50]);
     }
 
     #[test]
@@ -150,9 +164,20 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_local_clock_does_not_expire_a_running_upload() {
-        let unfinished = [0, 5].map(|number| BackupFolder { modified: hour(number), ..BackupFolder::default() }).into();
-        let inventory = Inventory { unfinished, modified: hour(5), ..Inventory::default() };
-        assert_eq!(abandoned(&inventory, hour(20)).iter().map(|folder| folder.modified).collect::<Vec<_>>(), [hour(0)]);
+    fn an_upload_is_abandoned_after_an_hour_by_both_clocks() {
+        // The upload last changed in hour 0.
+        for (storage, local, is_abandoned) in [
+            (2, 2, true),
+            (1, 1, false),
+            (0, 20, false),
+            (20, 0, false),
+            // The storage shows no later time, because it is full.
+            (0, 24, false),
+            (0, 25, true),
+        ] {
+            let unfinished = vec![BackupFolder { modified: hour(0), ..BackupFolder::default() }];
+            let inventory = Inventory { unfinished, modified: hour(storage), ..Inventory::default() };
+            assert_eq!(abandoned(&inventory, hour(local)).len(), usize::from(is_abandoned), "{storage} {local}");
+        }
     }
 }

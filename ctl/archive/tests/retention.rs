@@ -1,0 +1,126 @@
+//! Which objects retention removes from a log archive.
+//!
+//! These tests are a program of their own, because mutation testing builds and runs them for every mutant.
+
+use quorate_archive::{ArchiveError, ArchiveListing, ArchiveName, ArchiveObjectKind, ReplayPlan, RestoreTarget};
+
+const HOUR: u64 = 3_600_000_000;
+
+/// Entry `n` has revision `n` and is written in hour `n`.
+fn base(index: u64) -> ArchiveName {
+    let (time_us, revision) = (index * HOUR, index.cast_signed());
+    ArchiveName { timeline: 1, index, time_us, revision, kind: ArchiveObjectKind::Base }
+}
+
+fn segment(after: u64, last: u64) -> ArchiveName {
+    ArchiveName { kind: ArchiveObjectKind::Segment { after }, ..base(last) }
+}
+
+fn registers(hour: u64) -> ArchiveName {
+    ArchiveName::registers(1, hour * HOUR)
+}
+
+fn failure(base_index: u64, last: u64) -> ArchiveName {
+    ReplayPlan { base: base(base_index), segments: Vec::new(), end: segment(base_index, last) }.failure()
+}
+
+fn on(timeline: u64, name: ArchiveName) -> ArchiveName {
+    ArchiveName { timeline, ..name }
+}
+
+fn at(time_us: u64, name: ArchiveName) -> ArchiveName {
+    ArchiveName { time_us, ..name }
+}
+
+fn listing(names: &[ArchiveName]) -> ArchiveListing {
+    ArchiveListing { names: names.iter().copied().collect() }
+}
+
+/// `removed` is in the order of removal. A second pass removes nothing more.
+#[track_caller]
+fn assert_retention(hours: u64, kept: &[ArchiveName], removed: &[ArchiveName]) {
+    assert_eq!(listing(&[kept, removed].concat()).expired(hours * HOUR), removed);
+    assert_eq!(listing(kept).expired(hours * HOUR), []);
+}
+
+#[test]
+fn the_last_base_before_the_period_stays_with_all_that_follows_it() {
+    let old = [base(2), base(2).part(0), segment(2, 4)];
+    let new = [base(5), base(5).part(0), segment(4, 7), segment(7, 10)];
+    assert_retention(100, &[&old[..], &new].concat(), &[]);
+    assert_retention(6, &[&old[..], &new].concat(), &[]);
+    assert_retention(5, &new, &old);
+    assert_retention(0, &new, &old);
+}
+
+#[test]
+fn bases_are_removed_first_so_that_an_interruption_leaves_no_broken_window() {
+    let removed = [base(1), base(3), base(1).part(0), base(3).part(0), segment(1, 3), segment(3, 4)];
+    assert_retention(0, &[base(5), segment(4, 6)], &removed);
+}
+
+#[test]
+fn idle_time_ages_the_archive() {
+    let kept = [base(5), segment(5, 6), at(20 * HOUR, segment(6, 6))];
+    assert_retention(15, &kept, &[base(2), segment(2, 4)]);
+}
+
+#[test]
+fn a_window_stays_until_its_end_leaves_the_period() {
+    let old = [base(1), segment(1, 4)];
+    for timeline in [0, 1, 2] {
+        let new = [base(8), segment(8, 10)].map(|name| on(timeline, name));
+        assert_retention(6, &[old, new].concat(), &[]);
+        assert_retention(5, &new, &old);
+    }
+}
+
+#[test]
+fn timelines_with_the_same_indexes_are_separate_windows() {
+    let late = |name: ArchiveName| on(2, at(name.time_us + 20 * HOUR, name));
+    assert_retention(5, &[late(base(2)), late(segment(2, 3))], &[base(1), segment(1, 9)]);
+    // A segment without a base does not extend the window of another timeline.
+    let kept = [base(1), base(3), segment(1, 4), on(0, segment(1, 9)), on(2, segment(3, 9))];
+    assert_retention(2, &kept, &[]);
+    assert_eq!(listing(&kept).current_plan(1).unwrap().segments, [segment(1, 4)]);
+}
+
+#[test]
+fn a_segment_that_spans_the_first_base_extends_its_window() {
+    assert_retention(4, &[base(6), segment(1, 7), segment(7, 10)], &[base(3)]);
+}
+
+#[test]
+fn segments_beyond_a_gap_stay_for_the_next_base() {
+    let names = [base(1), segment(1, 2), segment(5, 30)];
+    assert_retention(0, &names, &[]);
+    for target in [RestoreTarget::Revision(30), RestoreTarget::Time(30 * HOUR)] {
+        assert_eq!(listing(&names).plans(target).err(), Some(ArchiveError::Gap { revision: 2 }));
+    }
+}
+
+#[test]
+fn the_last_copy_of_the_registers_before_the_oldest_base_stays() {
+    assert_retention(0, &[base(5), registers(4), registers(6)], &[registers(1), registers(3)]);
+    assert_retention(0, &[base(5), registers(5)], &[registers(4)]);
+    assert_retention(0, &[base(5), registers(6), registers(7)], &[]);
+    assert_retention(9, &[base(3), on(2, base(8)), registers(2), registers(7)], &[registers(1)]);
+}
+
+#[test]
+fn an_upload_without_a_base_stays_for_six_hours() {
+    for upload in [base(30).part(0), on(2, base(1).part(0)), on(2, segment(1, 2))] {
+        assert_retention(0, &[base(20), at(14 * HOUR, upload)], &[at(14 * HOUR - 1, upload)]);
+    }
+    assert_retention(0, &[base(1), base(1).part(0), segment(1, 2), segment(2, 30)], &[]);
+}
+
+#[test]
+fn a_failure_expires_with_the_objects_that_it_describes() {
+    assert_retention(0, &[base(5), segment(5, 7), failure(5, 7)], &[base(1), segment(1, 4), failure(1, 4)]);
+}
+
+#[test]
+fn nothing_expires_without_a_base() {
+    assert_retention(0, &[base(1).part(0), segment(1, 2), segment(2, 30), registers(1), registers(2)], &[]);
+}

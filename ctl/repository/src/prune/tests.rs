@@ -1,0 +1,251 @@
+use std::io::ErrorKind;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tempfile::NamedTempFile;
+
+use super::bucket::{BucketFaults, FaultyBucket};
+use super::*;
+use crate::FailureReason::{AccessDenied, AmbiguousHistory};
+use crate::envelope::Keyring;
+use crate::manifest::FORMAT;
+
+const HISTORY: HistoryId = HistoryId { dataset_id: 7, incarnation: 1, cluster_id: 1 };
+const OTHER_HISTORY: HistoryId = HistoryId { incarnation: 2, ..HISTORY };
+const KEEP_ONE: RetentionPolicy = RetentionPolicy { keep: NonZeroUsize::new(1), keep_for: None };
+const BACKUP_BYTES: u64 = 10_000;
+
+/// Digits name cuts of the clusters `own` and `partner`, and letters name separate backups. Later names are newer.
+fn manifest(name: char) -> BackupManifest {
+    let order = i64::from(u32::from(name));
+    BackupManifest {
+        format: FORMAT,
+        name: name.to_string(),
+        history: HISTORY,
+        revision: order,
+        created_at: Timestamp::from_second(order).unwrap(),
+        keys: 1,
+        cut: if name.is_ascii_digit() { vec!["own".to_owned(), "partner".to_owned()] } else { Vec::new() },
+        ..BackupManifest::default()
+    }
+}
+
+fn file_of(bytes: u64) -> NamedTempFile {
+    let file = NamedTempFile::new().unwrap();
+    file.as_file().set_len(bytes).unwrap();
+    file
+}
+
+/// `health` is `v` for verified, `u` for unverified or `f` for failed. Returns the folder.
+async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
+    let stored = repository.upload(file_of(BACKUP_BYTES).path(), manifest, |_, _| {}).await.unwrap();
+    let (folder, now) = (stored.manifest.data.folder, Timestamp::now());
+    if health != 'u' {
+        let health = if health == 'v' { BackupHealth::Verified(now) } else { BackupHealth::Failed(now) };
+        repository.put(&format!("{folder}/{}", health.marker()), Bytes::new()).await.unwrap();
+    }
+    folder
+}
+
+struct Rig {
+    bucket: Arc<FaultyBucket>,
+    own: Repository,
+}
+
+impl Rig {
+    /// Each word is the name of a backup and its health.
+    async fn new(own: &str, partner: &str) -> Rig {
+        let bucket = Arc::new(FaultyBucket::default());
+        let root = Repository::new(bucket.clone(), None, String::new(), Keyring::default(), Duration::from_secs(600));
+        for (cluster, backups) in [("own", own), ("partner", partner)] {
+            for word in backups.split_whitespace().map(str::as_bytes) {
+                store(&root.child(cluster), manifest(word[0].into()), word[1].into()).await;
+            }
+        }
+        Rig { bucket, own: root.child("own") }
+    }
+
+    fn inject(&self, faults: BucketFaults) {
+        *self.bucket.faults.lock().unwrap() = faults;
+    }
+
+    async fn prune(&self) -> PruneOutcome {
+        self.own.prune(&self.own.inventory().await.unwrap(), HISTORY, KEEP_ONE, false).await
+    }
+
+    /// The name of each upload that has data, whether or not it has a manifest.
+    async fn stored(&self) -> String {
+        let objects = self.own.list("").await.unwrap();
+        let parts = objects.iter().filter(|object| object.path.contains("/part-"));
+        parts.filter_map(|object| object.path.split('/').nth(2)).collect()
+    }
+}
+
+fn reasons(outcome: &PruneOutcome) -> Vec<crate::FailureReason> {
+    outcome.failures.iter().map(|error| error.reason).collect()
+}
+
+#[tokio::test]
+async fn pruning_removes_what_a_dry_run_reports() {
+    let rig = Rig::new("av bv cv", "").await;
+    store(&rig.own, BackupManifest { history: OTHER_HISTORY, ..manifest('a') }, 'v').await;
+    for name in ['x', 'y', 'z'] {
+        let folder = store(&rig.own, manifest(name), 'u').await;
+        rig.own.delete(&format!("{folder}/{MANIFEST}")).await.unwrap();
+    }
+    let mut inventory = rig.own.inventory().await.unwrap();
+    // The upload of `z` is still running.
+    inventory.unfinished[..2].iter_mut().for_each(|folder| folder.modified = Timestamp::UNIX_EPOCH);
+    for (dry_run, stored) in [(true, "abcxyza"), (false, "cza")] {
+        let outcome = rig.own.prune(&inventory, HISTORY, KEEP_ONE, dry_run).await;
+        assert_eq!((outcome.backups.concat(), outcome.leftovers, reasons(&outcome)), ("ab".to_owned(), 2, vec![]));
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
+async fn a_locked_backup_is_skipped_but_an_outage_ends_pruning() {
+    for (error, reason, removed, stored) in
+        [(ErrorKind::PermissionDenied, AccessDenied, "ac", "bd"), (ErrorKind::TimedOut, StorageUnreachable, "a", "bcd")]
+    {
+        let rig = Rig::new("av bv cv dv", "").await;
+        rig.inject(BucketFaults { delete: Some(("/backups/b/", error)), ..BucketFaults::default() });
+        let outcome = rig.prune().await;
+        assert_eq!((outcome.backups.concat(), reasons(&outcome)), (removed.to_owned(), vec![reason]));
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_removal_leaves_no_listed_backup_without_data() {
+    for (locked, listed) in [("/manifest", 2), ("/part-", 1)] {
+        let rig = Rig::new("av bv", "").await;
+        rig.inject(BucketFaults { delete: Some((locked, ErrorKind::TimedOut)), ..BucketFaults::default() });
+        assert!(rig.prune().await.backups.is_empty());
+        assert_eq!(rig.own.inventory().await.unwrap().backups.len(), listed);
+        assert_eq!(rig.stored().await, "ab");
+    }
+}
+
+#[tokio::test]
+async fn the_backup_that_a_command_reports_is_not_removed_by_it() {
+    for (own, reported, stored) in [("av bv cv", 2, "c"), ("av bv cv", 0, "ac"), ("av bv", 0, "ab")] {
+        let rig = Rig::new(own, "").await;
+        let inventory = rig.own.inventory().await.unwrap();
+        rig.own.prune_after(&inventory.backups[reported], &inventory, KEEP_ONE).await;
+        assert_eq!(rig.stored().await, stored, "{own} {reported}");
+    }
+}
+
+#[tokio::test]
+async fn the_last_cuts_that_all_their_clusters_can_restore_are_kept() {
+    for (own, partner, stored) in [
+        ("1v 2v 3v", "1v 2v 3v", "3"),
+        ("1v 2v 3v", "1v 2v", "23"),
+        ("1u 2u 3u", "1u 2u", "23"),
+        ("1v 2v 3v", "1v 2u", "123"),
+        ("1v 2u 3v", "1v 2v", "123"),
+        ("1v 2v 3v", "1v 2f", "13"),
+        ("1v 2f 3v", "1v 2v", "13"),
+        ("1v 2v xv yv", "1v", "12y"),
+        ("1u xv yv", "1u", "1y"),
+    ] {
+        let rig = Rig::new(own, partner).await;
+        assert_eq!(reasons(&rig.prune().await), []);
+        assert_eq!(rig.stored().await, stored, "{own} beside {partner}");
+    }
+}
+
+#[tokio::test]
+async fn a_partner_has_a_cut_only_if_both_its_name_and_its_time_match() {
+    for other in [
+        BackupManifest { name: "2".to_owned(), ..manifest('9') },
+        BackupManifest { name: "9".to_owned(), ..manifest('2') },
+    ] {
+        let rig = Rig::new("1v 2v 3v", "1v").await;
+        store(&rig.own.sibling("partner"), other, 'v').await;
+        rig.prune().await;
+        assert_eq!(rig.stored().await, "13");
+    }
+}
+
+#[tokio::test]
+async fn a_cut_is_complete_without_the_clusters_that_were_added_later() {
+    let rig = Rig::new("1v 2v", "1v 2v").await;
+    let cut = ["own", "partner", "added"].map(str::to_owned).into();
+    store(&rig.own, BackupManifest { cut, ..manifest('3') }, 'v').await;
+    rig.prune().await;
+    assert_eq!(rig.stored().await, "23");
+}
+
+#[tokio::test]
+async fn no_cut_is_removed_while_a_partner_is_unreadable() {
+    for (own, stored, failures) in [("1v 2v 3v xv yv", "123y", &[AccessDenied][..]), ("1v xv yv", "1y", &[])] {
+        let rig = Rig::new(own, "1v 2v 3v").await;
+        rig.inject(BucketFaults { list: Some(("partner/", ErrorKind::PermissionDenied)), ..BucketFaults::default() });
+        assert_eq!(reasons(&rig.prune().await), failures);
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
+async fn expired_backups_make_room_only_if_they_are_as_large_as_the_new_one() {
+    for (free, bytes, expected, stored) in [
+        (9 * BACKUP_BYTES, BACKUP_BYTES, Ok(0), "abcd"),
+        (0, BACKUP_BYTES, Ok(1), "cd"),
+        (0, 2 * BACKUP_BYTES, Ok(1), "cd"),
+        (0, 2 * BACKUP_BYTES + 1, Err(StorageFull), "abc"),
+    ] {
+        let (rig, file, mut warnings) = (Rig::new("av bv cv", "").await, file_of(bytes), Vec::new());
+        rig.inject(BucketFaults { capacity: Some(rig.bucket.used_bytes().await + free), ..BucketFaults::default() });
+        let uploaded = rig.own.upload_making_room(file.path(), manifest('d'), KEEP_ONE, &mut warnings, |_, _| {}).await;
+        assert_eq!(uploaded.map(|_| warnings.len()).map_err(|error| error.reason), expected, "{free} {bytes}");
+        assert_eq!(rig.stored().await, stored);
+    }
+}
+
+#[tokio::test]
+async fn an_upload_that_fails_for_another_reason_removes_nothing() {
+    // A directory has a size and can be opened, but not read.
+    let (rig, dir) = (Rig::new("av bv cv", "").await, tempfile::tempdir().unwrap());
+    assert!(rig.own.upload_making_room(dir.path(), manifest('d'), KEEP_ONE, &mut Vec::new(), |_, _| {}).await.is_err());
+    assert_eq!(rig.stored().await, "abc");
+}
+
+#[tokio::test]
+async fn deleting_the_last_verified_backup_needs_force() {
+    for (name, force, expected, stored) in [
+        ("a", false, Ok(true), "bbc"),
+        ("c", false, Ok(true), "abb"),
+        ("b", false, Err(LastVerifiedBackup), "abbc"),
+        ("b", true, Ok(true), "ac"),
+        ("x", true, Ok(false), "abbc"),
+    ] {
+        let rig = Rig::new("av bv bu cu", "").await;
+        assert_eq!(rig.own.delete_backup(name, None, force).await.map_err(|error| error.reason), expected, "{name}");
+        assert_eq!(rig.stored().await, stored, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_deletion_stays_within_its_name_and_history() {
+    for state in ["intact", "damaged", "unfinished"] {
+        let rig = Rig::new("", "").await;
+        for (name, history) in [('a', HISTORY), ('b', HISTORY), ('a', OTHER_HISTORY)] {
+            let path =
+                format!("{}/{MANIFEST}", store(&rig.own, BackupManifest { history, ..manifest(name) }, 'u').await);
+            match state {
+                "damaged" => rig.own.put(&path, "{".into()).await.unwrap(),
+                "unfinished" => rig.own.delete(&path).await.unwrap(),
+                _ => {}
+            }
+        }
+        if state == "intact" {
+            assert_eq!(rig.own.delete_backup("a", None, true).await.unwrap_err().reason, AmbiguousHistory);
+        }
+        assert_eq!(rig.own.delete_backup("a", Some(HISTORY), false).await, Ok(true), "{state}");
+        assert_eq!(rig.stored().await, "ba", "{state}");
+    }
+}
