@@ -1,15 +1,14 @@
 //! Transactions across clusters combined at random with fences and with ordinary writes to the same keys.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use quorate_patterns::TransactionId;
-use quorate_patterns::doubt::may_read_past;
 use quorate_state::{
     BeginTransaction, Command, Compare, CompareResult, CompareTarget, Feature, Fence, Guard, KeyRange, Put, Range,
     TransactionCommand, Txn, TxnOp, View,
 };
 
+use super::history::HistoryCall;
 use super::{ACCOUNTS, Federation, account, balance, history};
 use crate::locks::LINE;
 use crate::machine::guarded;
@@ -42,22 +41,6 @@ fn holder(view: &View) -> Option<Fence> {
     Some(Fence { lock_key: first.key.clone(), token: first.create_revision })
 }
 
-/// I2: no participant would serve the balances from before a transaction that its coordinator reports as committed.
-pub(super) fn check_visible(
-    id: TransactionId,
-    coordinator: &View,
-    views: &[Option<Arc<View>>],
-) -> Result<(), BrokenPromise> {
-    for view in views.iter().flatten() {
-        let Some(prepared) = view.catalog().prepared(id) else { continue };
-        let accounts = Range { range: KeyRange::prefix("account/"), ..Range::default() };
-        let fate = coordinator.fate(id.coordinator.cluster, id, prepared.history);
-        let waits = view.catalog().writers_of_range(&accounts).contains(&id) && !may_read_past(&prepared, fate);
-        hold!(waits, "I2 a read in cluster {} would miss the committed transaction {id}", prepared.history);
-    }
-    Ok(())
-}
-
 impl Federation {
     pub(super) fn maybe_fenced(&mut self, begin: BeginTransaction, view: &View) -> TransactionCommand {
         let is_fenced = self.rng.chance(400) && view.require(Feature::CombinedGuarantees).is_ok();
@@ -88,11 +71,14 @@ impl Federation {
     pub(super) fn note_lost_fences(&mut self) {
         for (at, view) in self.views().iter().enumerate().filter_map(|(at, view)| Some((at, view.as_ref()?))) {
             for number in view.catalog().open_transactions(0) {
-                if let Some((record, request_hash)) = view.catalog().transaction(number)
-                    && record.is_voting()
-                    && self.fenced.of(request_hash).is_some_and(|fence| holder(view).as_ref() != Some(fence))
-                    && self.fenced.doomed.insert(TransactionId { coordinator: history(at), number })
-                {
+                let Some((record, request_hash)) = view.catalog().transaction(number) else { continue };
+                if self.fenced.of(request_hash).is_none_or(|fence| holder(view).as_ref() == Some(fence)) {
+                    continue;
+                }
+                let id = TransactionId { coordinator: history(at), number };
+                // If it commits, it precedes everything that the next holder of the lock does.
+                self.history.complete(HistoryCall::Transaction(id));
+                if record.is_voting() && self.fenced.doomed.insert(id) {
                     self.count("transactions that lost their lock");
                 }
             }

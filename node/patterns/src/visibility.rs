@@ -1,0 +1,167 @@
+//! Whether a read may return the values from before a prepared write.
+//!
+//! A transaction takes effect in all clusters when its coordinator has counted the votes and checked its fence, which is before
+//! any cluster applies the commit. A read may therefore ignore a prepared write only if that had not happened when the read took
+//! its view, or if the transaction aborts. A report that was requested after the view was taken is proof.
+
+use crate::coordinator::Fate;
+use crate::id::ClusterHistory;
+use crate::participant::Participation;
+use crate::resolution::{ShareStatus, TransactionEvidence};
+
+/// A linearizable response from another cluster about a prepared transaction.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum WriterReport {
+    Coordinator(Fate),
+    Acceptor(TransactionEvidence),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WriterStatus {
+    Unknown,
+    /// The read may ignore the write.
+    Uncommitted,
+    /// The decision must be applied first, even an abort: a coordinator reports a commit that it has forgotten as an abort.
+    Decided {
+        commits: bool,
+    },
+}
+
+/// What one read has learned about one prepared transaction since it took its view.
+#[derive(Clone, Debug)]
+pub struct WriterInquiry {
+    is_three_phase: bool,
+    is_restored: bool,
+    /// With three-phase commit, the other participants that may not have voted yet.
+    unconfirmed: Vec<ClusterHistory>,
+    status: WriterStatus,
+}
+
+impl WriterInquiry {
+    /// `incarnation` is that of the read's view.
+    pub fn new(prepared: &Participation, incarnation: u64) -> WriterInquiry {
+        let acceptors = prepared.acceptor.iter().flat_map(|acceptor| &acceptor.acceptors);
+        WriterInquiry {
+            is_three_phase: prepared.acceptor.is_some(),
+            is_restored: prepared.history.incarnation != incarnation,
+            unconfirmed: acceptors.copied().filter(|acceptor| *acceptor != prepared.history).collect(),
+            status: WriterStatus::Unknown,
+        }
+    }
+
+    pub fn status(&self) -> WriterStatus {
+        self.status
+    }
+
+    /// The participants whose report could still let the read pass.
+    pub fn pending_acceptors(&self) -> &[ClusterHistory] {
+        &self.unconfirmed
+    }
+
+    /// The request for `report` must have been sent after the view was taken.
+    pub fn record(&mut self, report: WriterReport) {
+        if self.status != WriterStatus::Unknown {
+            return;
+        }
+        self.status = match report {
+            WriterReport::Coordinator(Fate::Commit) => WriterStatus::Decided { commits: true },
+            WriterReport::Coordinator(Fate::Abort) => WriterStatus::Decided { commits: false },
+            // With three-phase commit, "undecided" includes the time after the votes were counted.
+            WriterReport::Coordinator(Fate::Undecided) if self.is_three_phase => WriterStatus::Unknown,
+            WriterReport::Coordinator(Fate::Undecided) => WriterStatus::Uncommitted,
+            // The coordinator has lost its record, but this cluster can still take over.
+            WriterReport::Coordinator(Fate::Unknowable) if self.is_three_phase && !self.is_restored => {
+                WriterStatus::Unknown
+            }
+            // A restore has lost the outcome, like any write after the backup. Waiting would not end without an administrator.
+            WriterReport::Coordinator(Fate::Unknowable) => WriterStatus::Uncommitted,
+            WriterReport::Acceptor(evidence) => self.record_acceptor(&evidence),
+        };
+    }
+
+    /// Only a missing vote or an abort lets the read pass. That no acceptor has accepted a commit yet is not enough: the fence
+    /// may have been checked already, and the next holder of the lock must see the write. A transaction that has all its votes
+    /// ends without another one, so waiting for it cannot deadlock.
+    fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
+        // A restored participant reports another history. It may have lost its vote.
+        if !self.unconfirmed.contains(&evidence.history) {
+            return WriterStatus::Unknown;
+        }
+        match (evidence.share, evidence.decision) {
+            (ShareStatus::Absent, None) | (ShareStatus::Ended, Some(false)) => return WriterStatus::Uncommitted,
+            (ShareStatus::Prepared, _) => self.unconfirmed.retain(|acceptor| *acceptor != evidence.history),
+            _ => {}
+        }
+        WriterStatus::Unknown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::consensus::Acceptor;
+    use crate::participant::ParticipantState;
+
+    fn history(cluster: u64) -> ClusterHistory {
+        ClusterHistory { cluster, incarnation: 1 }
+    }
+
+    /// In cluster 1, which prepared the share in its first incarnation.
+    fn inquiry(acceptors: u64, incarnation: u64) -> WriterInquiry {
+        let acceptor = Acceptor { acceptors: (1..=acceptors).map(history).collect(), ..Acceptor::default() };
+        let prepared = Participation {
+            state: ParticipantState::Prepared,
+            history: history(1),
+            began_ms: 0,
+            keys: Vec::new(),
+            operations: Bytes::new(),
+            since_ms: 0,
+            revision: 0,
+            acceptor: (acceptors > 0).then_some(acceptor),
+        };
+        WriterInquiry::new(&prepared, incarnation)
+    }
+
+    fn report(history: ClusterHistory, share: ShareStatus, decision: Option<bool>) -> WriterReport {
+        WriterReport::Acceptor(TransactionEvidence { history, share, decision, ..TransactionEvidence::default() })
+    }
+
+    #[test]
+    fn a_coordinator_without_a_decision_suffices_only_if_the_participants_cannot_decide() {
+        use WriterStatus::{Decided, Uncommitted, Unknown};
+        for (acceptors, incarnation, undecided, unknowable) in
+            [(0, 1, Uncommitted, Uncommitted), (3, 1, Unknown, Unknown), (3, 2, Unknown, Uncommitted)]
+        {
+            let statuses = [Fate::Undecided, Fate::Unknowable, Fate::Commit, Fate::Abort].map(|fate| {
+                let mut inquiry = inquiry(acceptors, incarnation);
+                inquiry.record(WriterReport::Coordinator(fate));
+                inquiry.status()
+            });
+            assert_eq!(statuses, [undecided, unknowable, Decided { commits: true }, Decided { commits: false }]);
+        }
+    }
+
+    #[test]
+    fn a_read_passes_three_phase_commit_only_if_a_vote_is_missing_or_it_has_aborted() {
+        let restored = ClusterHistory { incarnation: 2, ..history(3) };
+        for (third, passes) in [
+            (report(history(3), ShareStatus::Absent, None), true),
+            (report(history(3), ShareStatus::Ended, Some(false)), true),
+            (report(history(3), ShareStatus::Prepared, None), false),
+            (report(history(3), ShareStatus::Ended, None), false),
+            (report(history(3), ShareStatus::Ended, Some(true)), false),
+            (report(history(3), ShareStatus::Absent, Some(true)), false),
+            (report(history(3), ShareStatus::Unreported, None), false),
+            (report(restored, ShareStatus::Absent, None), false),
+            (report(history(4), ShareStatus::Absent, None), false),
+        ] {
+            let mut inquiry = inquiry(3, 1);
+            inquiry.record(report(history(2), ShareStatus::Prepared, None));
+            assert_eq!(inquiry.pending_acceptors(), [history(3)]);
+            inquiry.record(third.clone());
+            assert_eq!(inquiry.status() == WriterStatus::Uncommitted, passes, "{third:?}");
+        }
+    }
+}
