@@ -1,7 +1,7 @@
-//! What the log needs of a directory on a disk, and nothing more.
+//! The file system operations that the log uses.
 //!
-//! The log is written against this trait only, so that the very same code runs on a real directory ([`crate::real`]) and
-//! on a simulated disk that loses power ([`crate::faulty`]). Paths are plain names inside one directory.
+//! The log uses only this trait, so the same code runs on a real directory ([`crate::real`]) and on a simulated disk with
+//! injected faults ([`crate::faulty`]). Paths are file names within one directory.
 
 use std::fmt;
 use std::io;
@@ -13,16 +13,15 @@ pub struct FileId(pub u32);
 /// One directory that holds one log.
 ///
 /// # Durability
-/// Bytes are durable after [`Disk::datasync`] of their file, names (create, rename, remove) after [`Disk::sync_dir`].
-/// An error of either means that nothing may be promised any more: a kernel marks pages clean after a failed flush, so a
-/// second try that succeeds proves nothing.
+/// File contents are durable after [`Disk::datasync`]. Creations, renames and removals are durable after [`Disk::sync_dir`]. If
+/// either fails, the caller must acknowledge no further writes: the kernel marks pages clean after a failed flush, so a
+/// successful retry does not prove durability.
 pub trait Disk: fmt::Debug {
     /// Names of all files, sorted.
     fn list(&mut self) -> io::Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&mut self, name: &str) -> io::Result<FileId>;
-    /// Creates a file that must not exist, of `len_bytes` zeros that are really written, so that later writes inside
-    /// change no metadata. Not durable on return.
+    /// Creates a new file and writes `len_bytes` zeros to it, so that later writes change no metadata. Does not flush.
     fn create(&mut self, name: &str, len_bytes: u64) -> io::Result<FileId>;
     /// Writes zeros over a range, extending the file when needed.
     fn zero_fill(&mut self, file: FileId, offset_bytes: u64, len_bytes: u64) -> io::Result<()>;
@@ -34,8 +33,8 @@ pub trait Disk: fmt::Debug {
     fn write_at(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes all bytes of the file durable.
     fn datasync(&mut self, file: FileId) -> io::Result<()>;
-    /// Makes all bytes durable and then forgets every cached page, so that the next read comes from the medium: a killed
-    /// process leaves unflushed bytes in the page cache, a failed flush leaves wrong ones.
+    /// Flushes the file and evicts its cached pages, so that the next read comes from the device. The page cache can differ from
+    /// the device after a killed process or a failed flush.
     fn sync_and_forget(&mut self, file: FileId) -> io::Result<()>;
     fn close(&mut self, file: FileId);
     /// Atomically replaces `to`.
@@ -43,6 +42,6 @@ pub trait Disk: fmt::Debug {
     fn remove(&mut self, name: &str) -> io::Result<()>;
     /// Bytes that may still be allocated on the volume this directory is on.
     fn free_bytes(&mut self) -> io::Result<u64>;
-    /// Makes all names durable.
+    /// Makes all directory entries durable.
     fn sync_dir(&mut self) -> io::Result<()>;
 }

@@ -1,29 +1,29 @@
-//! Errors of the log and what the receiver must do about them.
+//! Log errors and how callers must handle them.
 
 use std::io::{self, ErrorKind};
 
 use rustix::io::Errno;
 
-/// What the receiver of an error must do.
+/// How a caller must handle an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrorVerdict {
-    /// Trying again unchanged does not help; nothing was done.
+    /// The operation had no effect, and a retry would fail too.
     Reject,
     /// Nothing was done; trying again later may help.
     Retry,
-    /// This member may not promise anything any more.
+    /// The member must stop: it can no longer acknowledge writes or votes.
     Halt,
 }
 
-/// Whether something was refused because there is too little of it, on the volume or for this process: room, a quota, the length of
-/// a file, open files. The disk is sound, and what was refused may be had later.
+/// Whether the error is resource exhaustion: disk space, a disk quota, the file size limit or the open file limit. The disk is
+/// healthy, so a later retry may succeed.
 pub fn is_shortage(error: &io::Error) -> bool {
     let of_open_files = [Errno::MFILE, Errno::NFILE].map(Errno::raw_os_error);
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
         || error.raw_os_error().is_some_and(|code| of_open_files.contains(&code))
 }
 
-/// What ends a shortage.
+/// The remedy for a resource exhaustion error.
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::StorageFull => "free or grow the volume",
@@ -33,7 +33,7 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Who a data directory belongs to. Stamped into every segment, batch and meta slot.
+/// The member that owns a data directory. Recorded in every segment, batch and meta slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct DirectoryOwner {
     pub cluster_id: u64,
@@ -45,31 +45,31 @@ pub struct DirectoryOwner {
 /// Why the log could not be created, opened or extended.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The directory holds no finished log.
+    /// The directory has no log, or its creation did not complete.
     #[error("no log in the data directory: create one first (bootstrap or join)")]
     Missing,
     /// The directory holds a log already.
     #[error("the data directory already holds a log: open it, or use an empty directory")]
     Exists,
-    /// Another program wrote the directory. Its bytes may be sound; this program cannot read them.
+    /// The directory has a format version that this program cannot read. Its data may be intact.
     #[error(
         "{file} is of format version {found}, this program reads version {wanted}: start the release that wrote it, or \
          replace this member under a new id"
     )]
     Format { file: String, found: u16, wanted: u16 },
-    /// The directory belongs to somebody else.
+    /// The directory belongs to another member, cluster or incarnation.
     #[error("the data directory belongs to {found:?}, this process is {expected:?}: mount the right volume")]
     ForeignIdentity { expected: DirectoryOwner, found: DirectoryOwner },
-    /// The disk is full, or a limit is reached. Nothing of this batch was accepted, and nothing promised before is touched.
+    /// The disk is full or a resource limit was reached. The whole batch was rejected, and earlier data is intact.
     #[error("no space for {wanted_bytes} bytes of {file}: {}", remedy(source))]
     NoSpace { file: String, wanted_bytes: u64, source: io::Error },
-    /// An operation of the disk failed, so what was written may or may not be there.
+    /// A disk operation failed. The write may or may not have reached the disk.
     #[error("{operation} of {file} failed: stop this member and check its disk")]
     Io { operation: &'static str, file: String, source: io::Error },
-    /// Something that was promised is damaged. The log is left as it is.
+    /// Data that was durable is corrupt. The log is left unchanged.
     #[error("{file} is damaged at byte {offset_bytes}: {what}; replace this member under a new id")]
     Corrupt { file: String, offset_bytes: u64, what: String },
-    /// A copy of term and vote that could be the newest cannot be read, so this member must not vote.
+    /// The newest copy of the term and vote may be unreadable, so this member must not vote.
     #[error(
         "meta slot {slot} is unreadable and the log's tail was cut: the last vote may be lost; replace this member under a new id"
     )]
@@ -79,7 +79,7 @@ pub enum LogError {
         "the checkpoint ends at entry {checkpoint}, but the log begins after {mark}: the entries in between are lost here; replace this member under a new id"
     )]
     CheckpointBehind { checkpoint: u64, mark: u64 },
-    /// The caller broke the order of writes.
+    /// The caller submitted writes out of order.
     #[error("write {seq} is out of order: {what}")]
     OutOfOrder { seq: u64, what: String },
     /// An earlier error already stopped this log.
@@ -88,12 +88,12 @@ pub enum LogError {
 }
 
 impl LogError {
-    /// The disk or the machine refused to give something: nothing was written, and what is there may be whole.
+    /// Whether a read operation failed. Nothing was written, and the data on disk may be intact.
     pub fn is_of_reading(&self) -> bool {
         matches!(self, LogError::Io { operation: "listing" | "opening" | "measuring" | "reading", .. })
     }
 
-    /// What the receiver must do.
+    /// How the caller must handle this error.
     pub fn verdict(&self) -> ErrorVerdict {
         match self {
             LogError::NoSpace { .. } => ErrorVerdict::Retry,

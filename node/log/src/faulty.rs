@@ -1,9 +1,13 @@
-//! A simulated disk: sectors that may or may not survive, names that are lost without a directory sync, errors on order.
+//! A simulated disk with fault injection.
 //!
-//! Deterministic: every choice comes from a seed. Single thread; clones share one disk, so that a test keeps a handle
-//! while the log owns another. Models: process crash (page cache survives), power loss (unsynced sectors and names survive
-//! in any subset, sectors may tear), failed flush (pages marked clean, content lost), a flush that lies, failing reads and
-//! writes, full disk (told by the write or only by the flush), rot, misdirected writes.
+//! All random choices come from a seed. The disk is single-threaded. Clones share one disk, so a test can keep a handle while the
+//! log owns another. It models:
+//!
+//! - process crashes, which the page cache survives;
+//! - power loss, after which any subset of unsynced sectors and directory entries survives, and sectors may be torn;
+//! - failed flushes, which mark pages clean and lose their content, and flushes that falsely report success;
+//! - read and write errors, and a full disk that is reported by the write or only by the flush;
+//! - bit flips and misdirected writes.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +17,7 @@ use std::rc::Rc;
 
 use crate::disk::{Disk, FileId};
 
-/// What a disk writes at once or not at all, usually.
+/// The unit that a disk normally writes atomically.
 pub const SECTOR_BYTES: usize = 512;
 
 /// A small seeded generator (SplitMix64; Steele, Lea, Flood 2014).
@@ -35,13 +39,13 @@ impl SplitMix {
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next_u64() % bound }
     }
-    /// True `per_mille` times in a thousand.
+    /// Returns true with a probability of `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 }
 
-/// One operation of the log on the disk, as recorded.
+/// A recorded disk operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
     Create { name: String },
@@ -60,19 +64,19 @@ pub enum Survival {
     Nothing,
     /// Everything that was handed to the kernel.
     Everything,
-    /// Each sector and name on its own; some sectors torn in the middle.
+    /// A random subset of sectors and directory entries. Some sectors are torn.
     Subset,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    /// What readers see.
+    /// The contents of the page cache, which reads return.
     cache: Vec<u8>,
-    /// What the medium holds.
+    /// The contents of the device.
     medium: Vec<u8>,
     /// Sectors written and not synced.
     dirty: BTreeSet<usize>,
-    /// Sectors the kernel believes clean and the medium never got.
+    /// Sectors that are marked clean but never reached the device.
     lying: BTreeSet<usize>,
 }
 
@@ -108,7 +112,7 @@ impl Inode {
         }
     }
 
-    /// A flush that failed: an arbitrary part reached the medium, and the kernel forgets the rest.
+    /// Simulates a failed flush: a random subset of dirty sectors reaches the device, and the rest is marked clean.
     fn fail_sync(&mut self, rng: &mut SplitMix) {
         for sector in std::mem::take(&mut self.dirty) {
             if rng.chance(500) {
@@ -124,7 +128,7 @@ impl Inode {
         self.lying.clear();
     }
 
-    /// Gives the number of sectors torn.
+    /// Returns the number of torn sectors.
     fn lose_power(&mut self, survival: Survival, rng: &mut SplitMix) -> u64 {
         let (length, mut torn) = (self.cache.len(), 0);
         for sector in std::mem::take(&mut self.dirty) {
@@ -149,13 +153,13 @@ impl Inode {
         torn
     }
 
-    /// A flush that reports success and keeps nothing.
+    /// Simulates a flush that reports success but persists nothing.
     fn lie(&mut self) {
         let dirty = std::mem::take(&mut self.dirty);
         self.lying.extend(dirty);
     }
 
-    /// Only the first bytes of the sector are new.
+    /// Persists only a random prefix of the sector.
     fn tear(&mut self, sector: usize, rng: &mut SplitMix) {
         let range = self.sector(sector);
         if self.medium.len() < self.cache.len() {
@@ -202,25 +206,25 @@ struct FaultyState {
     next_inode: u64,
     next_file: u32,
     capacity_bytes: Option<u64>,
-    /// A full disk takes writes all the same and refuses at the flush.
+    /// On a full disk, writes succeed and the flush fails.
     refuses_late: bool,
-    /// No block is written twice: each write needs room of its own.
+    /// Copy-on-write: every write needs free space, even an overwrite.
     copies_on_write: bool,
-    /// How the operating system names the want of room, if not as a full disk.
+    /// The errno to return instead of "disk full".
     shortage: Option<i32>,
-    /// Flushes refused for want of room.
+    /// Number of flushes that failed for lack of space.
     refused_late: u64,
     ops: Option<Vec<Op>>,
     op_count: u64,
     crash_at: Option<u64>,
     crashed: bool,
     fail_next_sync: bool,
-    /// So many reads go well before one fails.
+    /// Number of reads that succeed before one fails.
     reads_until_failure: Option<u64>,
     fail_next_write: bool,
-    /// Files whose flushes report success and keep nothing, by their prefix.
+    /// Name prefix of the files whose flushes report success but persist nothing.
     lying: Option<String>,
-    /// Sectors torn by losses of power.
+    /// Number of sectors torn by power loss.
     torn: u64,
     rng: Option<SplitMix>,
 }
@@ -230,7 +234,7 @@ struct FaultyState {
 pub struct FaultyDisk(Rc<RefCell<FaultyState>>);
 
 impl fmt::Debug for FaultyDisk {
-    /// Names and lengths only: the bytes of a disk help nobody in a message.
+    /// Prints only file names and lengths, to keep test failures readable.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.0.borrow();
         let length = |id: &u64| state.inodes.get(id).map_or(0, |inode| inode.cache.len());
@@ -252,7 +256,7 @@ impl FaultyDisk {
         FaultyDisk(Rc::new(RefCell::new(FaultyState { rng: Some(SplitMix::new(seed)), ..FaultyState::default() })))
     }
 
-    /// An independent copy of everything, as a copied volume.
+    /// Returns an independent copy of the disk, like a cloned volume.
     pub fn fork(&self, seed: u64) -> FaultyDisk {
         let state = self.0.borrow();
         FaultyDisk(Rc::new(RefCell::new(FaultyState {
@@ -278,7 +282,7 @@ impl FaultyDisk {
     pub fn op_count(&self) -> u64 {
         self.0.borrow().op_count
     }
-    /// The machine dies in the middle of the operation with this number (counted from 1 over the life of the disk).
+    /// Crashes the machine during operation number `op`, counted from 1 since the disk was created.
     pub fn crash_at(&self, op: u64) {
         self.0.borrow_mut().crash_at = Some(op);
     }
@@ -286,23 +290,23 @@ impl FaultyDisk {
     pub fn fail_next_sync(&self) {
         self.0.borrow_mut().fail_next_sync = true;
     }
-    /// The next read but so many fails, once, be it of a name, a length or bytes.
+    /// Fails one read after `reads` successful ones. Listing, opening and reading a length also count as reads.
     pub fn fail_read_after(&self, reads: u64) {
         self.0.borrow_mut().reads_until_failure = Some(reads);
     }
-    /// No read fails any more that was to.
+    /// Cancels a scheduled read failure.
     pub fn heal_reads(&self) {
         self.0.borrow_mut().reads_until_failure = None;
     }
-    /// The next write fails, once; nothing of it is there.
+    /// Fails the next write, which writes nothing.
     pub fn fail_next_write(&self) {
         self.0.borrow_mut().fail_next_write = true;
     }
-    /// From now on flushes of files whose name begins so report success and keep nothing, as a cache without a battery.
+    /// Makes flushes of files with this name prefix report success but persist nothing, like a volatile write cache.
     pub fn lie_about(&self, prefix: Option<&str>) {
         self.0.borrow_mut().lying = prefix.map(str::to_owned);
     }
-    /// What flushes lied about reaches the medium after all.
+    /// Persists the sectors that were falsely reported as flushed.
     pub fn own_up(&self) {
         let mut state = self.0.borrow_mut();
         for inode in state.inodes.values_mut() {
@@ -311,19 +315,19 @@ impl FaultyDisk {
             }
         }
     }
-    /// Whether flushes that lied have something to lose.
+    /// Whether any sector is marked clean but has not reached the device.
     pub fn has_lied(&self) -> bool {
         self.0.borrow().inodes.values().any(|inode| !inode.lying.is_empty())
     }
-    /// Whether the machine died in the middle of an operation and was not started again.
+    /// Whether the machine crashed during an operation and has not been restarted.
     pub fn is_crashed(&self) -> bool {
         self.0.borrow().crashed
     }
-    /// How many sectors losses of power tore so far.
+    /// Number of sectors torn by power loss so far.
     pub fn torn_count(&self) -> u64 {
         self.0.borrow().torn
     }
-    /// Ends every fault that is on order: nothing fails or lies, no limit of room.
+    /// Cancels scheduled I/O errors, false flushes and the capacity limit.
     pub fn heal(&self) {
         let mut state = self.0.borrow_mut();
         state.fail_next_sync = false;
@@ -337,24 +341,24 @@ impl FaultyDisk {
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.borrow_mut().capacity_bytes = bytes;
     }
-    /// Whether a full disk shows at the flush only, and says until then that it has room: as where room is given out late,
-    /// or by a quota.
+    /// If `is_late`, a full disk reports free space and accepts writes, and only the flush fails, as with delayed allocation or a
+    /// quota.
     pub fn refuse_late(&self, is_late: bool) {
         self.0.borrow_mut().refuses_late = is_late;
     }
-    /// From now on the want of room has this number of the operating system: a quota, a limit of the process.
+    /// Sets the errno for lack of space, to simulate a quota or a process limit.
     pub fn name_shortage(&self, error: i32) {
         self.0.borrow_mut().shortage = Some(error);
     }
-    /// From now on a write needs as much room as it has bytes, also where something is already.
+    /// Makes every write need free space, even an overwrite.
     pub fn copy_on_write(&self) {
         self.0.borrow_mut().copies_on_write = true;
     }
-    /// Flushes that were refused for want of room.
+    /// Number of flushes that failed for lack of space.
     pub fn refused_late_count(&self) -> u64 {
         self.0.borrow().refused_late
     }
-    /// Whether there is a limit of room.
+    /// Whether a capacity limit is set.
     pub fn is_limited(&self) -> bool {
         self.0.borrow().capacity_bytes.is_some()
     }
@@ -363,17 +367,17 @@ impl FaultyDisk {
         self.0.borrow().used_bytes()
     }
 
-    /// The process died: its files are closed, the page cache survives.
+    /// Simulates a process crash: files are closed and the page cache survives.
     pub fn process_crash(&self) {
         let mut state = self.0.borrow_mut();
         state.restart();
     }
 
-    /// The machine lost power.
+    /// Simulates a power loss.
     pub fn power_loss(&self, survival: Survival) {
         let mut guard = self.0.borrow_mut();
         let state = &mut *guard;
-        let rng = state.rng.as_mut().expect("a disk always has its generator");
+        let rng = state.rng.as_mut().expect("the disk has a random number generator");
         for inode in state.inodes.values_mut() {
             state.torn += inode.lose_power(survival, rng);
         }
@@ -393,14 +397,14 @@ impl FaultyDisk {
         state.restart();
     }
 
-    /// The bytes of a file as the medium holds them.
+    /// The contents of a file on the device, ignoring the page cache.
     pub fn medium(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.0.borrow();
         let inode = state.names.get(name)?;
         state.inodes.get(inode).map(|inode| inode.medium.clone())
     }
 
-    /// Replaces bytes on the medium and in the cache behind everybody's back.
+    /// Corrupts a file by replacing bytes both on the device and in the page cache.
     pub fn overwrite(&self, name: &str, offset: usize, bytes: &[u8]) {
         let mut state = self.0.borrow_mut();
         let Some(id) = state.names.get(name).copied() else { return };
@@ -455,7 +459,7 @@ impl FaultyState {
         self.inodes.retain(|id, _| used.contains(id));
     }
 
-    /// Counts and records an operation. `Err`: the machine is down. `Ok(true)`: it dies in the middle of this one.
+    /// Counts and records an operation. Returns `Err` if the machine is down, and `Ok(true)` if it crashes during this operation.
     fn begin(&mut self, op: impl FnOnce() -> Op) -> io::Result<bool> {
         if self.crashed {
             return Err(crashed_error());
@@ -511,7 +515,7 @@ impl FaultyState {
         }
     }
 
-    /// Counts a read of anything.
+    /// Counts a read operation and injects a scheduled failure.
     fn read(&mut self) -> io::Result<()> {
         if self.crashed {
             return Err(crashed_error());
@@ -529,7 +533,7 @@ impl FaultyState {
         }
     }
 
-    /// A flush that needs room for what a file grew by, and finds none.
+    /// Whether a flush must fail because the file grew beyond the disk's capacity.
     fn lacks_room(&mut self, inode: u64) -> io::Result<bool> {
         let file = self.inode(inode)?;
         let has_grown = file.cache.len() > file.medium.len();
@@ -537,9 +541,9 @@ impl FaultyState {
         Ok(has_grown && is_full && self.refuses_late)
     }
 
-    /// A part of what was to be flushed is lost, and the kernel takes it for clean.
+    /// Fails a flush: some dirty sectors are marked clean without being persisted.
     fn fail_sync(&mut self, inode: u64) -> io::Result<()> {
-        let mut rng = self.rng.take().expect("a disk always has its generator");
+        let mut rng = self.rng.take().expect("the disk has a random number generator");
         let failed = self.inode(inode).map(|inode| inode.fail_sync(&mut rng));
         self.rng = Some(rng);
         failed
@@ -622,13 +626,13 @@ impl Disk for FaultyDisk {
         }
         let used_bytes = state.used_bytes() + len_bytes as u64;
         if state.copies_on_write && state.capacity_bytes.is_some_and(|capacity| used_bytes > capacity) {
-            // As much as there was room for, maybe.
+            // A write that runs out of space may be partially applied.
             state.write(inode, offset_bytes, &bytes[..len_bytes / 2])?;
             return Err(state.no_room());
         }
-        // A process that dies in the middle of a write has handed over a part of it.
+        // A crash during a write leaves a prefix of it in the page cache.
         let handed = if dies {
-            let rng = state.rng.as_mut().expect("a disk always has its generator");
+            let rng = state.rng.as_mut().expect("the disk has a random number generator");
             rng.below(len_bytes as u64 + 1) as usize
         } else {
             len_bytes

@@ -1,6 +1,6 @@
-//! Bytes of segments, batches, records and meta slots. `FORMAT.md` draws them.
+//! Encoding of segments, batches, records and meta slots. `FORMAT.md` describes the layout.
 //!
-//! Pure: bytes in, values out. Decoders trust nothing; whether damage means "torn" or "rot" is decided in `recover`.
+//! This module does no I/O. Decoders validate all input; `recover` decides whether invalid data is a torn write or corruption.
 
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_raft::types::{Entry, HardState, Index, Record, SnapshotMeta, Term};
@@ -11,17 +11,17 @@ use quorate_raft::wire::{
 use crate::error::DirectoryOwner;
 use crate::identity::{Boot, LINEAGE_MAX, Lineage};
 
-/// Alignment of batches and meta slots. A page of the usual disks: a torn write cannot reach a block that was promised.
+/// Alignment of batches and meta slots. It equals the usual page size, so a torn write cannot damage an earlier, durable block.
 pub const BLOCK_BYTES: usize = 4096;
 /// Length of a batch header.
 pub const HEADER_BYTES: usize = 128;
 /// Length of the meta file: two slots of one block each.
 pub const META_BYTES: usize = 2 * BLOCK_BYTES;
-/// Version of everything here. A change that an older reader would misread raises it.
+/// The on-disk format version. Increase it for any change that an older reader would misread.
 pub const FORMAT_VERSION: u16 = 2;
 
-/// No log gets this far. Larger numbers are not ours, whatever their checksum says, and nothing computed from smaller ones
-/// overflows.
+/// Upper bound on indexes, IDs and sequence numbers. No real log reaches it, so larger values are rejected even with a valid
+/// checksum. This keeps arithmetic on decoded values from overflowing.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 const SEGMENT_MAGIC: u32 = u32::from_le_bytes(*b"QSEG");
@@ -64,7 +64,7 @@ fn get_identity(bytes: &mut &[u8]) -> DirectoryOwner {
     DirectoryOwner { cluster_id: bytes.get_u64_le(), member_id: bytes.get_u64_le(), incarnation: bytes.get_u64_le() }
 }
 
-/// Seals a block: the CRC of everything before its last four bytes, begun with `seed`.
+/// Stores the CRC of the block, seeded with `seed`, in its last four bytes.
 fn seal(block: &mut [u8], seed: u32) -> u32 {
     let (body, tail) = block.split_at_mut(block.len() - 4);
     let crc = crc32c::crc32c_append(seed, body);
@@ -77,7 +77,7 @@ fn is_sealed(block: &[u8], seed: u32) -> bool {
     crc32c::crc32c_append(seed, body).to_le_bytes() == tail
 }
 
-/// Numbers that count something from 1.
+/// Whether `number` is valid for a counter that starts at 1.
 fn is_number(number: u64) -> bool {
     (1..=NUMBER_MAX).contains(&number)
 }
@@ -131,15 +131,15 @@ impl SegmentHeader {
         (is_number(header.segment_id) && is_number(header.first_seq)).then_some(header)
     }
 
-    /// Unique per segment and boot, and never shown to a client; that is all the salt is for.
+    /// Derives a salt that is unique per segment and process start. Clients never see it.
     pub fn salt_of(boot_nonce: u64, segment_id: u64) -> u64 {
         boot_nonce ^ segment_id.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
-    /// The fields as they stand in a block that is not sealed: a repair judges which of them to believe.
+    /// Reads the fields without checking the CRC. Used by repair, which verifies them separately.
     ///
     /// # Panics
-    /// When the block is shorter than a block.
+    /// If `block` is shorter than `BLOCK_BYTES`.
     pub fn read_unsealed(block: &[u8]) -> SegmentHeader {
         let mut b = &block[8..BLOCK_BYTES];
         SegmentHeader {
@@ -156,7 +156,7 @@ impl SegmentHeader {
     }
 }
 
-/// Names the entries a batch appended, so that a later repair knows exactly what a damaged batch held.
+/// A summary of the entries in a batch, from which repair identifies the contents of a damaged batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchEntries {
     /// First and last entry index; 0 and 0 when the batch has none.
@@ -168,7 +168,7 @@ pub struct BatchEntries {
 }
 
 impl BatchEntries {
-    /// What a batch holds that held this before and appends these.
+    /// Returns the summary after appending `entries`.
     pub(crate) fn and(self, entries: &[Entry]) -> BatchEntries {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return self };
         let mut buffer = BytesMut::new();
@@ -179,7 +179,7 @@ impl BatchEntries {
         self.with(first.index, last, crc)
     }
 
-    /// The same with the CRC over the entries' CRCs at hand.
+    /// Like `and`, with a precomputed CRC over the entries' CRCs.
     pub(crate) fn with(self, first_index: Index, last: &Entry, crc: u32) -> BatchEntries {
         let follows = self.first_index != 0 && self.last_index + 1 == first_index;
         BatchEntries {
@@ -197,7 +197,7 @@ pub struct BatchHeader {
     pub segment_id: u64,
     pub member_id: u64,
     pub cluster_id: u64,
-    /// Number of this batch in the life of the log, without gaps.
+    /// Sequence number of this batch. Batches are numbered consecutively across segments.
     pub seq: u64,
     /// Every batch up to this one was durable when this one was written.
     pub durable_seq: u64,
@@ -205,10 +205,10 @@ pub struct BatchHeader {
     pub term: Term,
     pub body_bytes: u32,
     pub body_crc: u32,
-    /// CRC of the header of the batch before.
+    /// CRC of the previous batch's header.
     pub chain: u32,
     pub held: BatchEntries,
-    /// What the batch before held.
+    /// The entries of the previous batch.
     pub held_before: BatchEntries,
 }
 
@@ -240,7 +240,7 @@ impl BatchHeader {
         seal(block, segment.seed())
     }
 
-    /// Reads a header of this very segment. `None`: anything else, above all zeros, other bytes, or damage.
+    /// Decodes a batch header and its CRC. Returns `None` unless the bytes are a valid header that belongs to `segment`.
     pub fn decode(block: &[u8], segment: &SegmentHeader) -> Option<(BatchHeader, u32)> {
         if block.len() < HEADER_BYTES || !is_sealed(&block[..HEADER_BYTES], segment.seed()) {
             return None;
@@ -284,8 +284,8 @@ fn get_held(b: &mut &[u8]) -> BatchEntries {
     BatchEntries { first_index, last_index: first_index.saturating_add(span), last_term: b.get_u64_le(), entries_crc }
 }
 
-/// With which seed the CRC of the batch header at the front of these bytes was begun, if they are one: the CRC is run
-/// backwards over the header. Whether they are one is the reader's to judge, by decoding under a salt of this seed.
+/// Recovers the CRC seed of the batch header at the start of `bytes` by running the CRC backwards. Any input yields a seed, so
+/// the caller must verify it by decoding the header.
 pub(crate) fn first_batch_seed(bytes: &[u8]) -> Option<u32> {
     const POLYNOMIAL: u32 = 0x82f6_3b78;
     let header = bytes.get(..HEADER_BYTES)?;
@@ -306,7 +306,7 @@ pub fn batch_len_bytes(body_bytes: usize) -> usize {
     (HEADER_BYTES + body_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// A record as read back, with what only the writer knew.
+/// A decoded record. Unlike `Record`, it stores whether a mark kept the later entries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredRecord {
     HardState(HardState),
@@ -352,7 +352,7 @@ pub fn encode_record(record: &Record, keeps: bool, buf: &mut BytesMut) -> u32 {
     entries_crc
 }
 
-/// Length, CRC, bytes of one entry. Returns the running CRC over the entries' CRCs.
+/// Appends the length, CRC and bytes of one entry. Returns the running CRC over the entries' CRCs.
 fn encode_stored_entry(entry: &Entry, running_crc: u32, buf: &mut BytesMut) -> u32 {
     let start = buf.len();
     buf.extend_from_slice(&[0; 8]);
@@ -364,7 +364,7 @@ fn encode_stored_entry(entry: &Entry, running_crc: u32, buf: &mut BytesMut) -> u
     crc32c::crc32c_append(running_crc, &crc.to_le_bytes())
 }
 
-/// Reads all records of a body whose CRC was right. An error is the sentence of what is wrong.
+/// Decodes the records of a body whose CRC has been verified. The error describes the defect.
 pub fn decode_records(mut body: Bytes) -> Result<Vec<StoredRecord>, String> {
     let mut records = Vec::new();
     while !body.is_empty() {
@@ -373,7 +373,7 @@ pub fn decode_records(mut body: Bytes) -> Result<Vec<StoredRecord>, String> {
         let mut payload = take(&mut body, len, "record")?;
         records.push(decode_record(kind, &mut payload)?);
         if !payload.is_empty() {
-            return Err(format!("a record of kind {kind} has {} bytes too many", payload.len()));
+            return Err(format!("a record of kind {kind} has {} trailing bytes", payload.len()));
         }
     }
     Ok(records)
@@ -396,24 +396,24 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
                 }
                 let entry = decode_entry(&mut bytes).map_err(bad)?;
                 if !is_number(entry.index) {
-                    return Err(format!("no entry has index {}", entry.index));
+                    return Err(format!("invalid entry index {}", entry.index));
                 }
                 entries.push(entry);
                 if !bytes.is_empty() {
-                    return Err("an entry has bytes too many".to_owned());
+                    return Err("an entry has trailing bytes".to_owned());
                 }
             }
             Ok(StoredRecord::Append(entries))
         }
         KIND_TRUNCATE => match take(payload, 8, "truncation index")?.get_u64_le() {
             index if index <= NUMBER_MAX => Ok(StoredRecord::TruncateTo(index)),
-            index => Err(format!("no log is truncated to {index}")),
+            index => Err(format!("invalid truncation index {index}")),
         },
         KIND_MARK => {
             let keeps = take(payload, 1, "mark flag")?[0] == 1;
             let meta = decode_snapshot_meta(payload).map_err(bad)?;
             if meta.index > NUMBER_MAX {
-                return Err(format!("no mark stands at {}", meta.index));
+                return Err(format!("invalid snapshot mark index {}", meta.index));
             }
             Ok(StoredRecord::Mark { meta, keeps })
         }
@@ -432,21 +432,21 @@ fn take(buf: &mut Bytes, len: usize, field: &str) -> Result<Bytes, String> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MetaSlot {
     pub identity: DirectoryOwner,
-    /// Raised and flushed at every open.
+    /// Incremented and flushed at every open.
     pub generation: u64,
-    /// Random number of the process run that wrote this slot.
+    /// Random number that identifies the process run that wrote this slot.
     pub boot_nonce: u64,
     /// Number of this write among all slot writes; the higher one is the newer.
     pub write_no: u64,
     pub hard: HardState,
     /// Every batch up to this one was durable when the slot was written.
     pub durable_seq: u64,
-    /// The starts of this directory before the one that wrote this slot.
+    /// The starts of this directory that preceded the one that wrote this slot.
     pub before: Lineage,
 }
 
 impl MetaSlot {
-    /// The version of a whole slot that another program wrote.
+    /// Returns the format version of a valid slot if it differs from `FORMAT_VERSION`.
     pub fn other_version(block: &[u8]) -> Option<u16> {
         if block.len() < BLOCK_BYTES || !is_sealed(&block[..BLOCK_BYTES], 0) {
             return None;
@@ -482,7 +482,7 @@ impl MetaSlot {
         block
     }
 
-    /// `None`: never written, torn or damaged.
+    /// Returns `None` if the slot is unwritten, torn or corrupt.
     pub fn decode(block: &[u8]) -> Option<MetaSlot> {
         if block.len() < BLOCK_BYTES || !is_sealed(&block[..BLOCK_BYTES], 0) {
             return None;

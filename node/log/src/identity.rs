@@ -1,10 +1,10 @@
-//! The starts of a data directory: what tells it from a copy of itself.
+//! The start history of a data directory, which distinguishes it from a copy.
 //!
-//! Each start raises the generation and draws a nonce, and the directory remembers the starts before it. What peers make of
-//! that is not the log's to decide.
+//! Each start increments the generation and draws a nonce, and the directory records its earlier starts. Peers compare these
+//! histories; the log only stores them.
 
-/// Earlier starts a directory remembers. A copy that was started more often than this, after the last start its peers have
-/// seen of the original, no longer shows.
+/// Number of earlier starts that a directory records. A copy cannot be detected once it has been started more often than this
+/// since peers last saw the original.
 pub const LINEAGE_MAX: usize = 64;
 
 /// One start of one data directory.
@@ -18,7 +18,7 @@ pub struct Boot {
 /// The starts before the current one, newest first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lineage {
-    /// Generations begin at 1: 0 is none.
+    /// Generations start at 1, so 0 marks an unused element.
     boots: [Boot; LINEAGE_MAX],
 }
 
@@ -29,7 +29,7 @@ impl Default for Lineage {
 }
 
 impl Lineage {
-    /// Of these, newest first; as many as are remembered.
+    /// Builds a lineage from at most `LINEAGE_MAX` starts, given newest first.
     pub fn of(boots: impl IntoIterator<Item = Boot>) -> Lineage {
         let mut lineage = Lineage::default();
         for (place, boot) in lineage.boots.iter_mut().zip(boots) {
@@ -38,7 +38,7 @@ impl Lineage {
         lineage
     }
 
-    /// What comes after `boot`.
+    /// Returns this lineage with `boot` added as its newest start.
     #[must_use]
     pub fn after(&self, boot: Boot) -> Lineage {
         Lineage::of(std::iter::once(boot).chain(self.boots()))

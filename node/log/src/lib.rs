@@ -1,8 +1,8 @@
-//! The durable log of one member: what a promise rests on.
+//! The write-ahead log of one member.
 //!
-//! `FORMAT.md` draws the bytes. [`Log`] is written against [`Disk`], so production ([`RealDisk`]) and simulator
-//! ([`FaultyDisk`]) run the same code. Must not know the network, the clock or what an entry means. Left out in this
-//! version: reuse of dropped segments.
+//! `FORMAT.md` describes the on-disk format. [`Log`] is generic over [`Disk`], so production ([`RealDisk`]) and the simulator
+//! ([`FaultyDisk`]) run the same code. This crate must not use the network or the clock, or interpret entries. Segment files are
+//! not recycled.
 
 mod disk;
 mod error;

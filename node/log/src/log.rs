@@ -1,7 +1,8 @@
 //! The durable log: one writer, one flush in flight.
 //!
-//! `append` is one batch, one write, one flush; what it returned `Ok` for is there after any crash. After an error that
-//! leaves doubt the log stops for good and never tries again. Must not read the clock, invent numbers, or repair damage.
+//! Each `append` writes one batch with one write and one flush. If it returns `Ok`, the batch survives any crash. After an error
+//! that leaves the disk contents unknown, the log stops permanently and does not retry. This module must not read the clock,
+//! generate random numbers or repair damage.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -26,21 +27,21 @@ pub(crate) use contents::{Segments, TermIndex};
 pub(crate) use preallocation::Spare;
 pub use preallocation::VolumeSpace;
 
-/// Name of the file with the two meta slots. It is created last: a directory without it never promised anything.
+/// Name of the file with the two meta slots. It is created last, so a directory without it has no acknowledged write.
 pub const META_NAME: &str = "meta";
 /// Files under this suffix are unfinished and removed at open.
 pub(crate) const UNFINISHED_SUFFIX: &str = ".new";
 pub(crate) const SPARE_NAME: &str = "spare.new";
-/// A segment's worth of zeros, kept for the day the volume is full: votes, truncations, marks and the entries of a leader
-/// go on in it while clients are refused.
+/// A zero-filled segment for use when the volume is full. It lets the log store votes, truncations, marks and entries from the
+/// leader while client writes are rejected.
 pub(crate) const RESERVE_NAME: &str = "reserve";
-/// Default length of a segment. Filling it ahead with zeros halves the latency of a flush.
+/// Default segment length. Preallocating a segment with zeros halves the flush latency.
 pub const SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
 /// Dropped segments that may wait for [`Log::do_background_work`] before `append` removes one itself.
 const REMOVALS_WAITING_MAX: usize = 4;
-/// A batch keeps its length in 32 bits. The core's budgets are far below.
+/// A batch header stores the body length in 32 bits. The Raft core's batch limits are far lower.
 const BODY_BYTES_MAX: usize = 1 << 30;
-/// The buffer is given back after a batch larger than this, so that one large batch does not hold memory forever.
+/// The write buffer is freed if it grows beyond this size, so that one large batch does not hold memory forever.
 const BUFFER_KEPT_BYTES: usize = 4 << 20;
 
 pub(crate) fn segment_name(id: u64) -> String {
@@ -52,34 +53,34 @@ pub(crate) fn segment_id_of(name: &str) -> Option<u64> {
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?
 }
 
-/// Sizes, and the number that names this process run.
+/// The segment size and the nonce of this process run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
     /// Length of a segment. A batch that is larger gets a segment of its own length.
     pub segment_bytes: u64,
-    /// Random; drawn by the shell, new at each start.
+    /// A random number that the caller generates at each start.
     pub boot_nonce: u64,
 }
 
 impl Options {
-    /// The usual sizes.
+    /// Returns options with the default segment size.
     pub fn new(boot_nonce: u64) -> Options {
         Options { segment_bytes: SEGMENT_BYTES_DEFAULT, boot_nonce }
     }
 }
 
-/// Names an operation and a file in an error.
+/// Returns a function that adds the operation and file name to an I/O error.
 pub(crate) fn failed(operation: &'static str, file: &str) -> impl FnOnce(io::Error) -> LogError {
     let file = file.to_owned();
     move |source| LogError::Io { operation, file, source }
 }
 
-/// Whether an error of writing leaves open what is on disk.
+/// Whether a write error leaves the disk contents unknown.
 fn is_doubtful(error: &LogError) -> bool {
     !matches!(error, LogError::NoSpace { .. })
 }
 
-/// Where the next batch goes and what it must carry.
+/// The position of the next batch and the values that its header needs.
 #[derive(Clone, Debug)]
 pub(crate) struct Tail {
     pub(crate) file: FileId,
@@ -97,9 +98,9 @@ pub(crate) struct Tail {
 /// A durable log on a disk.
 ///
 /// # Invariants
-/// - everything before `tail.offset_bytes` is durable, everything behind it in the segment is zero, but for remains of a batch
-///   that found no room.
-/// - the newest meta slot names no batch above `tail.seq`.
+/// - The active segment is durable before `tail.offset_bytes`. After that offset it is zero, except for a partial write of a
+///   batch that ran out of space.
+/// - The newest meta slot refers to no batch above `tail.seq`.
 pub struct Log<D> {
     disk: D,
     options: Options,
@@ -109,7 +110,7 @@ pub struct Log<D> {
     before: Lineage,
     meta_file: FileId,
     meta_write_no: u64,
-    /// What each slot says was durable.
+    /// The durable sequence recorded in each slot.
     meta_durable: [u64; 2],
     /// Slot that is written next.
     meta_slot: usize,
@@ -118,10 +119,10 @@ pub struct Log<D> {
     terms: TermIndex,
     segments: Segments,
     tail: Tail,
-    /// Up to here the segment may hold bytes of a batch that found no room.
+    /// The segment may contain a partial write up to this offset, left by a batch that ran out of space.
     remains_end: u64,
     spare: Option<Spare>,
-    /// Calls that still leave the next spare alone.
+    /// Number of background calls to skip before trying to create a spare again.
     spare_pause: u32,
     has_reserve: bool,
     removals: VecDeque<u64>,
@@ -144,10 +145,10 @@ impl<D: fmt::Debug> fmt::Debug for Log<D> {
 }
 
 impl<D: Disk> Log<D> {
-    /// Creates a log in a directory that holds none, standing at `bootstrap`.
+    /// Creates a log that starts at `bootstrap`.
     ///
     /// # Errors
-    /// `Exists` when a finished log is there. Remains of an unfinished creation are removed: they promised nothing.
+    /// `Exists` if the directory already has a log. Files from an incomplete creation hold no acknowledged write and are removed.
     ///
     /// # Durability
     /// On return the log, its identity and its first generation are durable.
@@ -199,15 +200,16 @@ impl<D: Disk> Log<D> {
         })
     }
 
-    /// Opens the log of a directory and gives back what it holds.
+    /// Opens the log in a directory and returns its contents.
     ///
-    /// Flushes first and reads from the medium, so that nothing is trusted that only a page cache knows.
+    /// Files are flushed and then read from the device, so data that exists only in the page cache is never trusted.
     ///
     /// # Errors
-    /// `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote`, `Io`: this member must not speak; nothing was changed then.
+    /// `Missing`, `ForeignIdentity`, `Corrupt`, `LostVote` or `Io`. The member must then not join the cluster. No durable record
+    /// was changed.
     ///
     /// # Durability
-    /// On return everything given back is durable, and so are the raised generation and the boot nonce.
+    /// On return, the returned contents, the new generation and the boot nonce are durable.
     pub fn open(
         mut disk: D,
         options: Options,
@@ -252,8 +254,8 @@ impl<D: Disk> Log<D> {
     /// Makes the records durable, in order, as one batch.
     ///
     /// # Errors
-    /// `NoSpace`: nothing was accepted, the same batch may be given again later. `OutOfOrder`: the caller is wrong.
-    /// Any other: some of the batch may be on disk; the log has stopped.
+    /// `NoSpace`: the batch was rejected and may be retried. `OutOfOrder`: the caller has a bug. After any other error, part of
+    /// the batch may be on disk and the log has stopped.
     ///
     /// # Durability
     /// On `Ok` every record is durable, a `HardState` in both of its copies.
@@ -274,15 +276,14 @@ impl<D: Disk> Log<D> {
             rotated?;
         }
         let result = self.write_staged(len_bytes, staged);
-        // Whatever else failed, bytes may be on disk or not: nobody may rely on a second try.
+        // Except after `NoSpace`, the disk contents are unknown, so a retry would be unsafe.
         self.stopped = result.as_ref().is_err_and(is_doubtful);
         result
     }
 
-    /// Reconciles the log with the checkpoint that was loaded at start. A checkpoint beyond the end of the log counts as
-    /// a snapshot mark (a crash came after the checkpoint was replaced and before the mark was written), and so does one
-    /// that contradicts the log. Changes `recovered` to what the core is then restarted with; `WriteSeq`s still begin
-    /// at 1.
+    /// Reconciles the log with the checkpoint loaded at startup. A checkpoint that conflicts with the log or lies beyond its end
+    /// is appended as a snapshot mark. This happens after a crash between installing a checkpoint and writing its mark. Updates
+    /// `recovered` to the state from which the Raft core must restart. `WriteSeq` still starts at 1.
     ///
     /// # Errors
     /// `CheckpointBehind`: the log dropped entries that the checkpoint does not hold.
@@ -298,7 +299,7 @@ impl<D: Disk> Log<D> {
         }
         let mut batch = Vec::new();
         if checkpoint.term > self.hard.term {
-            // The checkpoint was replaced before the new term was on disk. No promise of that term can have left.
+            // The checkpoint was installed before the new term was durable, so no vote or acknowledgement was sent in that term.
             batch.push((WriteSeq(1), Record::HardState(HardState { term: checkpoint.term, vote: None })));
         }
         batch.push((WriteSeq(2), Record::SnapshotMark(checkpoint.clone())));
@@ -313,7 +314,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Checks the order of the records and encodes them behind the header's place. Changes nothing but the buffer.
+    /// Checks the order of the records and encodes them after the space reserved for the header. Changes only the buffer.
     fn stage(&mut self, batch: &[(WriteSeq, Record)]) -> Result<StagedBatch, LogError> {
         let mut staged = StagedBatch {
             terms: self.terms.clone(),
@@ -346,7 +347,7 @@ impl<D: Disk> Log<D> {
         self.buffer.resize(len_bytes, 0);
         let crc = header.encode_into(&mut self.buffer, &self.tail.header);
         let name = segment_name(self.tail.header.segment_id);
-        // What a batch that found no room has left behind is gone with the next one, whatever its length.
+        // Pad with zeros to overwrite any longer partial write left by a batch that ran out of space.
         let end_bytes = self.tail.offset_bytes + len_bytes as u64;
         self.buffer.resize(len_bytes + self.remains_end.saturating_sub(end_bytes) as usize, 0);
         let buffer = std::mem::take(&mut self.buffer);
@@ -387,8 +388,8 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes where zeros or older bytes are. Most file systems have the room for it already; those that never write a block
-    /// twice need new room, and on a full volume the files that were set aside give theirs.
+    /// Overwrites allocated bytes. On a copy-on-write file system this needs free space, so if the volume is full, the spare and
+    /// the reserve are removed to provide it.
     fn write_inside(&mut self, file: FileId, offset_bytes: u64, bytes: &[u8]) -> io::Result<()> {
         loop {
             match self.disk.write_at(file, offset_bytes, bytes) {
@@ -398,7 +399,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    /// A finished segment ends with its last batch.
+    /// Zeroes any partial write, because a finished segment must contain only zeros after its last batch.
     fn clear_remains(&mut self) -> Result<(), LogError> {
         let dirty_bytes = self.remains_end.saturating_sub(self.tail.offset_bytes);
         if dirty_bytes == 0 {
@@ -417,7 +418,7 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Goes on in a new segment that has room for a batch of this length.
+    /// Switches to a new segment with enough space for a batch of `batch_bytes`.
     fn rotate(&mut self, batch_bytes: u64) -> Result<(), LogError> {
         self.clear_remains()?;
         let place = SegmentStart {
@@ -462,13 +463,13 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Notes durably that the last batch was durable, so that damage to it is later known as rot and never cut.
-    /// Worth a call after a quiet while; costs two flushes, or nothing when already noted.
+    /// Records in the meta file that the last batch is durable, so that recovery treats damage to it as corruption instead of
+    /// discarding it as a torn write. Call this when the log is idle. It costs up to two flushes, and none if already recorded.
     pub fn seal_tail(&mut self) -> Result<(), LogError> {
         if self.stopped {
             return Err(LogError::Stopped);
         }
-        // In both slots, so that the loss of one does not take the knowledge with it.
+        // Write both slots, so that the record survives the loss of either.
         for _ in 0..self.meta_durable.len() {
             if self.meta_durable.iter().any(|durable| *durable < self.tail.seq) {
                 let result = self.write_meta();
@@ -479,11 +480,11 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Who this log belongs to.
+    /// The owner of this log.
     pub fn identity(&self) -> DirectoryOwner {
         self.identity
     }
-    /// How many times this data directory was opened (it may skip numbers, it never goes back).
+    /// The number of times this directory was opened. It may skip values but never decreases.
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -492,7 +493,7 @@ impl<D: Disk> Log<D> {
     pub fn lineage(&self) -> &Lineage {
         &self.before
     }
-    /// Number of segment files that hold something of use.
+    /// Number of segment files that are still needed.
     pub fn segment_count(&self) -> usize {
         self.segments.count()
     }
@@ -504,14 +505,14 @@ impl<D: Disk> Log<D> {
     pub fn hard_state(&self) -> HardState {
         self.hard
     }
-    /// Gives the disk back; unflushed zeros of the next segment stay behind and are removed at open.
+    /// Returns the disk. An unfinished spare stays on it and is removed at the next open.
     pub fn into_disk(self) -> D {
         self.disk
     }
 }
 
 impl Tail {
-    /// Encodes the next batch behind what is in the buffer.
+    /// Encodes the next batch and appends it to `out`.
     pub(crate) fn add_batch(
         &mut self,
         out: &mut BytesMut,
@@ -547,7 +548,7 @@ impl Tail {
     }
 }
 
-/// What a batch will have changed once it is durable.
+/// The changes to apply to the log's state once a batch is durable.
 struct StagedBatch {
     terms: TermIndex,
     segment_steps: Vec<SegmentStep>,

@@ -1,6 +1,6 @@
 //! A real directory. The only module of this crate that touches the file system.
 //!
-//! Must not retry a failed flush, and must not decide anything about what is found.
+//! It must not retry a failed flush or interpret file contents.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -12,7 +12,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::disk::{Disk, FileId};
 
-/// Name of the file whose lock says "a process uses this directory". The kernel drops the lock with the process.
+/// Name of the lock file that marks the directory as in use. The kernel releases the lock when the process exits.
 const LOCK_NAME: &str = "lock";
 /// Zeros are written in pieces of this size, so that filling a segment needs little memory.
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
@@ -22,7 +22,7 @@ const ZERO_CHUNK_BYTES: usize = 1 << 20;
 pub struct RealDisk {
     dir: PathBuf,
     dir_handle: File,
-    /// Held for its lock; `None` beside the process's own handle.
+    /// Keeps the directory locked. `None` for a handle that takes no lock.
     _lock: Option<File>,
     files: BTreeMap<FileId, File>,
     next_file: u32,
@@ -51,7 +51,7 @@ impl RealDisk {
         })
     }
 
-    /// A second handle for a process that holds the lock already: a scrub reads files nobody writes any more.
+    /// Opens a second handle in a process that already holds the lock. The scrubber uses it to read finished segments.
     pub fn beside(dir: &Path) -> io::Result<RealDisk> {
         let dir_handle = File::open(dir)?;
         Ok(RealDisk {

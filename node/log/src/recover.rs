@@ -1,7 +1,6 @@
-//! Reading a log back: what is there, what was torn, what is rot.
+//! Replays the log at startup and distinguishes torn writes from corruption.
 //!
-//! Must not change a promised byte. The only writes are zeros over the remains of a torn last batch, and the removal of
-//! files that were never finished or were dropped before.
+//! Recovery must not modify durable records. It only zeroes a torn last batch and removes unfinished or obsolete files.
 
 use bytes::Bytes;
 use quorate_raft::types::{Entry, HardState, Recovered, SnapshotMeta};
@@ -16,7 +15,7 @@ use crate::log::{
     META_NAME, Options, RESERVE_NAME, Segments, Tail, UNFINISHED_SUFFIX, failed, segment_id_of, segment_name,
 };
 
-/// Everything `Log::open` needs to go on.
+/// The result of recovery, from which `Log::open` builds the log.
 pub(crate) struct Found {
     pub(crate) hard: HardState,
     pub(crate) mark: SnapshotMeta,
@@ -29,7 +28,7 @@ pub(crate) struct Found {
     /// The slot to write next: the unreadable or the older one.
     pub(crate) meta_slot: usize,
     pub(crate) next_generation: u64,
-    /// A segment of zeros for a full volume is there.
+    /// Whether a usable reserve file exists.
     pub(crate) has_reserve: bool,
 }
 
@@ -39,7 +38,7 @@ struct Replay {
     hard: HardState,
     hard_seq: u64,
     mark: Option<SnapshotMeta>,
-    /// Contiguous in itself. While segments that were dropped held its beginning it may start above the mark.
+    /// Contiguous entries. During replay they may start after a gap, if earlier entries were in removed segments.
     entries: Vec<Entry>,
     segments: Segments,
 }
@@ -55,7 +54,7 @@ pub(crate) fn recover<D: Disk>(
     options: &Options,
     expected: Option<&DirectoryOwner>,
 ) -> Result<Found, LogError> {
-    // A process crash leaves names that were never flushed; they must be durable before anything builds on them.
+    // A process crash can leave unflushed directory entries. Make them durable before relying on them.
     disk.sync_dir().map_err(failed("flushing", "the directory"))?;
     let names = disk.list().map_err(failed("listing", "."))?;
     if !names.iter().any(|name| name == META_NAME) {
@@ -92,7 +91,7 @@ pub(crate) fn recover<D: Disk>(
     check_vote(&hard, replay.hard_seq, &newest)?;
     remove_leftovers(disk, &names, &ids)?;
     let has_reserve = keep_reserve(disk, options, &names)?;
-    // An unreadable slot may have been the newest one, of a generation one above what the other one knows.
+    // The unreadable slot may have been one generation ahead of the readable one.
     let step = if unreadable.is_some() { 2 } else { 1 };
     Ok(Found {
         hard,
@@ -108,7 +107,7 @@ pub(crate) fn recover<D: Disk>(
     })
 }
 
-/// Reads a log without changing it. A torn last batch is left out. The result is not fit to vote with.
+/// Reads a log without changing it, omitting a torn last batch. The result must not be used for voting.
 ///
 /// # Errors
 /// `Missing`, `Format`, `Corrupt`, `Io`.
@@ -153,7 +152,7 @@ pub(crate) fn read_meta<D: Disk>(disk: &mut D) -> Result<Meta, LogError> {
     Ok(Meta { file, slots })
 }
 
-/// The newest readable slot, after the identity was checked.
+/// Checks the directory's identity and returns the newest readable slot with its position.
 pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Result<(usize, MetaSlot), LogError> {
     let readable = meta.slots.iter().enumerate().filter_map(|(at, slot)| slot.map(|slot| (at, slot)));
     let (at, newest) = readable
@@ -170,8 +169,8 @@ pub(crate) fn check_meta(meta: &Meta, expected: Option<&DirectoryOwner>) -> Resu
     Ok((at, newest))
 }
 
-/// Ids of the segments to read: the contiguous ones up to the newest. Removals are not flushed, so after a power loss
-/// some dropped segments may be back; whether one is missing that is needed shows at the end of the replay.
+/// Returns the consecutive segment IDs that end with the newest. Removals are not flushed, so obsolete segments may reappear
+/// after a power loss. A missing segment that is still needed is detected at the end of the replay.
 pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id_of(name)).collect();
     ids.sort_unstable();
@@ -182,7 +181,7 @@ pub(crate) fn live_segments(names: &[String]) -> Result<Vec<u64>, LogError> {
     Ok(ids.split_off(first))
 }
 
-/// A reserve of another length than segments have now is of no use.
+/// Returns whether a usable reserve exists. Removes a reserve whose length differs from the configured segment length.
 fn keep_reserve<D: Disk>(disk: &mut D, options: &Options, names: &[String]) -> Result<bool, LogError> {
     if !names.iter().any(|name| name == RESERVE_NAME) {
         return Ok(false);
@@ -253,7 +252,7 @@ impl Walk {
         Ok(Walk { name, bytes, tail, first: before.is_none() })
     }
 
-    /// Replays every batch that is whole and in its place, and stops at the first that is not.
+    /// Replays batches until one is invalid or out of sequence.
     fn replay(&mut self, replay: &mut Replay) -> Result<(), LogError> {
         while let Some((header, crc, body)) = self.next_batch() {
             let offset_bytes = self.tail.offset_bytes;
@@ -278,11 +277,11 @@ impl Walk {
         let whole = header.seq == self.tail.seq + 1
             && header.chain == self.tail.chain
             && crc32c::crc32c(body) == header.body_crc;
-        // Copied, so that a small entry that lives on does not keep the whole segment in memory.
+        // Copy the body, so that a long-lived entry does not keep the whole segment in memory.
         whole.then(|| (header, crc, Bytes::copy_from_slice(body)))
     }
 
-    /// Judges what stands behind the last good batch. `Some(range)`: remains of a torn batch, to be cleared.
+    /// Classifies the bytes after the last valid batch. Returns the range of a torn batch, which the caller must zero.
     fn end(&self, is_last: bool, newest: &MetaSlot) -> Result<Option<(u64, u64)>, LogError> {
         let at = self.tail.offset_bytes as usize;
         if self.tail.seq < self.tail.header.first_seq {
@@ -294,20 +293,22 @@ impl Walk {
             if let Some((later, _)) = BatchHeader::decode(&self.bytes[offset..], &self.tail.header)
                 && later.seq > expected_seq
             {
-                let what =
-                    format!("batch {expected_seq} was promised (batch {} follows) and cannot be read", later.seq);
+                let what = format!("batch {expected_seq} was durable (batch {} follows) but cannot be read", later.seq);
                 return Err(corrupt(&self.name, at as u64, what));
             }
         }
         if is_last && newest.durable_seq >= expected_seq {
-            let what = format!("batch {expected_seq} was promised (up to {}) and cannot be read", newest.durable_seq);
+            let what = format!(
+                "batch {expected_seq} was durable (the durable sequence is {}) but cannot be read",
+                newest.durable_seq
+            );
             return Err(corrupt(&self.name, at as u64, what));
         }
         let rest = &self.bytes[at.min(self.bytes.len())..];
         let Some(dirty_end) = rest.iter().rposition(|byte| *byte != 0) else { return Ok(None) };
         if !is_last {
-            // Rotation happens only after the last batch was durable, so nothing torn can stand here.
-            return Err(corrupt(&self.name, at as u64, "bytes stand behind the last batch of a finished segment"));
+            // The log rotates only after the last batch is durable, so this cannot be a torn write.
+            return Err(corrupt(&self.name, at as u64, "unexpected data after the last batch of a finished segment"));
         }
         let end = (at + dirty_end + 1).next_multiple_of(BLOCK_BYTES).min(self.bytes.len());
         Ok(Some((at as u64, end as u64)))
@@ -373,7 +374,7 @@ fn conclude(
     Ok((mark, entries, hard))
 }
 
-/// A slot is written only after the log's own record is durable, so it can never know more than the log.
+/// A slot is written only after the corresponding log record is durable, so a slot that is ahead of the log indicates corruption.
 fn check_vote(hard: &HardState, hard_seq: u64, newest: &MetaSlot) -> Result<(), LogError> {
     if newest.hard.term > hard.term
         || (newest.hard.term == hard.term && newest.durable_seq >= hard_seq && newest.hard != *hard)

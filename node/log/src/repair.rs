@@ -1,9 +1,8 @@
-//! Rebuilding what rotted, byte for byte: from what is left, from what the batches around it say, from other members.
+//! Rebuilds corrupt batches exactly, from their readable parts, neighboring batch headers and entries from other members.
 //!
-//! Nothing is guessed. A batch is rebuilt only if its header's own CRC (kept by the header itself, or by the chain of the
-//! batch behind it) comes out the same, so what is accepted is what was once promised; anything else stays damaged and
-//! the log refused. Raft is not concerned: neither votes nor marks nor truncations are ever made up. Pure but for the
-//! disk: who asks other members for entries is the shell's business.
+//! A rebuilt batch is accepted only if it matches the checksum in its own header or in the next batch's chain field. Otherwise
+//! the log stays corrupt and cannot be opened. Repair therefore never invents a vote, mark or truncation and does not affect
+//! Raft's safety. This module only accesses the disk; the caller fetches entries from other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,25 +19,25 @@ use crate::log::{Options, UNFINISHED_SUFFIX, failed, segment_name};
 use crate::recover::{Meta, check_meta, corrupt, live_segments, read_meta};
 use crate::segment::{SegmentStart, fill_unnamed, replace_log};
 
-/// A copy of each file as it was found is kept beside under this suffix.
+/// Suffix of the copy that is kept of each damaged file.
 pub const ASIDE_SUFFIX: &str = ".damaged";
-/// Ways a body may once have looked that are tried before it counts as lost.
+/// Maximum number of candidates tried for one batch body.
 const TRIES_MAX: u32 = 20_000;
-/// Records without entries that may be missing from one batch at once.
+/// Maximum number of records other than appends that are inferred for one batch.
 const INFERRED_MAX: u32 = 2;
-/// A long body costs as many more tries as it has this many bytes.
+/// A candidate counts as one extra try for each multiple of this length.
 const COST_BYTES: usize = 64 << 10;
-/// Terms between two batches that are tried for a lost vote that later ones outdate.
+/// Maximum range of terms searched for a lost vote that later votes supersede.
 const TERMS_MAX: u64 = 64;
 
-/// Entries that only another member can give. Both ends are part of it.
+/// An inclusive range of entries that must be fetched from another member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct MissingEntries {
     pub first: Index,
     pub last: Index,
 }
 
-/// One batch or header that was rebuilt, for people.
+/// Describes a rebuilt batch or header, for logging.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RepairNote {
     pub file: String,
@@ -46,27 +45,27 @@ pub struct RepairNote {
     pub what: String,
 }
 
-/// How far a repair has come.
+/// The result of [`Repair::look`].
 #[derive(Debug)]
 pub enum RepairStatus {
-    /// Nothing is damaged, or nothing that was promised.
+    /// No durable data is damaged.
     Intact,
-    /// Give these to [`Repair::offer`] and look again.
+    /// Pass these entries to [`Repair::offer`], then call [`Repair::look`] again.
     NeedsEntries(Vec<MissingEntries>),
-    /// Every damaged file can be written anew.
+    /// [`Repair::write`] can repair every damaged file.
     Repairable(Vec<RepairNote>),
 }
 
-/// A log whose damage is being looked at. Reads only, until [`Repair::write`].
+/// A repair in progress. It changes nothing on disk until [`Repair::write`].
 #[derive(Debug)]
 pub struct Repair {
     options: Options,
-    /// Marks the log may begin with, as the shell knows them from elsewhere (first configuration, checkpoints).
+    /// Candidate snapshot marks from the caller: the initial configuration and the checkpoints.
     hints: Vec<SnapshotMeta>,
     offered: BTreeMap<Index, Vec<Entry>>,
     rebuilt: Vec<(String, Vec<u8>)>,
     rewrite: Option<Rewrite>,
-    /// The log is in use: its last segment is left out.
+    /// The log is open, so its active segment is skipped.
     is_in_use: bool,
     identity: Option<DirectoryOwner>,
 }
@@ -84,17 +83,17 @@ impl Repair {
         }
     }
 
-    /// For a log that is in use: looks at finished segments only, which nobody writes to any more.
+    /// Creates a repair for an open log. It examines only finished segments, which are no longer written.
     pub fn of_finished_segments(options: Options, hints: Vec<SnapshotMeta>) -> Repair {
         Repair { is_in_use: true, ..Repair::new(options, hints) }
     }
 
-    /// Whose log this is, once it was looked at.
+    /// The owner of the log, known after [`Repair::look`].
     pub fn identity(&self) -> Option<DirectoryOwner> {
         self.identity
     }
 
-    /// Takes entries of another member. They are believed only where a checksum of this log names them.
+    /// Adds entries from another member as candidates. They are used only if they match this log's checksums.
     pub fn offer(&mut self, entries: Vec<Entry>) {
         for entry in entries {
             let known = self.offered.entry(entry.index).or_default();
@@ -107,7 +106,7 @@ impl Repair {
     /// Reads the whole log and rebuilds what it can. Changes nothing on disk.
     ///
     /// # Errors
-    /// `Corrupt`: something cannot be rebuilt whatever others give, with file, offset and reason.
+    /// `Corrupt` if some damage cannot be repaired, even with entries from other members.
     pub fn look<D: Disk>(&mut self, disk: &mut D, expected: Option<&DirectoryOwner>) -> Result<RepairStatus, LogError> {
         let options = self.options;
         self.rebuilt.clear();
@@ -159,15 +158,14 @@ impl Repair {
             Some(_) | None => None,
         };
         for forgotten in &lost {
-            let what = format!("batch {} is not needed any more: all of it is behind the snapshot mark", forgotten.seq);
+            let what = format!("batch {} is no longer needed: the snapshot mark covers all of it", forgotten.seq);
             mended.push(RepairNote { file: forgotten.file.clone(), offset_bytes: forgotten.at as u64, what });
         }
         (self.rebuilt, self.rewrite) = (rebuilt, rewrite);
         Ok(if mended.is_empty() { RepairStatus::Intact } else { RepairStatus::Repairable(mended) })
     }
 
-    /// Writes every rebuilt file: the damaged one is kept aside, the whole one takes its name at once, so a crash finds
-    /// the one or the other.
+    /// Saves a copy of each damaged file and atomically replaces it with the rebuilt version.
     ///
     /// # Durability
     /// Durable on return.
@@ -184,7 +182,7 @@ impl Repair {
     }
 }
 
-/// The copy is for people: a volume without room for it is repaired all the same.
+/// Saves a copy of a damaged file for diagnosis. If there is no space for it, the repair continues without it.
 fn put_aside<D: Disk>(disk: &mut D, name: &str, bytes: &[u8]) -> Result<(), LogError> {
     let aside = format!("{name}{ASIDE_SUFFIX}");
     let unfinished = format!("{aside}{UNFINISHED_SUFFIX}");
@@ -203,7 +201,7 @@ fn replace<D: Disk>(disk: &mut D, name: &str, bytes: &[u8]) -> Result<(), LogErr
 }
 
 fn write_new<D: Disk>(disk: &mut D, name: &str, bytes: &[u8]) -> Result<(), LogError> {
-    // Left by an attempt that a crash ended, or absent: creation tells.
+    // Remove any file left by a crashed attempt. If the removal fails, `create` reports an error.
     let _ = disk.remove(name);
     let len_bytes = bytes.len() as u64;
     let file = match disk.create(name, len_bytes) {
@@ -226,7 +224,7 @@ fn read_whole<D: Disk>(disk: &mut D, name: &str) -> Result<Vec<u8>, LogError> {
     let mut bytes = vec![0u8; len_bytes as usize];
     let read = disk.read_at(file, 0, &mut bytes);
     if read.is_err() {
-        // A block the medium does not give is a damaged block.
+        // Retry block by block, and treat unreadable blocks as zeroed.
         for (at, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
             if disk.read_at(file, (at * BLOCK_BYTES) as u64, block).is_err() {
                 block.fill(0);
@@ -241,7 +239,7 @@ fn read_segment<D: Disk>(disk: &mut D, id: u64) -> Result<Vec<u8>, LogError> {
     read_whole(disk, &segment_name(id))
 }
 
-/// What is known from outside a segment.
+/// Information about the log that is carried across segments during a repair.
 struct KnownLog<'a> {
     identity: DirectoryOwner,
     newest: MetaSlot,
@@ -251,22 +249,22 @@ struct KnownLog<'a> {
     slot_hards: Vec<HardState>,
     hints: &'a [SnapshotMeta],
     offered: &'a BTreeMap<Index, Vec<Entry>>,
-    /// Everybody a vote may have gone to.
+    /// All members that may have received this member's vote.
     voters: BTreeSet<MemberId>,
     state: RecordedState,
-    /// What the log holds as far as it was read: entries above the mark, and where vote and mark were found.
+    /// The entries above the mark that have been read so far.
     entries: Vec<Entry>,
     hard_seq: u64,
     mark_seq: u64,
     lost: Vec<Forgotten>,
 }
 
-/// A batch that could not be rebuilt. The log can do without it when all of it is behind a mark that came later.
+/// A batch that could not be rebuilt. It is not needed if a later mark covers all of it.
 struct Forgotten {
     file: String,
     at: usize,
     seq: u64,
-    /// No entry above this was in the log then.
+    /// The highest index that the log could have contained after this batch.
     last_index: Index,
     wanted: Option<MissingEntries>,
     why: String,
@@ -321,15 +319,15 @@ impl<'a> KnownLog<'a> {
         self.state.take(record);
     }
 
-    /// Goes on behind a batch that is lost, as if the log began there.
+    /// Records an unrecoverable batch and continues as if the log started after it.
     fn forget(&mut self, forgotten: Forgotten) {
         self.lost.push(forgotten);
         self.entries.clear();
         self.state.next = None;
     }
 
-    /// Nothing of the batch can matter: its entries and all before are behind a mark written later, and vote and term are
-    /// known from as late as that.
+    /// Whether the batch is obsolete: a later mark covers every entry up to it, and both meta slots have a term and vote that are
+    /// at least as recent.
     fn is_dead(&self, forgotten: &Forgotten) -> bool {
         let mark = self.state.mark.as_ref().map_or(0, |mark| mark.index);
         self.mark_seq > forgotten.seq
@@ -338,7 +336,7 @@ impl<'a> KnownLog<'a> {
             && self.newest.durable_seq >= forgotten.seq
     }
 
-    /// The log as one new segment.
+    /// Prepares to rewrite the log as one new segment.
     fn rewrite(&self, ids: &[u64], damaged: &[String], end: End) -> Result<Rewrite, LogError> {
         let file = damaged.first().cloned().unwrap_or_default();
         let mark = self.state.mark.clone().ok_or_else(|| corrupt(&file, 0, "no mark was found"))?;
@@ -369,8 +367,8 @@ impl<'a> KnownLog<'a> {
     }
 }
 
-/// A log that is written anew behind the damaged one: a segment that repeats vote and mark, says that nothing before
-/// counts, and holds every entry above the mark.
+/// A segment that replaces a damaged log. It contains the vote, a mark that discards all earlier entries, and every entry above
+/// the mark.
 #[derive(Debug)]
 struct Rewrite {
     identity: DirectoryOwner,
@@ -383,14 +381,14 @@ struct Rewrite {
 }
 
 impl Rewrite {
-    /// Until the new segment has its name the old ones are the log; from then on they are needless, and a crash before
-    /// the last of them is gone repeats the repair.
+    /// The old segments are authoritative until the new one is renamed into place. After a crash before they are all removed, the
+    /// repair runs again.
     fn write<D: Disk>(self, disk: &mut D, options: &Options) -> Result<(), LogError> {
         for name in &self.damaged {
             let bytes = read_whole(disk, name)?;
             put_aside(disk, name, &bytes)?;
         }
-        // Left by an attempt that a crash ended, or absent: creation tells.
+        // Remove any file left by a crashed attempt. If the removal fails, creating the file reports an error.
         let _ = disk.remove(&format!("{}{UNFINISHED_SUFFIX}", segment_name(self.place.segment_id)));
         replace_log(disk, options, &self.identity, &self.place, (self.hard, &self.mark), self.entries)?;
         for id in self.old {
@@ -401,7 +399,7 @@ impl Rewrite {
     }
 }
 
-/// Where the log stands behind a record. `None` is not known.
+/// The state of the log after a record. `None` means unknown.
 #[derive(Clone, Debug, Default)]
 struct RecordedState {
     next: Option<Index>,
@@ -434,14 +432,14 @@ struct End {
     held: BatchEntries,
 }
 
-/// What the segment behind says about the end of this one.
+/// Information from the next segment about the end of the current one.
 enum After {
     Says {
         first_seq: u64,
         chain: u32,
         held: Option<BatchEntries>,
     },
-    /// It is there, and its front cannot be read either.
+    /// The next segment exists, but its header is unreadable too.
     Mute,
 }
 
@@ -454,7 +452,7 @@ impl After {
     }
 }
 
-/// The segment's header, as it is or as it must have been. What its own CRC does not confirm, the first batch must.
+/// Decodes or reconstructs the segment header. A reconstruction must match the header's own CRC or the first batch.
 fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>) -> Option<SegmentHeader> {
     let block = bytes.get(..BLOCK_BYTES)?;
     let ours = |header: &SegmentHeader| header.identity == known.identity && header.segment_id == id;
@@ -481,7 +479,7 @@ fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>
             }
         }
     }
-    // The header says nothing certain; the first batch may: its CRC is begun with the salt, so the salt follows from it.
+    // No candidate matches the header's CRC. The first batch's CRC is seeded with the salt, so derive a salt from it.
     let first = bytes.get(BLOCK_BYTES..)?;
     salts.extend(first_batch_seed(first).map(u64::from));
     salts.into_iter().find_map(|salt| {
@@ -491,7 +489,7 @@ fn find_header(bytes: &[u8], id: u64, known: &KnownLog<'_>, before: Option<&End>
     })
 }
 
-/// One segment being mended in memory.
+/// The in-memory repair of one segment.
 struct MendingWalk<'a, 'k> {
     name: String,
     id: u64,
@@ -500,7 +498,7 @@ struct MendingWalk<'a, 'k> {
     mended: Vec<RepairNote>,
 }
 
-/// A batch that cannot be read, and all that is known of it.
+/// An unreadable batch and the facts known about it.
 struct Lost {
     at: usize,
     seq: u64,
@@ -510,9 +508,10 @@ struct Lost {
 }
 
 enum LostKind {
-    /// The header is whole: it names length and CRC of its body.
+    /// The header is intact and gives the length and CRC of the body.
     Body { header: BatchHeader, crc: u32 },
-    /// The header is not: what follows names its CRC and the entries held. `end`: where what follows begins, if here.
+    /// The header is damaged. The next header gives its CRC and entries. `end` is the next batch's offset, if it is in this
+    /// segment.
     Header { end: Option<usize>, crc: u32, held: BatchEntries, term_max: Term },
 }
 
@@ -527,7 +526,7 @@ impl MendingWalk<'_, '_> {
 
     fn mend(&mut self, before: Option<&End>, after: Option<&After>) -> Result<End, LogError> {
         let header = find_header(self.bytes, self.id, self.known, before)
-            .ok_or_else(|| self.bad(0, "the segment header cannot be read, and nothing else tells what it held"))?;
+            .ok_or_else(|| self.bad(0, "the segment header is unreadable and cannot be reconstructed"))?;
         let block = header.encode();
         if self.bytes[..BLOCK_BYTES] != block {
             self.bytes[..BLOCK_BYTES].copy_from_slice(&block);
@@ -554,15 +553,15 @@ impl MendingWalk<'_, '_> {
             (at, end) = (next_at, next_end);
         }
         if after.is_some() && self.bytes[at.min(self.bytes.len())..].iter().any(|byte| *byte != 0) {
-            // All that follows is known to be nothing.
+            // A finished segment contains only zeros after its last batch.
             let from = at.min(self.bytes.len());
             self.bytes[from..].fill(0);
-            self.note(at, "zeros behind the last batch".to_owned());
+            self.note(at, "zeros after the last batch".to_owned());
         }
         Ok(end)
     }
 
-    /// What stands at `at` instead of a whole batch: `None` is the end of the segment, or a torn tail.
+    /// Classifies the invalid data at `at`. Returns `None` for the end of the segment or a torn tail.
     fn judge(
         &self,
         at: usize,
@@ -601,7 +600,7 @@ impl MendingWalk<'_, '_> {
             }))),
             (Some((_, later)), _) => Err(self.bad(
                 at,
-                format!("batches {expected} to {} were promised and their headers cannot be read", later.seq - 1),
+                format!("batches {expected} to {} were durable but their headers cannot be read", later.seq - 1),
             )),
             (None, Some(After::Says { first_seq, chain, held: Some(held) })) if *first_seq == expected + 1 => {
                 Ok(Some(lost(LostKind::Header {
@@ -613,12 +612,12 @@ impl MendingWalk<'_, '_> {
             }
             (None, _) => Err(self.bad(
                 at,
-                format!("batch {expected} was promised, its header cannot be read and no batch behind it names it"),
+                format!("batch {expected} was durable, but its header is unreadable and no later batch describes it"),
             )),
         }
     }
 
-    /// Rebuilds one batch in place, or notes which entries that needs.
+    /// Rebuilds one batch in place, or records which entries are needed to do so.
     fn rebuild(&mut self, lost: &Lost, segment: &SegmentHeader) -> Result<(usize, End), LogError> {
         let (held, crc, room_end) = match &lost.kind {
             LostKind::Body { header, crc } => {
@@ -629,12 +628,14 @@ impl MendingWalk<'_, '_> {
         };
         let after = End { seq: lost.seq, chain: crc, held };
         if let Some(end) = room_end.filter(|end| *end > self.bytes.len()) {
-            return Err(self.bad(lost.at, format!("batch {} reached to byte {end}, the file ends before", lost.seq)));
+            return Err(
+                self.bad(lost.at, format!("batch {} extends to byte {end}, past the end of the file", lost.seq))
+            );
         }
         if let Some((block, records)) = BodySearch::run(self, lost, segment) {
             let end = room_end.unwrap_or(lost.at + block.len());
             if lost.at + block.len() > end.min(self.bytes.len()) {
-                return Err(self.bad(lost.at, "the rebuilt batch does not fit its place"));
+                return Err(self.bad(lost.at, "the rebuilt batch is longer than the original"));
             }
             self.bytes[lost.at..end].fill(0);
             self.bytes[lost.at..lost.at + block.len()].copy_from_slice(&block);
@@ -644,10 +645,10 @@ impl MendingWalk<'_, '_> {
         }
         let missing = (held.first_index..=held.last_index).any(|index| !self.known.offered.contains_key(&index));
         let why = if held.first_index == 0 {
-            format!("batch {} was promised, holds no entries, and what it held cannot be rebuilt", lost.seq)
+            format!("batch {} was durable, has no entries and cannot be rebuilt", lost.seq)
         } else {
             format!(
-                "batch {} was promised (entries {} to {}), and what other members hold there is not what it held",
+                "batch {} was durable (entries {} to {}), but the entries from other members do not match its checksum",
                 lost.seq, held.first_index, held.last_index
             )
         };
@@ -663,14 +664,14 @@ impl MendingWalk<'_, '_> {
         });
         let end = match room_end {
             Some(end) => end,
-            // The last batch of a finished segment: nothing to read behind it.
+            // This is the last batch of a finished segment.
             None => self.bytes.len(),
         };
         Ok((end, after))
     }
 }
 
-/// A batch that is whole and in its place.
+/// Decodes the batch at `at` if it is valid and in sequence.
 fn whole_batch(
     bytes: &[u8],
     at: usize,
@@ -685,31 +686,30 @@ fn whole_batch(
     records.ok().map(|records| (header, crc, records))
 }
 
-/// Looks for the one body whose checksums come out right: records as found where they can be read, and what they must
-/// have been where they cannot.
+/// A backtracking search for the body that matches the checksums. It keeps readable records and tries candidates for the rest.
 struct BodySearch<'a> {
     found: Bytes,
     lost: &'a Lost,
     segment: &'a SegmentHeader,
     held: BatchEntries,
-    /// Length of the body when its header tells.
+    /// Length of the body, if the header is intact.
     body_bytes: Option<usize>,
     offered: &'a BTreeMap<Index, Vec<Entry>>,
     hards: Vec<HardState>,
     marks: Vec<SnapshotMeta>,
     tries_left: u32,
-    /// The batch as it was.
+    /// The rebuilt batch, once found.
     answer: Option<Vec<u8>>,
 }
 
-/// A body as far as it is rebuilt.
+/// A partially rebuilt body.
 #[derive(Clone, Default)]
 struct BodyDraft {
     body: BytesMut,
     held: BatchEntries,
     state: RecordedState,
     term: Term,
-    /// Records put in that are neither found nor entries.
+    /// Number of inferred records other than appends.
     inferred: u32,
 }
 
@@ -749,7 +749,7 @@ impl BodySearch<'_> {
         Some((block, records))
     }
 
-    /// Whether the draft is what was once written, by checksum.
+    /// Checks the draft against the original checksum, and stores it as the answer if it matches.
     fn accept(&mut self, draft: &BodyDraft) -> bool {
         let header = match &self.lost.kind {
             LostKind::Body { header, .. } => header.clone(),
@@ -797,7 +797,7 @@ impl BodySearch<'_> {
         }
         if let Some((record, bytes)) = self.as_found(at) {
             let is_certain = matches!(&record, StoredRecord::Append(entries) if !entries.is_empty());
-            // Entries have checksums of their own: what can be read is what was there. Other records have none.
+            // Entries have their own checksums, so a readable append is certainly correct. Other records have none.
             if self.with(draft, &record, &bytes) || is_certain {
                 return self.answer.is_some();
             }
@@ -805,7 +805,7 @@ impl BodySearch<'_> {
         self.with_entries(draft) || self.with_what_is_known(draft)
     }
 
-    /// The record at this place, if it can be read whole.
+    /// Decodes the record at `at`, if it is readable.
     fn as_found(&self, at: usize) -> Option<(StoredRecord, Bytes)> {
         let head = self.found.get(at..at + 5)?;
         let len = u32::from_le_bytes(head[1..5].try_into().ok()?) as usize;
@@ -848,7 +848,7 @@ impl BodySearch<'_> {
         self.with(draft, &stored, &bytes)
     }
 
-    /// An append whose entries are those found where they can be read, else those others gave.
+    /// Tries an append record built from readable entries, with entries from other members in place of the damaged ones.
     fn with_entries(&mut self, draft: &BodyDraft) -> bool {
         let head = draft.body.len();
         let Some(first) = draft.state.next.or(Some(self.held.first_index).filter(|index| *index != 0)) else {
@@ -856,7 +856,7 @@ impl BodySearch<'_> {
         };
         let limit = self.body_bytes.unwrap_or(self.found.len());
         let (mut entries, mut at, mut ends) = (Vec::new(), head + 9, Vec::new());
-        // Others may hold several entries of one index: only one can have been here, and the checksums tell which.
+        // Other members may offer several entries for one index. The checksums identify the right one.
         while let Some((entry, len)) = self.entry_at(at, first + entries.len() as u64, draft) {
             at += len;
             if at > limit {
@@ -886,7 +886,7 @@ impl BodySearch<'_> {
         false
     }
 
-    /// The entry of this index at this place, with its length there.
+    /// Returns the best candidate for entry `index` at offset `at`, and its stored length.
     fn entry_at(&self, at: usize, index: Index, draft: &BodyDraft) -> Option<(Entry, usize)> {
         let as_found = || {
             let head = self.found.get(at..at + 8)?;
@@ -903,7 +903,7 @@ impl BodySearch<'_> {
         };
         as_found().or_else(|| {
             let given = self.offered.get(&index)?;
-            // A CRC that can still be read beside damaged bytes names the entry; else the newest term that fits.
+            // Prefer the entry that matches the stored CRC. Otherwise use the last offered entry with a possible term.
             let crc = self.found.get(at + 4..at + 8).and_then(|four| four.try_into().ok()).map(u32::from_le_bytes);
             let encoded = |entry: &Entry| {
                 let mut bytes = BytesMut::new();
@@ -917,7 +917,7 @@ impl BodySearch<'_> {
         })
     }
 
-    /// Records that hold no entries, where they follow from elsewhere.
+    /// Tries inferred truncation, vote and mark records.
     fn with_what_is_known(&mut self, draft: &BodyDraft) -> bool {
         let mut draft = draft.clone();
         draft.inferred += 1;
@@ -947,8 +947,8 @@ impl BodySearch<'_> {
     }
 }
 
-/// Terms and votes a lost record may have held. Only where both slots can be read and know a state as new: then what is
-/// rebuilt decides no vote.
+/// Candidate terms and votes for a lost record. Apart from the previous state, candidates are tried only if both slots are
+/// readable and at least as recent as the batch, so that the rebuilt record cannot determine the current vote.
 fn hards(known: &KnownLog<'_>, seq: u64, (term_min, term_max): (Term, Term)) -> Vec<HardState> {
     let mut hards: Vec<HardState> = known.state.hard.into_iter().collect();
     if !known.has_both_slots || known.newest.durable_seq < seq {

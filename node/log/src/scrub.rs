@@ -1,6 +1,6 @@
-//! Reading finished segments again, slowly, so that rot is found while it can still be mended.
+//! Verifies finished segments in the background, to find corruption while it can still be repaired.
 //!
-//! One small step at a time; how often is the shell's business. Writes nothing and holds a piece of one batch at most.
+//! The caller sets the pace by calling `step`. A scrub writes nothing and holds at most part of one batch in memory.
 
 use std::io;
 
@@ -10,13 +10,13 @@ use crate::format::{BLOCK_BYTES, BatchHeader, HEADER_BYTES, SegmentHeader, batch
 use crate::log::{failed, segment_name};
 use crate::recover::{corrupt, live_segments};
 
-/// Read by one step.
+/// Maximum number of bytes read per step.
 const STEP_BYTES: usize = 256 << 10;
 
-/// What one step did.
+/// The result of one step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scrubbed {
-    /// Read so many bytes; there is more.
+    /// This many bytes were read, and the pass continues.
     Bytes(u64),
     /// Every finished segment has been read once.
     Pass { segments: u64, bytes: u64 },
@@ -32,7 +32,7 @@ pub struct Scrub {
     bytes: u64,
 }
 
-/// Where the walk stands within one segment.
+/// The scrub's position within one segment.
 #[derive(Debug)]
 struct ScrubPosition {
     file: FileId,
@@ -51,10 +51,10 @@ impl Scrub {
         Scrub { identity, last_done: 0, at: None, segments: 0, bytes: 0 }
     }
 
-    /// Reads a little.
+    /// Verifies the next header or the next part of a batch.
     ///
     /// # Errors
-    /// `Corrupt`: this segment is damaged; the next step goes on behind it.
+    /// `Corrupt` if the current segment is damaged. The next step continues with the following segment.
     pub fn step<D: Disk>(&mut self, disk: &mut D) -> Result<Scrubbed, LogError> {
         let Some(mut place) = self.at.take() else { return self.begin(disk) };
         let name = segment_name(place.id);
@@ -87,11 +87,11 @@ impl Scrub {
         let name = segment_name(id);
         let file = match disk.open(&name) {
             Ok(file) => file,
-            // Dropped meanwhile.
+            // The segment was removed after it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Scrubbed::Bytes(0)),
             Err(error) => return Err(failed("opening", &name)(error)),
         };
-        // From the medium, not from memory: rot is there.
+        // Evict the cached pages, which would hide corruption on the device.
         disk.sync_and_forget(file).map_err(failed("flushing", &name))?;
         let len_bytes = disk.len_bytes(file).map_err(failed("measuring", &name))?;
         let mut block = vec![0u8; BLOCK_BYTES];
@@ -149,7 +149,11 @@ impl ScrubPosition {
         match disk.read_at(self.file, from, &mut piece) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                return Err(corrupt(name, self.offset_bytes, format!("batch {} reaches beyond the file", header.seq)));
+                return Err(corrupt(
+                    name,
+                    self.offset_bytes,
+                    format!("batch {} extends past the end of the file", header.seq),
+                ));
             }
             Err(error) => return Err(failed("reading", name)(error)),
         }
@@ -158,7 +162,7 @@ impl ScrubPosition {
         Ok(Some(read_bytes))
     }
 
-    /// The segment behind says where this one must end.
+    /// Checks that the next segment's header continues from the last batch read.
     fn check_end<D: Disk>(&self, disk: &mut D, name: &str, identity: &DirectoryOwner) -> Result<(), LogError> {
         let next = segment_name(self.id + 1);
         let Ok(file) = disk.open(&next) else { return Ok(()) };
@@ -168,10 +172,10 @@ impl ScrubPosition {
         let header = read.ok().and_then(|()| SegmentHeader::decode(&block)).filter(|h| h.identity == *identity);
         match header {
             Some(header) if (header.first_seq, header.chain) != (self.seq + 1, self.chain) => {
-                let what = format!("batch {} was promised and cannot be read", self.seq + 1);
+                let what = format!("batch {} was durable but cannot be read", self.seq + 1);
                 Err(corrupt(name, self.offset_bytes, what))
             }
-            // What is wrong with the next one is found when its turn comes.
+            // Damage to the next segment is reported when that segment is scrubbed.
             Some(_) | None => Ok(()),
         }
     }

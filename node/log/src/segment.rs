@@ -1,6 +1,6 @@
-//! How a segment comes to be: from the spare, from new room, or on a full volume from the reserve.
+//! Creates segments from the spare, from a new file or, on a full volume, from the reserve.
 //!
-//! Nothing relies on a file before it has its name, so whatever finds no room here is given up and can be tried again.
+//! A file is not part of the log until it has its final name, so an attempt that runs out of space can be discarded and retried.
 
 use bytes::{Bytes, BytesMut};
 use quorate_raft::types::{Entry, HardState, Record, SnapshotMeta};
@@ -15,7 +15,7 @@ use crate::log::{META_NAME, Options, RESERVE_NAME, SPARE_NAME, Spare, Tail, UNFI
 
 const META_NEW_NAME: &str = "meta.new";
 
-/// Where a new segment stands in the chain.
+/// The position of a new segment in the batch chain.
 #[derive(Debug)]
 pub(crate) struct SegmentStart {
     pub(crate) segment_id: u64,
@@ -24,8 +24,8 @@ pub(crate) struct SegmentStart {
     pub(crate) held: BatchEntries,
 }
 
-/// Creates a segment whose first batch repeats term, vote and mark, so that older segments can go away whole.
-#[allow(clippy::too_many_arguments, reason = "shared by creation and rotation, which hold these apart")]
+/// Creates a segment whose first batch repeats the term, vote and mark, so that older segments can be removed.
+#[allow(clippy::too_many_arguments, reason = "creation and rotation hold these values separately")]
 pub(crate) fn start_segment<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -71,7 +71,7 @@ pub(crate) fn start_segment<D: Disk>(
         if !is_shortage(&source) {
             return Err(failed("renaming", &name)(source));
         }
-        // A longer name may need room in the directory.
+        // A rename can need space in the directory.
         disk.close(tail.file);
         disk.remove(&unfinished).map_err(failed("removing", &unfinished))?;
         return Err(LogError::NoSpace { file: name, wanted_bytes: BLOCK_BYTES as u64, source });
@@ -83,11 +83,11 @@ pub(crate) fn start_segment<D: Disk>(
     Ok(tail)
 }
 
-/// Bytes of entries in one batch of a log that is written anew.
+/// Maximum bytes of entries per batch in a rewritten log.
 const REWRITE_BATCH_BYTES: usize = 16 << 20;
 
-/// Writes a segment that replaces everything before it: term and vote, a mark behind which nothing older counts, and the
-/// entries above it. Durable on return.
+/// Writes a segment that supersedes all earlier ones. It contains the term and vote, a mark that discards earlier entries, and
+/// the entries above the mark. Durable on return.
 pub(crate) fn replace_log<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -139,8 +139,8 @@ pub(crate) fn replace_log<D: Disk>(
     disk.sync_dir().map_err(failed("flushing the directory after creating", &name))
 }
 
-/// A file of this length that begins with `front`, durable but for its name. A volume may turn out to be full only when
-/// the file is flushed: nothing is promised by it yet, so it goes away, and the reserve takes its place.
+/// Returns a flushed file that starts with `front` and still has a temporary name. A full volume may be reported only by the
+/// flush; the file is then removed and the reserve is used instead.
 fn begin_file<D: Disk>(
     disk: &mut D,
     options: &Options,
@@ -157,7 +157,7 @@ fn begin_file<D: Disk>(
     }
 }
 
-/// Writes and flushes what a file that nobody relies on yet begins with. `Ok(Err(..))`: there is no room, the file is gone.
+/// Writes and flushes the start of a temporary file. If space runs out, removes the file and returns `Ok(Err(..))`.
 pub(crate) fn fill_unnamed<D: Disk>(
     disk: &mut D,
     file: FileId,
@@ -194,7 +194,7 @@ fn take_file<D: Disk>(
     match disk.create(&name, len_bytes) {
         Ok(file) => Ok((file, name)),
         Err(source) if is_shortage(&source) => {
-            // A later try must find the name free. If even this fails, the next creation says so.
+            // Free the name for a retry. If the removal fails, the next creation reports an error.
             let _ = disk.remove(&name);
             let reserve = take_reserve(disk, options, len_bytes, has_reserve)?;
             reserve.ok_or(LogError::NoSpace { file: name, wanted_bytes: len_bytes, source })

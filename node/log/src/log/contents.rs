@@ -1,10 +1,10 @@
-//! What the log holds, as far as appending needs it: positions of entries, and which segment has them. No entries, no disk.
+//! In-memory indexes of the log: the term of each entry and the last index in each segment.
 
 use std::collections::VecDeque;
 
 use quorate_raft::types::{Entry, Index, LogPosition, Record, SnapshotMeta, Term};
 
-/// What the log holds, as far as appending needs it: positions and terms, not entries.
+/// The indexes and terms of the log's entries, used to validate appends.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TermIndex {
     mark: LogPosition,
@@ -61,7 +61,7 @@ impl TermIndex {
         self.runs.drain(..behind);
     }
 
-    /// Applies one record, or says which rule it breaks.
+    /// Applies one record, or describes why it is invalid. Returns false if the record is a mark that discards all entries.
     pub(super) fn apply(&mut self, record: &Record) -> Result<bool, String> {
         match record {
             Record::HardState(_) => {}
@@ -92,10 +92,10 @@ impl TermIndex {
     }
 }
 
-/// Which segments hold entries that still matter.
+/// Tracks which segments contain live entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Segments {
-    /// Id and highest index of a live entry within, oldest first. The last one is being written.
+    /// Each segment's ID and highest live entry index, oldest first. The last segment is the active one.
     items: VecDeque<(u64, Index)>,
 }
 
@@ -122,7 +122,7 @@ impl Segments {
     pub(super) fn active(&self) -> u64 {
         self.items.back().map_or(0, |item| item.0)
     }
-    /// Takes out the segments before the active one with nothing above the mark.
+    /// Removes and returns the finished segments that have no entry above the mark.
     pub(super) fn drop_behind(&mut self, mark: Index) -> Vec<u64> {
         let mut dropped = Vec::new();
         while self.items.len() > 1 && self.items[0].1 <= mark {

@@ -1,5 +1,5 @@
-//! Room prepared ahead of its use: the next segment and the reserve, filled with zeros; and the removal of segments that are
-//! no longer needed. All of it is done in small pieces between appends.
+//! Background work, done in small steps between appends: preallocating the next segment (the spare) and the reserve, and removing
+//! obsolete segments.
 
 use std::io;
 
@@ -8,11 +8,11 @@ use crate::error::{LogError, is_shortage};
 
 use super::{Log, RESERVE_NAME, SPARE_NAME, failed, segment_name};
 
-/// Zeros written ahead by one call of [`Log::do_background_work`]: small, so that an append never waits long behind it.
+/// Bytes zeroed by one call of [`Log::do_background_work`]. Small, so that it delays an append only briefly.
 const IDLE_CHUNK_BYTES: u64 = 1 << 20;
-/// The same beside appends: a fraction of what one flush takes.
+/// Bytes zeroed after an append under load. Takes a fraction of the time of one flush.
 const PACE_CHUNK_BYTES: u64 = 256 << 10;
-/// After a spare found no room, so many calls that would begin the next one leave it: half a minute of a log at rest.
+/// Number of calls to skip after a spare ran out of space: about 30 seconds on an idle log.
 const SPARE_PAUSE_CALLS: u32 = 64;
 
 /// A segment that is being filled with zeros ahead of its use.
@@ -23,14 +23,14 @@ pub(crate) struct Spare {
     pub(crate) synced: bool,
 }
 
-/// How much room the volume has left.
+/// Available space on the log's volume.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VolumeSpace {
     /// Free on the volume.
     pub free_bytes: u64,
-    /// Set aside in files of this log that hold nothing yet.
+    /// Preallocated in the spare and the reserve.
     pub reserved_bytes: u64,
-    /// Nothing that grows may be accepted any more: what is left is for votes and for what makes room.
+    /// Writes that add data must be rejected. The remaining space is for votes and for operations that free space.
     pub is_low: bool,
 }
 
@@ -41,7 +41,7 @@ impl<D: Disk> Log<D> {
         self.do_some_background_work(IDLE_CHUNK_BYTES)
     }
 
-    /// The same under load, called after an append: does so much that the next segment is ready before it is needed.
+    /// Does background work under load. Called after an append, it keeps enough pace to have the next segment ready in time.
     pub fn prepare_next_segment(&mut self) -> Result<(), LogError> {
         let filled_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);
         let wanted_bytes = if self.has_reserve { 2 * self.tail.offset_bytes } else { self.options.segment_bytes };
@@ -68,8 +68,7 @@ impl<D: Disk> Log<D> {
         result
     }
 
-    /// The spare becomes the reserve. Its name is given only now that its zeros are durable, so a reserve found at open
-    /// is whole.
+    /// Renames the spare to the reserve. Its zeros are already durable, so a reserve found at open is always complete.
     fn set_aside(&mut self) -> Result<bool, LogError> {
         let Some(spare) = self.spare.take() else { return Ok(true) };
         if let Err(error) = self.disk.rename(SPARE_NAME, RESERVE_NAME) {
@@ -97,7 +96,7 @@ impl<D: Disk> Log<D> {
             if let Err(error) = self.disk.zero_fill(spare.file, spare.filled_bytes, chunk_bytes) {
                 return self.abandon_spare(spare.file, "filling", error);
             }
-            // Where room is given out late, or a quota counts, this is where it turns out to be missing.
+            // With delayed allocation or a quota, lack of space is reported only by the flush.
             if let Err(error) = self.disk.datasync(spare.file) {
                 return self.abandon_spare(spare.file, "flushing", error);
             }
@@ -114,7 +113,7 @@ impl<D: Disk> Log<D> {
             self.spare_pause -= 1;
             return Ok(false);
         }
-        // Begun only when it can be finished: a full volume must not be filled to its last byte by zeros.
+        // Start a spare only if it fits, so that preallocation never fills the volume.
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         if free_bytes < self.options.segment_bytes {
             return Ok(false);
@@ -130,8 +129,8 @@ impl<D: Disk> Log<D> {
         Ok(true)
     }
 
-    /// A spare promised nothing to anybody: without room for it the log goes on as it is, and rotation reports a full disk
-    /// when it really needs the room. Any other failure is one of the disk itself.
+    /// Handles a failed operation on the spare. The spare holds no data, so on resource exhaustion it is removed and the log
+    /// continues; rotation reports a full disk if it needs the space. Any other error is a disk failure.
     fn abandon_spare(&mut self, file: FileId, operation: &'static str, error: io::Error) -> Result<bool, LogError> {
         if !is_shortage(&error) {
             return Err(failed(operation, SPARE_NAME)(error));
@@ -142,7 +141,7 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Removes a file that was set aside. False: there is none.
+    /// Frees space by removing the spare or else the reserve. Returns false if neither exists.
     pub(super) fn give_up_room(&mut self) -> io::Result<bool> {
         if let Some(spare) = self.spare.take() {
             self.disk.close(spare.file);
@@ -155,8 +154,8 @@ impl<D: Disk> Log<D> {
         Ok(false)
     }
 
-    /// Room on the volume. Growth ends while the reserve and one more segment are still to be had: what is promised later
-    /// (votes, truncations, marks, a leader's entries) needs them.
+    /// Measures the available space. It is low once the reserve and one more segment no longer fit, since votes, truncations,
+    /// marks and entries from the leader need them.
     pub fn space(&mut self) -> Result<VolumeSpace, LogError> {
         let free_bytes = self.disk.free_bytes().map_err(failed("measuring the free space", "."))?;
         let spare_bytes = self.spare.as_ref().map_or(0, |spare| spare.filled_bytes);

@@ -1,4 +1,4 @@
-//! What `append` returned `Ok` for is there: after every crash point, torn length and flipped byte.
+//! Acknowledged appends survive crashes and torn writes, and corruption is detected.
 
 use std::ops::Range;
 
@@ -11,13 +11,13 @@ use quorate_raft::types::{Entry, HardState, MemberId, Payload, Record, WriteSeq}
 use crate::{ID, Model, entry, hard, mark, models, names_of, options, run_script, run_script_full, script};
 
 #[test]
-fn a_log_gives_back_what_was_appended_across_segments_and_restarts() {
+fn appended_records_survive_rotation_and_restarts() {
     let disk = FaultyDisk::new(1);
     assert_eq!(run_script(&disk, &[2, 6, 13]), Ok(script().len()));
     let (log, recovered) = Log::open(disk, options(99), Some(&ID)).expect("opens");
     assert_eq!(Model::of(&recovered), *models().last().expect("not empty"));
     assert_eq!(recovered.incarnation, 3);
-    assert_eq!(log.generation(), 5, "one more at each open");
+    assert_eq!(log.generation(), 5, "each open increments the generation");
     assert!(log.segment_count() <= 4, "segments behind the mark are dropped: {}", log.segment_count());
 }
 
@@ -33,7 +33,7 @@ fn a_crash_at_any_operation_of_a_full_disk_loses_nothing_that_was_acknowledged()
     }
 }
 
-/// `full`: batches during which the disk is full, which it says when written to or, `is_late`, when flushed.
+/// The disk is full during the batches in `full`. It reports this on write or, if `is_late`, on flush.
 fn crash_everywhere(full: Range<usize>, is_late: bool) {
     let restarts = [4, 9, 15];
     let recorded = FaultyDisk::new(0);
@@ -41,10 +41,10 @@ fn crash_everywhere(full: Range<usize>, is_late: bool) {
     recorded.record_ops();
     let run = |disk: &FaultyDisk| run_script_full(disk, &restarts, full.clone());
     run(&recorded).expect("the recorded run ends");
-    assert_eq!(recorded.refused_late_count() > 0, is_late, "flushes are refused for want of room, or none is");
+    assert_eq!(recorded.refused_late_count() > 0, is_late, "flushes fail only in late mode");
     let ops = recorded.ops();
     assert!(ops.len() >= 100, "the run should have many crash points, not {}", ops.len());
-    assert!(ops.iter().any(|op| matches!(op, Op::Remove { .. })), "a segment drop is among them");
+    assert!(ops.iter().any(|op| matches!(op, Op::Remove { .. })), "the run removes a segment");
     let models = models();
     let mut recoveries = 0;
     for at in 1..=ops.len() as u64 {
@@ -76,9 +76,10 @@ fn crash_everywhere(full: Range<usize>, is_late: bool) {
                 found == models[acked] || Some(&found) == next,
                 "crash {at} ({op:?}) way {way}: {acked} batches were acknowledged, found {found:?}"
             );
-            // And it goes on: what is appended now survives the next power loss.
+            // The recovered log must accept appends that survive the next power loss.
             let last = log.last_index();
-            log.append(&[(WriteSeq(1), Record::Append(vec![entry(9, last + 1, 5)]))]).expect("the log goes on");
+            log.append(&[(WriteSeq(1), Record::Append(vec![entry(9, last + 1, 5)]))])
+                .expect("the recovered log accepts appends");
             drop(log);
             disk.power_loss(Survival::Nothing);
             let (_, again) = Log::open(disk, options(78), Some(&ID)).expect("opens again");
@@ -105,37 +106,37 @@ pub(crate) fn with_last_batch(seal: bool) -> (FaultyDisk, String, usize, usize) 
 }
 
 #[test]
-fn a_last_batch_torn_at_any_byte_is_cut_and_nothing_before_it() {
+fn a_torn_last_batch_is_discarded_and_earlier_batches_are_kept() {
     let (disk, name, offset, len) = with_last_batch(false);
     let mut cut = 0;
     for keep in 0..len {
         let torn = disk.fork(keep as u64);
         torn.overwrite(&name, offset + keep, &vec![0; len - keep]);
-        let (mut log, recovered) = Log::open(torn.clone(), options(2), Some(&ID)).expect("a torn tail is no damage");
+        let (mut log, recovered) = Log::open(torn.clone(), options(2), Some(&ID)).expect("a torn tail is recoverable");
         let whole = recovered.entries.len() == 6;
         assert!(whole || recovered.entries.len() == 1, "{keep} bytes kept: {} entries", recovered.entries.len());
         if !whole {
             cut += 1;
-            log.append(&[(WriteSeq(1), Record::Append(vec![entry(2, 2, 3)]))]).expect("goes on");
+            log.append(&[(WriteSeq(1), Record::Append(vec![entry(2, 2, 3)]))]).expect("appends");
             drop(log);
             let (_, again) = Log::open(torn, options(3), Some(&ID)).expect("opens again");
             assert_eq!(again.entries.len(), 2);
         }
     }
-    assert!(cut > 6000, "nearly every length is a cut, not {cut}");
+    assert!(cut > 6000, "only {cut} lengths were treated as torn");
 }
 
 #[test]
 fn a_sealed_last_batch_is_never_cut() {
     let (disk, name, offset, _) = with_last_batch(true);
     disk.rot(&name, offset + 200, 0x10);
-    let error = Log::open(disk, options(2), Some(&ID)).expect_err("it was promised");
+    let error = Log::open(disk, options(2), Some(&ID)).expect_err("the batch was durable");
     assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
     assert_eq!(error.verdict(), ErrorVerdict::Halt);
 }
 
 #[test]
-fn rot_in_the_middle_is_refused_whatever_byte_it_hits() {
+fn bit_flips_in_segments_are_detected_or_harmless() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let names = [1u64, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12].map(|id| format!("wal-{id:016x}.seg"));
@@ -143,7 +144,7 @@ fn rot_in_the_middle_is_refused_whatever_byte_it_hits() {
     let mut refused = 0;
     let truth = models().last().expect("not empty").clone();
     for name in names.iter().filter(|name| disk.medium(name).is_some()) {
-        let bytes = disk.medium(name).expect("just looked");
+        let bytes = disk.medium(name).expect("the file exists");
         let used = bytes.iter().rposition(|b| *b != 0).expect("a header is there");
         for _ in 0..400 {
             let at = rng.below(used as u64 + 1) as usize;
@@ -227,7 +228,7 @@ fn a_vote_is_durable_in_both_copies_before_it_is_acknowledged() {
         let (_, found) = Log::open(copy, options(2), Some(&ID)).expect("the log has it");
         assert_eq!(found.hard, vote);
     }
-    // The copy in the log rots: the slot knows that there was one, so the vote is not forgotten.
+    // Corrupt the vote in the log. The slot shows that it was durable, so it must not be lost silently.
     let copy = disk.fork(9);
     copy.overwrite(name, *offset_bytes as usize, &[0; BLOCK_BYTES]);
     match Log::open(copy, options(2), Some(&ID)) {
@@ -251,7 +252,7 @@ fn every_open_raises_the_generation_whatever_slot_is_lost() {
         let (mut log, _) = Log::open(disk.clone(), options(round), Some(&ID)).expect("opens");
         assert!(log.generation() > highest, "{} after {highest}", log.generation());
         highest = log.generation();
-        // This start is known from one slot alone; it may be the one that is lost.
+        // Only one slot records this start, and that slot may be the one that is lost.
         for slot in 0..2 {
             let copy = disk.fork(slot);
             copy.rot("meta", slot as usize * BLOCK_BYTES + 20, 1);
@@ -267,7 +268,7 @@ fn every_open_raises_the_generation_whatever_slot_is_lost() {
 fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
     let run = |term, from, to| Record::Append((from..=to).map(|i| entry(term, i, 900)).collect());
     let histories = [
-        // A mark the log does not hold replaces it, also where entries stand behind it.
+        // A mark that conflicts with the log discards all entries, including later ones.
         vec![run(1, 1, 9), Record::SnapshotMark(mark(5, 3)), run(3, 6, 7)],
         // A mark in the middle keeps exactly what is above it, over several segments.
         vec![run(1, 1, 40), run(1, 41, 80), Record::SnapshotMark(mark(38, 1)), run(1, 81, 82)],
@@ -278,7 +279,7 @@ fn each_record_changes_what_the_log_holds_as_it_says_and_no_more() {
         let disk = FaultyDisk::new(1);
         let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
         let mut model = Model::new();
-        // The vote is early: only new segments that repeat it keep it.
+        // The vote is in the first segment, so it survives only if new segments repeat it.
         let history = std::iter::once(hard(7, 2)).chain(history);
         for (seq, record) in history.enumerate() {
             model.take(&record);
@@ -330,22 +331,22 @@ fn a_torn_tail_is_gone_for_good() {
             offset + keep_blocks * BLOCK_BYTES + 600,
             &vec![0x55; len - keep_blocks * BLOCK_BYTES - 600],
         );
-        // A batch too large for what is left ends the segment at once, with the torn place behind its last batch.
+        // An oversized batch forces a rotation, which leaves the torn region at the end of a finished segment.
         let copy = disk.fork(9);
         let (mut log, _) = Log::open(copy.clone(), options(2), Some(&ID)).expect("torn");
         log.append(&[(WriteSeq(1), Record::Append(vec![entry(2, 2, 60_000)]))]).expect("appends");
         drop(log);
-        let (_, found) = Log::open(copy, options(3), Some(&ID)).expect("what was torn is no rot later");
+        let (_, found) = Log::open(copy, options(3), Some(&ID)).expect("the torn region was zeroed");
         assert_eq!(found.entries.len(), 2);
         let (mut log, found) = Log::open(disk.clone(), options(2), Some(&ID)).expect("torn");
         assert_eq!(found.entries.len(), 1);
         for index in 2..=30 {
             log.append(&[(WriteSeq(index), Record::Append(vec![entry(2, index, 1500)]))]).expect("appends");
             let copy = disk.fork(index);
-            let (_, found) = Log::open(copy, options(3), Some(&ID)).expect("what was torn is no rot later");
+            let (_, found) = Log::open(copy, options(3), Some(&ID)).expect("the torn region was zeroed");
             assert_eq!(found.entries.len() as u64, index);
         }
-        assert!(log.segment_count() > 1, "a segment was finished over the torn place");
+        assert!(log.segment_count() > 1, "the log rotated past the torn region");
     }
 }
 
@@ -359,7 +360,7 @@ fn slots_are_written_in_turn() {
         let after = disk.medium("meta").expect("is there");
         let slot = |bytes: &[u8], at: usize| MetaSlot::decode(&bytes[at * BLOCK_BYTES..]).expect("whole");
         let newest = usize::from(slot(&before, 1).write_no > slot(&before, 0).write_no);
-        assert_eq!(slot(&before, newest), slot(&after, newest), "the newest copy of the vote before was overwritten");
+        assert_eq!(slot(&before, newest), slot(&after, newest), "the newer slot was overwritten");
     }
 }
 
@@ -383,7 +384,7 @@ fn a_batch_of_another_history_is_refused() {
     let at = offset_bytes as usize;
     let alien = theirs.medium(&name).expect("is there")[at..at + BLOCK_BYTES].to_vec();
     ours.overwrite(&name, at, &alien);
-    let error = Log::open(ours, options(3), Some(&ID)).expect_err("it does not follow");
+    let error = Log::open(ours, options(3), Some(&ID)).expect_err("the batch breaks the chain");
     assert!(matches!(error, LogError::Corrupt { .. }), "{error}");
 }
 
@@ -405,13 +406,13 @@ fn a_directory_of_another_format_is_refused_by_its_version() {
     let crc = crc32c::crc32c(&block[..BLOCK_BYTES - 4]);
     block[BLOCK_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());
     disk.overwrite("meta", 0, &block);
-    let error = Log::open(disk, options(2), None).expect_err("its bytes mean something else");
+    let error = Log::open(disk, options(2), None).expect_err("the format version is unsupported");
     assert!(matches!(error, LogError::Format { found: 1, wanted: 2, .. }), "{error}");
     assert!(error.to_string().contains("format version 1"), "{error}");
 }
 
 #[test]
-fn a_directory_remembers_its_starts() {
+fn a_directory_records_its_earlier_starts() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(10), ID, mark(0, 0)).expect("creates"));
     drop(Log::open(disk.clone(), options(20), None).expect("opens"));
@@ -422,13 +423,13 @@ fn a_directory_remembers_its_starts() {
 }
 
 #[test]
-fn a_foreign_directory_is_refused_and_an_existing_one_not_created_again() {
+fn open_and_create_reject_foreign_existing_and_missing_logs() {
     let disk = FaultyDisk::new(1);
     drop(Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates"));
     let other = DirectoryOwner { member_id: 0xB1, ..ID };
-    let error = Log::open(disk.clone(), options(2), Some(&other)).expect_err("another member's");
+    let error = Log::open(disk.clone(), options(2), Some(&other)).expect_err("the directory belongs to another member");
     assert!(matches!(error, LogError::ForeignIdentity { .. }), "{error}");
-    let error = Log::create(disk, options(3), ID, mark(0, 0)).expect_err("it is there");
+    let error = Log::create(disk, options(3), ID, mark(0, 0)).expect_err("the log exists");
     assert!(matches!(error, LogError::Exists), "{error}");
     let error = Log::open(FaultyDisk::new(2), options(1), None).expect_err("nothing is there");
     assert!(matches!(error, LogError::Missing), "{error}");
@@ -462,12 +463,12 @@ fn a_failed_flush_stops_the_log_and_the_restart_trusts_only_the_medium() {
         let (_, before) = Log::open(disk.clone(), options(2), Some(&ID)).expect("opens");
         disk.power_loss(Survival::Nothing);
         let (_, after) = Log::open(disk, options(3), Some(&ID)).expect("opens");
-        assert_eq!(before, after, "seed {seed}: the first open believed the page cache");
+        assert_eq!(before, after, "seed {seed}: the first open trusted the page cache");
     }
 }
 
 #[test]
-fn a_full_disk_refuses_the_batch_and_keeps_all_it_promised() {
+fn a_full_disk_rejects_the_batch_and_keeps_acknowledged_entries() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     disk.set_capacity(Some(disk.used_bytes() + 100));
@@ -483,7 +484,8 @@ fn a_full_disk_refuses_the_batch_and_keeps_all_it_promised() {
     assert!(matches!(error, LogError::NoSpace { .. }), "{error}");
     assert_eq!(error.verdict(), ErrorVerdict::Retry);
     disk.set_capacity(None);
-    log.append(&[(WriteSeq(written + 1), Record::Append(vec![entry(1, written + 1, 3000)]))]).expect("there is room");
+    log.append(&[(WriteSeq(written + 1), Record::Append(vec![entry(1, written + 1, 3000)]))])
+        .expect("space is available");
     drop(log);
     disk.power_loss(Survival::Nothing);
     let (_, recovered) = Log::open(disk, options(2), Some(&ID)).expect("opens");
@@ -503,7 +505,7 @@ fn writes_out_of_order_are_refused_and_change_nothing() {
         let error = log.append(&[(WriteSeq(seq), record)]).expect_err("out of order");
         assert!(matches!(error, LogError::OutOfOrder { .. }), "{error}");
     }
-    log.append(&[(WriteSeq(2), Record::Append(vec![entry(1, 2, 2)]))]).expect("still goes on");
+    log.append(&[(WriteSeq(2), Record::Append(vec![entry(1, 2, 2)]))]).expect("the log still accepts appends");
 }
 
 #[test]
@@ -519,7 +521,7 @@ fn a_checkpoint_beyond_the_log_counts_as_a_mark_and_one_behind_it_is_refused() {
     assert_eq!(found, whole, "a checkpoint within the log changes nothing");
     log.adopt_checkpoint(&mut found, &mark(9, 4)).expect("beyond the log");
     assert_eq!((found.snapshot.index, found.entries.len(), found.hard.term), (9, 0, 4));
-    log.append(&[(WriteSeq(1), Record::Append(vec![entry(4, 10, 2)]))]).expect("goes on behind the checkpoint");
+    log.append(&[(WriteSeq(1), Record::Append(vec![entry(4, 10, 2)]))]).expect("appends after the checkpoint");
     drop(log);
     disk.power_loss(Survival::Nothing);
     let (mut log, mut again) = Log::open(disk, options(3), Some(&ID)).expect("opens");
@@ -550,7 +552,7 @@ fn garbage_never_panics_a_decoder() {
 }
 
 #[test]
-fn numbers_no_log_ever_reaches_are_refused_and_overflow_nothing() {
+fn out_of_range_numbers_are_rejected_without_overflow() {
     let header = |segment_id, first_seq| SegmentHeader { identity: ID, segment_id, salt: 2, first_seq, chain: 0 };
     for (segment_id, first_seq) in [(1, 0), (0, 1), (1, u64::MAX), (u64::MAX, 1)] {
         assert_eq!(SegmentHeader::decode(&header(segment_id, first_seq).encode()), None);

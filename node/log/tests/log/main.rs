@@ -43,7 +43,7 @@ pub(crate) fn hard(term: u64, vote: u64) -> Record {
     Record::HardState(HardState { term, vote: (vote != 0).then_some(MemberId(vote)) })
 }
 
-/// What a log should hold, by the words of `Record` alone.
+/// A reference model of the log's contents.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Model {
     pub(crate) hard: HardState,
@@ -108,12 +108,12 @@ pub(crate) fn script() -> Vec<Batch> {
     ]
 }
 
-/// Runs the script, opening anew (a clean restart) before the batches named, and returns how many were acknowledged.
+/// Runs the script, reopening the log before each batch in `restarts`. Returns the number of acknowledged batches.
 pub(crate) fn run_script(disk: &FaultyDisk, restarts: &[usize]) -> Result<usize, usize> {
     run_script_full(disk, restarts, 0..0)
 }
 
-/// The same on a disk that is full while these batches are appended; what finds no room at all gets some and is repeated.
+/// Like `run_script`, but the disk is full during the batches in `full`. A rejected batch is retried with the limit removed.
 pub(crate) fn run_script_full(disk: &FaultyDisk, restarts: &[usize], full: Range<usize>) -> Result<usize, usize> {
     let Ok(mut log) = Log::create(disk.clone(), options(1), ID, mark(0, 0)) else { return Err(0) };
     let mut base = 0;

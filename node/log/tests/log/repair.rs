@@ -1,4 +1,4 @@
-//! Rot is repaired to exactly what was there, or refused with file and reason. Never a wrong byte, never a shorter log.
+//! Repair either restores the original contents exactly or fails with a file name and a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +9,10 @@ use quorate_raft::types::{Entry, Index, Record, Recovered, SnapshotMeta, WriteSe
 
 use crate::{ID, Model, entry, hard, mark, models, names_of, options, run_script};
 
-/// What another member would answer.
+/// The entries that another member can supply.
 type Peer = BTreeMap<Index, Vec<Entry>>;
 
-/// Opens; on damage repairs with what the peer gives and opens again. Says how many batches and headers were mended.
+/// Opens the log, repairing it from `peer` if necessary. Also returns the number of repaired batches and headers.
 fn open_or_repair(disk: &FaultyDisk, hints: &[SnapshotMeta], peer: &Peer) -> Result<(Recovered, usize), LogError> {
     let error = match Log::open(disk.clone(), options(50), Some(&ID)) {
         Ok((_, found)) => return Ok((found, 0)),
@@ -114,7 +114,7 @@ struct Tally {
 }
 
 impl Tally {
-    /// Judges one damaged copy: right, or refused with a reason.
+    /// Asserts that a damaged copy is restored exactly or rejected with a reason.
     fn judge(&mut self, original: &FaultyDisk, damaged: &FaultyDisk, model: &Model, peer: &Peer, what: &str) {
         match open_or_repair(damaged, &[mark(0, 0)], peer) {
             Ok((found, mended)) => {
@@ -128,7 +128,7 @@ impl Tally {
                     let (mut was, is) =
                         (original.medium(&name).expect("is there"), damaged.medium(&name).expect("is there"));
                     if was[..BLOCK_BYTES] != is[..BLOCK_BYTES] {
-                        // A salt that nobody knows any more is replaced by one that gives the same checksums.
+                        // A lost salt is replaced by an equivalent one that yields the same checksums.
                         was[40..48].copy_from_slice(&is[40..48]);
                         was[BLOCK_BYTES - 4..BLOCK_BYTES].copy_from_slice(&is[BLOCK_BYTES - 4..BLOCK_BYTES]);
                     }
@@ -146,7 +146,7 @@ impl Tally {
     }
 }
 
-/// Where two logs differ, in few words.
+/// Summarizes the differences between two logs.
 fn difference(found: &Model, wanted: &Model) -> String {
     let first = found.entries.iter().zip(&wanted.entries).find(|(a, b)| a != b).map(|(a, b)| (a.term, a.index, b.term));
     format!(
@@ -160,7 +160,7 @@ fn difference(found: &Model, wanted: &Model) -> String {
     )
 }
 
-/// Bytes between a body and the next block belong to nobody.
+/// Whether `at` is in the padding between a body and the next block.
 fn is_padding(was: &[u8], at: usize) -> bool {
     let end = (at + 1).next_multiple_of(BLOCK_BYTES).min(was.len());
     was[at..end].iter().all(|byte| *byte == 0)
@@ -283,7 +283,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
         for way in 0..5 {
             let copy = damaged.fork(at * 10 + way);
             copy.crash_at(at);
-            // The crash may hit the very last step, whose error nobody sees.
+            // The result is ignored: a crash in the last step may not be reported.
             let _ = open_or_repair(&copy, &[mark(0, 0)], &peer);
             match way {
                 0 => copy.process_crash(),
@@ -304,7 +304,7 @@ fn a_crash_at_any_step_of_a_repair_leaves_it_repeatable() {
 }
 
 #[test]
-fn the_script_with_marks_is_repaired_too() {
+fn a_log_with_snapshot_marks_is_repaired() {
     let disk = FaultyDisk::new(8);
     run_script(&disk, &[]).expect("runs");
     let truth = models().last().expect("not empty").clone();
@@ -361,7 +361,7 @@ fn compacted_log() -> (FaultyDisk, Model) {
 }
 
 #[test]
-fn what_is_behind_the_mark_is_not_needed_from_anybody() {
+fn damage_below_the_snapshot_mark_is_repaired_without_peers() {
     let (disk, model) = compacted_log();
     assert!(segments_of(&disk).len() > 1);
     let (mut renewed, mut refused) = (0, 0);
@@ -374,7 +374,7 @@ fn what_is_behind_the_mark_is_not_needed_from_anybody() {
                 Ok((found, mended)) => {
                     assert!(Model::of(&found) == model, "{name} {at}: {}", difference(&Model::of(&found), &model));
                     renewed += usize::from(mended > 0);
-                    let (_, again) = Log::open(copy, options(60), Some(&ID)).expect("it stays whole");
+                    let (_, again) = Log::open(copy, options(60), Some(&ID)).expect("the repaired log reopens");
                     assert!(Model::of(&again) == model);
                 }
                 Err(LogError::Corrupt { .. }) => refused += 1,
@@ -396,13 +396,16 @@ fn a_crash_at_any_step_of_a_rewrite_leaves_it_repeatable() {
     recorded.record_ops();
     open_or_repair(&recorded, &[mark(0, 0)], &Peer::new()).expect("repairs");
     let ops = recorded.ops();
-    assert!(ops.iter().any(|op| matches!(op, Op::Remove { name: removed } if removed == name)), "it is written anew");
+    assert!(
+        ops.iter().any(|op| matches!(op, Op::Remove { name: removed } if removed == name)),
+        "the log was rewritten"
+    );
     let mut recoveries = 0;
     for at in 1..=ops.len() as u64 {
         for way in 0..6 {
             let copy = damaged.fork(at * 10 + way);
             copy.crash_at(at);
-            // The crash may hit the very last step, whose error nobody sees.
+            // The result is ignored: a crash in the last step may not be reported.
             let _ = open_or_repair(&copy, &[mark(0, 0)], &Peer::new());
             match way {
                 0 => copy.process_crash(),
@@ -419,7 +422,7 @@ fn a_crash_at_any_step_of_a_rewrite_leaves_it_repeatable() {
     println!("crash points of a rewrite: {0}/{0} covered, {recoveries} recoveries", ops.len());
 }
 
-/// Reads every finished segment; gives the files found damaged.
+/// Scrubs every finished segment and returns the names of the damaged ones.
 fn scrub(disk: &FaultyDisk) -> Vec<String> {
     let mut scrub = Scrub::new(ID);
     let mut damaged = Vec::new();

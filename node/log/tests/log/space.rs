@@ -1,4 +1,4 @@
-//! A full volume: growth is refused in time, and what must go on goes on.
+//! On a full volume, the log reports low space early and still stores votes, truncations and marks.
 
 use quorate_log::faulty::{Op, Survival};
 use quorate_log::{ErrorVerdict, FaultyDisk, Log, LogError};
@@ -6,7 +6,7 @@ use quorate_raft::types::{HardState, MemberId, Record, WriteSeq};
 
 use crate::{ID, entry, hard, mark, names_of, options};
 
-/// A log with its reserve set aside.
+/// Creates a log with a preallocated reserve.
 fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     while !names_of(disk).iter().any(|name| name == "reserve") {
@@ -19,7 +19,7 @@ fn with_reserve(disk: &FaultyDisk) -> Log<FaultyDisk> {
 fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
     let disk = FaultyDisk::new(1);
     let mut log = with_reserve(&disk);
-    assert!(!log.space().expect("measures").is_low, "there is room without limit");
+    assert!(!log.space().expect("measures").is_low, "the disk has no capacity limit");
     disk.set_capacity(Some(disk.used_bytes()));
     let space = log.space().expect("measures");
     assert!(space.is_low && space.free_bytes == 0 && space.reserved_bytes > 0, "{space:?}");
@@ -29,15 +29,15 @@ fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
         log.append(&[(WriteSeq(seq), record)])
     };
     append(&mut log, hard(1, 1)).expect("a vote");
-    // What a leader sends cannot be refused; it fills the segment and part of the reserve.
+    // Entries from the leader cannot be rejected. They fill the segment and part of the reserve.
     for index in 1..=10 {
-        append(&mut log, Record::Append(vec![entry(1, index, 3000)])).expect("the reserve takes it");
+        append(&mut log, Record::Append(vec![entry(1, index, 3000)])).expect("the entry fits in the reserve");
     }
     assert!(!names_of(&disk).iter().any(|name| name == "reserve"), "the reserve is in use");
-    append(&mut log, hard(2, 3)).expect("votes go on");
-    append(&mut log, Record::TruncateTo(9)).expect("truncations go on");
-    append(&mut log, Record::SnapshotMark(mark(9, 1))).expect("compaction goes on");
-    // The mark made room: the segment before is dropped, and a new reserve is set aside.
+    append(&mut log, hard(2, 3)).expect("stores the vote");
+    append(&mut log, Record::TruncateTo(9)).expect("stores the truncation");
+    append(&mut log, Record::SnapshotMark(mark(9, 1))).expect("stores the mark");
+    // The mark allows the first segment to be removed, which frees space for a new reserve.
     for _ in 0..10 {
         log.do_background_work().expect("tends");
     }
@@ -53,7 +53,7 @@ fn a_full_volume_is_low_and_votes_truncations_and_marks_go_on_in_the_reserve() {
 }
 
 #[test]
-fn a_reserve_outlives_a_restart_and_serves_then() {
+fn the_reserve_is_usable_after_a_restart() {
     let disk = FaultyDisk::new(1);
     drop(with_reserve(&disk));
     disk.power_loss(Survival::Nothing);
@@ -92,7 +92,7 @@ fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops(
     for is_late in [false, true] {
         let disk = FaultyDisk::new(1);
         let mut log = with_reserve(&disk);
-        // The spare after the reserve is begun, then the volume is full.
+        // Start the next spare, then fill the volume.
         log.do_background_work().expect("tends");
         disk.refuse_late(is_late);
         disk.set_capacity(Some(disk.used_bytes()));
@@ -108,11 +108,11 @@ fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops(
             done
         };
         for _ in 0..5 {
-            append(&mut log).expect("the segment in use has room");
-            log.prepare_next_segment().expect("a spare is not worth stopping for");
-            log.do_background_work().expect("a spare is not worth stopping for");
+            append(&mut log).expect("the active segment has space");
+            log.prepare_next_segment().expect("a failed spare does not stop the log");
+            log.do_background_work().expect("a failed spare does not stop the log");
         }
-        assert!(!names_of(&disk).iter().any(|name| name == "spare.new"), "late {is_late}: it gave back its room");
+        assert!(!names_of(&disk).iter().any(|name| name == "spare.new"), "late {is_late}: the spare was not removed");
         let error = loop {
             match append(&mut log) {
                 Ok(()) => log.prepare_next_segment().expect("tends"),
@@ -126,7 +126,7 @@ fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops(
         }
         assert!(tries(&disk) <= 5, "late {is_late}: {} spares were begun on a full disk", tries(&disk));
         disk.set_capacity(None);
-        append(&mut log).expect("what was refused can be given again");
+        append(&mut log).expect("the rejected batch can be retried");
         for _ in 0..200 {
             log.do_background_work().expect("tends");
         }
@@ -142,7 +142,7 @@ fn a_spare_without_room_is_dropped_and_tried_again_later_and_nothing_else_stops(
 const SHORTAGES: [i32; 5] = [28, 122, 27, 24, 23];
 
 #[test]
-fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_the_rest() {
+fn every_kind_of_resource_exhaustion_is_retryable() {
     for shortage in SHORTAGES {
         let disk = FaultyDisk::new(1);
         disk.name_shortage(shortage);
@@ -155,7 +155,7 @@ fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_the_rest() {
             done
         };
         let error = loop {
-            log.do_background_work().expect("what is not urgent waits");
+            log.do_background_work().expect("background work is postponed");
             match append(&mut log) {
                 Ok(()) => {}
                 Err(error) => break error,
@@ -163,7 +163,7 @@ fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_the_rest() {
         };
         assert_eq!(error.verdict(), ErrorVerdict::Retry, "{shortage}: {error}");
         disk.set_capacity(None);
-        append(&mut log).expect("what was refused can be given again");
+        append(&mut log).expect("the rejected batch can be retried");
         drop(log);
         disk.power_loss(Survival::Nothing);
         let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("opens");
@@ -172,14 +172,14 @@ fn whatever_is_short_the_log_goes_on_with_what_it_has_and_waits_for_the_rest() {
 }
 
 #[test]
-fn where_no_block_is_written_twice_a_full_volume_takes_votes_and_loses_nothing() {
+fn a_full_copy_on_write_volume_stores_votes_and_loses_nothing() {
     let disk = FaultyDisk::new(1);
     disk.copy_on_write();
     let mut log = with_reserve(&disk);
     let append = |log: &mut Log<FaultyDisk>, seq: u64, record: Record| log.append(&[(WriteSeq(seq), record)]);
-    append(&mut log, 1, Record::Append(vec![entry(1, 1, 100)])).expect("there is room");
+    append(&mut log, 1, Record::Append(vec![entry(1, 1, 100)])).expect("space is available");
     disk.set_capacity(Some(disk.used_bytes()));
-    append(&mut log, 2, hard(2, 3)).expect("a vote takes the room that was set aside");
+    append(&mut log, 2, hard(2, 3)).expect("the vote uses the reserved space");
     disk.set_capacity(Some(disk.used_bytes()));
     let large = || Record::Append(vec![entry(2, 2, 9000)]);
     for _ in 0..2 {
@@ -187,21 +187,21 @@ fn where_no_block_is_written_twice_a_full_volume_takes_votes_and_loses_nothing()
         assert_eq!(error.verdict(), ErrorVerdict::Retry, "{error}");
     }
     disk.set_capacity(None);
-    // Another one than before, and shorter; then so many that its segment is finished.
+    // Append a shorter batch than the rejected one, then enough batches to finish the segment.
     let mut last = 2;
-    append(&mut log, 3, Record::Append(vec![entry(2, last, 10)])).expect("there is room again");
+    append(&mut log, 3, Record::Append(vec![entry(2, last, 10)])).expect("space is available again");
     while log.segment_count() < 3 {
         last += 1;
-        append(&mut log, last + 1, Record::Append(vec![entry(2, last, 3000)])).expect("there is room");
+        append(&mut log, last + 1, Record::Append(vec![entry(2, last, 3000)])).expect("space is available");
     }
     drop(log);
     disk.power_loss(Survival::Everything);
-    let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("nothing of what was refused is in the way");
+    let (_, found) = Log::open(disk, options(2), Some(&ID)).expect("the partial write was cleared");
     assert_eq!((found.hard.term, found.entries.len() as u64), (2, last));
 }
 
 #[test]
-fn a_read_that_fails_at_a_start_changes_nothing() {
+fn a_read_error_during_open_changes_nothing() {
     let disk = FaultyDisk::new(1);
     let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("creates");
     for index in 1..=20 {
@@ -216,11 +216,11 @@ fn a_read_that_fails_at_a_start_changes_nothing() {
         disk.heal_reads();
         let Err(error) = opened else { break };
         assert!(error.is_of_reading(), "read {reads}: {error}");
-        let (_, found) = Log::open(disk.fork(1), options(3), Some(&ID)).expect("the next try finds all");
+        let (_, found) = Log::open(disk.fork(1), options(3), Some(&ID)).expect("the retry succeeds");
         assert_eq!(found.entries.len(), 20, "read {reads}");
         reads += 1;
     }
-    assert!(reads > 10, "{reads} reads are a whole start");
+    assert!(reads > 10, "open made only {reads} reads");
 }
 
 #[test]
