@@ -1,5 +1,5 @@
-//! What operations cost at a million keys: `cargo bench -p quorate-state` prints one line each, in microseconds of
-//! processor time where the system tells it, so that a busy machine does not blur the figures much.
+//! Benchmarks operations on a store with a million keys. `cargo bench -p quorate-state` prints microseconds per operation. It
+//! measures CPU time where available, so that other load on the machine has little effect.
 #![allow(clippy::unwrap_used, reason = "a benchmark may fail by panicking")]
 
 use std::sync::LazyLock;
@@ -25,7 +25,7 @@ fn put(n: u64) -> Command {
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Time this thread has run; the first number of Linux' schedstat. Elsewhere the time of the wall.
+/// This thread's CPU time, from Linux's schedstat. Falls back to wall-clock time on other systems.
 fn clock() -> Duration {
     let stat = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     match stat.split(' ').next().and_then(|nanos| nanos.parse().ok()) {

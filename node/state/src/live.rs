@@ -1,10 +1,10 @@
-//! The newest state, which one thread changes and many read.
+//! The current state, shared by one writer thread and many readers.
 //!
-//! A view shares all it shows with the machine, which from then on copies what it changes. So a view is made when somebody wants to
-//! read, and as long as nobody does, entries change the machine in place, which is much cheaper.
+//! A view shares its data with the machine, which must then copy whatever it modifies. Views are therefore created only on
+//! demand. While no view exists, entries modify the machine in place, which is much cheaper.
 //!
-//! Whoever changes the state does so in turns. A reader who comes in the middle of one waits for a single entry that is known to be
-//! brief: the rest of that turn goes on beside what it reads.
+//! The writer applies entries in batches, called turns. A reader that arrives during a turn waits for at most one fast entry; the
+//! writer then finishes the turn on a clone.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -16,22 +16,22 @@ use crate::view::{Overview, View};
 #[derive(Debug)]
 struct SharedState {
     live: Mutex<Live>,
-    /// Readers that want the lock.
+    /// Number of readers waiting for the lock.
     waiting: AtomicUsize,
-    /// Stored before the lock on what it tells of is let go: no view is ahead of it.
+    /// Updated before `live` is unlocked, so it is never older than any view.
     overview: RwLock<Arc<Overview>>,
 }
 
 #[derive(Debug)]
 struct Live {
     machine: Machine,
-    /// For all who read before the next turn.
+    /// A cached view, shared by all readers until the next turn.
     view: Option<Arc<View>>,
 }
 
 impl SharedState {
     fn live(&self) -> MutexGuard<'_, Live> {
-        self.live.lock().expect("nobody reads a state that was half changed")
+        self.live.lock().expect("the writer panicked while changing the state")
     }
 
     fn live_for_reader(&self) -> MutexGuard<'_, Live> {
@@ -50,30 +50,30 @@ impl SharedState {
     }
 }
 
-/// Reads the newest state. Clones read the same one.
+/// A cloneable handle for reading the current state.
 #[derive(Clone, Debug)]
 pub struct StateReader(Arc<SharedState>);
 
 impl StateReader {
-    /// Holds everything that was published before the call.
+    /// Returns a view that includes everything published before the call.
     pub fn view(&self) -> Arc<View> {
         let mut live = self.0.live_for_reader();
         let Live { machine, view } = &mut *live;
         view.get_or_insert_with(|| Arc::new(machine.view())).clone()
     }
 
-    /// The newest state without the keys, never behind a view that was taken before. Waits for nobody.
+    /// Returns the current state without the keys. It is at least as recent as any earlier view and does not wait for a turn.
     pub fn overview(&self) -> Arc<Overview> {
         self.0.overview.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How long the value of a key is now. 0: there is no such key.
+    /// The length of a key's current value, or 0 if the key does not exist.
     pub fn value_bytes(&self, key: &[u8]) -> u64 {
         self.0.live_for_reader().machine.value_bytes(key)
     }
 }
 
-/// Changes the newest state. There is one for each.
+/// The only handle that can modify the state.
 #[derive(Debug)]
 pub struct StateWriter(StateReader);
 
@@ -90,36 +90,36 @@ impl StateWriter {
 
     pub fn turn(&mut self) -> StateTurn<'_> {
         let mut live = self.0.0.live();
-        // While it is there, nothing can be changed in place.
+        // Drop the cached view, which would prevent modification in place.
         live.view = None;
         StateTurn { shared: &self.0.0, live: Some(live), aside: None }
     }
 }
 
-/// Changes that end with [`StateTurn::publish`].
+/// A batch of changes that ends with [`StateTurn::publish`].
 ///
 /// # Invariants
-/// - Either `live` or `aside` is there.
+/// - Exactly one of `live` and `aside` is set.
 #[derive(Debug)]
 #[must_use]
 pub struct StateTurn<'a> {
     shared: &'a SharedState,
-    /// Whoever wants a view waits.
+    /// The locked state, modified in place while readers wait.
     live: Option<MutexGuard<'a, Live>>,
-    /// Readers see the state before it.
+    /// A clone that is modified without the lock, while readers see the earlier state.
     aside: Option<Machine>,
 }
 
-/// What a turn has come to.
+/// The result of a turn.
 #[derive(Debug)]
 pub struct PublishedState {
     pub overview: Arc<Overview>,
-    /// After a large change this takes long to drop: first everybody should be told.
+    /// The replaced state. Dropping it can be slow after a large change, so the caller should send notifications first.
     _replaced: Option<(Machine, Option<Arc<View>>)>,
 }
 
 impl StateTurn<'_> {
-    /// As the next entry will find it.
+    /// The state to which the next entry will be applied.
     pub fn machine(&self) -> &Machine {
         match (&self.aside, &self.live) {
             (Some(machine), _) => machine,
@@ -139,7 +139,7 @@ impl StateTurn<'_> {
         self.aside.as_mut().expect(THERE).apply(index, term, command)
     }
 
-    /// What follows takes long: whoever reads meanwhile sees the state as it is now.
+    /// Releases the lock before slow work and continues on a clone. Readers see the current state until the turn is published.
     pub fn step_aside(&mut self) {
         if let Some(live) = self.live.take() {
             self.shared.tell(&live);
@@ -147,7 +147,7 @@ impl StateTurn<'_> {
         }
     }
 
-    /// Puts another state in place of this one. The old one may hold gigabytes, which take long to drop.
+    /// Replaces the machine and returns the old one, which may hold gigabytes and be slow to drop.
     pub fn replace(&mut self, machine: Machine) -> Machine {
         let old = match (&mut self.aside, &mut self.live) {
             (Some(aside), _) => aside,
@@ -156,7 +156,7 @@ impl StateTurn<'_> {
         std::mem::replace(old, machine)
     }
 
-    /// Every view that is taken from now on holds all that was applied.
+    /// Ends the turn. Later views include all of its changes.
     pub fn publish(self) -> PublishedState {
         let (live, replaced) = match self.aside {
             Some(machine) => {
@@ -171,7 +171,7 @@ impl StateTurn<'_> {
     }
 }
 
-const THERE: &str = "a turn has the state in one of two places";
+const THERE: &str = "a turn holds either the lock or a clone";
 
 #[cfg(test)]
 mod tests {
@@ -189,9 +189,9 @@ mod tests {
         Command::DeleteRange(DeleteRange { range: KeyRange::prefix(Bytes::new()), prev_kv: false })
     }
 
-    /// Whoever reads between turns of any length: each view holds what was published, and never moves.
+    /// Reads between turns of various lengths. Each view must contain the published state and never change.
     #[test]
-    fn views_stand_still_and_hold_what_was_published() {
+    fn views_are_immutable_and_contain_the_published_state() {
         let commands = [put("a", "1"), put("b", "22"), delete_all(), put("a", "333"), Command::Compact { revision: 3 }];
         let command = |index: u64| Some(&commands[usize::try_from(index).expect("few") % commands.len()]);
         for pattern in 0..1_u32 << 12 {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_an_entry_that_takes_long() {
+    fn readers_do_not_wait_for_a_slow_entry() {
         let mut writer = StateWriter::new(Machine::new());
         let reader = writer.reader();
         let mut changes = writer.turn();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_the_end_of_a_long_turn() {
+    fn readers_do_not_wait_for_the_end_of_a_long_turn() {
         let mut writer = StateWriter::new(Machine::new());
         let reader = writer.reader();
         let mut changes = writer.turn();
@@ -244,13 +244,13 @@ mod tests {
             changes.apply(*index, 1, Some(&put("a", "1")));
             reading.is_finished()
         });
-        assert!(last.is_some(), "the turn did not let the reader in");
+        assert!(last.is_some(), "the reader was blocked for the whole turn");
         let applied = changes.publish().overview.applied_index();
         assert!(reading.join().expect("reads") <= applied);
     }
 
     #[test]
-    fn another_state_is_read_once_it_is_in_place() {
+    fn a_replaced_state_is_visible_after_publish() {
         let (mut writer, mut other) = (StateWriter::new(Machine::new()), Machine::new());
         let before = writer.reader().view();
         (1..=5).for_each(|index| drop(other.apply(index, 1, Some(&put("a", "1")))));

@@ -1,4 +1,4 @@
-//! The machine: committed entries in, answers and events out.
+//! The replicated state machine. It applies committed entries and returns responses and watch events.
 
 #[cfg(test)]
 mod tests;
@@ -19,14 +19,15 @@ use crate::storage::state::State;
 use crate::storage::store::{Store, TreeStore};
 use crate::view::{Overview, View};
 
-/// Most changes forgotten with one entry after a compaction. Bounds the stall to a few hundred microseconds, and is
-/// twice what the largest ordinary transaction adds, so that a backlog always shrinks.
+/// Maximum number of compacted changes removed per applied entry. This limits the delay to a few hundred microseconds. It is
+/// twice what the largest ordinary transaction adds, so a backlog always shrinks.
 pub const COMPACTION_STEP: usize = 256;
-/// With [`Feature::PacedCompaction`], an entry that is not a compaction forgets twice its own changes, and at least this many.
+/// With [`Feature::PacedCompaction`], an entry other than a compaction removes twice as many changes as it made, and at least
+/// this many.
 const COMPACTION_STEP_MIN: usize = 8;
 
 impl<S: Store> State<S> {
-    /// Called after `command`, which made so many `changes`.
+    /// Performs one step of incremental compaction after `command`, which made `changes` changes.
     fn forget_some(&mut self, command: Option<&Command>, changes: usize) {
         let is_compaction = matches!(command.map(Command::without_caller), Some(Command::Compact { .. }));
         let is_paced = !is_compaction && self.require(Feature::PacedCompaction).is_ok();
@@ -41,20 +42,20 @@ impl<S: Store> State<S> {
     }
 }
 
-/// What one entry did.
+/// The result of applying one entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// Of the entry.
+    /// The entry's log index.
     pub index: u64,
-    /// The answer for whoever proposed it. An error changed nothing.
+    /// The response for the proposer. An error means that the command had no effect.
     pub outcome: Result<Response, StateError>,
-    /// Its changes in order, all of one main revision; empty if it changed nothing.
+    /// The entry's changes in order. They all have the same main revision.
     pub events: Vec<Event>,
-    /// Store revision after it.
+    /// The store revision after the entry.
     pub revision: i64,
 }
 
-/// The replicated machine. `S` is the data structure; there is one in use.
+/// The replicated state machine, generic over the data structure that stores the keys.
 #[derive(Clone, Debug)]
 pub struct Machine<S = TreeStore> {
     state: State<S>,
@@ -82,17 +83,16 @@ impl<S: Store> Machine<S> {
         Machine { state }
     }
 
-    /// Applies the entry at `index` of `term`. `None` is an entry that is no command of this machine: a leader's first
-    /// entry, a configuration.
+    /// Applies the entry at `index` and `term`. `command` is `None` for a leader's no-op entry or a configuration change.
     ///
-    /// Besides, up to [`COMPACTION_STEP`] changes below the compact revision are forgotten.
+    /// Also removes up to [`COMPACTION_STEP`] changes below the compact revision.
     ///
     /// # Panics
-    /// If `index` is not the next one or `term` goes back: entries were lost, doubled or reordered on the way.
+    /// If `index` is not the next index or `term` decreases, which means that entries were lost, duplicated or reordered.
     pub fn apply(&mut self, index: u64, term: u64, command: Option<&Command>) -> Applied {
         let state = &mut self.state;
         assert_eq!(index, state.applied_index + 1, "entries are applied in order, without a gap");
-        assert!(term >= state.applied_term, "terms never go back: {term} after {}", state.applied_term);
+        assert!(term >= state.applied_term, "the term decreased: {term} after {}", state.applied_term);
         state.applied_index = index;
         state.applied_term = term;
         let revision_before = state.revision;
@@ -110,16 +110,16 @@ impl<S: Store> Machine<S> {
         let is_bump =
             matches!(command.map(Command::without_caller), Some(Command::BumpRevision { .. } | Command::Restore(_)));
         let revision = revision_before + i64::from(!events.is_empty());
-        assert!(is_bump || state.revision == revision, "changes make one revision");
+        assert!(is_bump || state.revision == revision, "an entry with changes creates exactly one revision");
         Applied { index, outcome, events, revision: state.revision }
     }
 
-    /// A picture of everything now, in O(1).
+    /// Returns an immutable view of the current state in O(1).
     pub fn view(&self) -> View<S> {
         View::of(self.state.clone())
     }
 
-    /// The same without the keys.
+    /// Returns a view without the keys.
     pub fn overview(&self) -> Overview {
         let State { applied_index, applied_term, revision, compact_revision, hash, size_bytes, .. } = self.state;
         View::of(State {
@@ -137,7 +137,7 @@ impl<S: Store> Machine<S> {
         })
     }
 
-    /// How long the value of a key is now. 0: there is no such key.
+    /// The length of a key's current value, or 0 if the key does not exist.
     pub fn value_bytes(&self, key: &[u8]) -> u64 {
         self.state.living(key).map_or(0, |kv| kv.value.len() as u64)
     }
@@ -206,7 +206,7 @@ impl Machine {
 }
 
 impl<S: Store> Machine<S> {
-    /// The record that the entry just applied has begun or stepped: its number and its state.
+    /// The number and new state of the transaction that the applied entry started or advanced, if any.
     pub fn changed_transaction(&self, command: &Command, applied: &Applied) -> Option<(u64, TransactionState)> {
         let (Command::Transaction(command), Ok(Response::Transaction { answer, .. })) =
             (command.without_caller(), &applied.outcome)
@@ -229,7 +229,7 @@ impl<S: Store> Machine<S> {
 }
 
 impl<S: Store> View<S> {
-    /// A machine that goes on from here, in O(1).
+    /// Returns a machine that continues from this view, in O(1).
     pub fn to_machine(&self) -> Machine<S> {
         Machine::of(self.state().clone())
     }

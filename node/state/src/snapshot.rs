@@ -1,18 +1,20 @@
-//! The whole state as runs of checksummed chunks, and back.
+//! Serializes the state as runs of checksummed chunks, and restores it.
 //!
-//! A *run* is either the whole state at one index, or the changes made between the end of another run and a later index.
-//! A whole run and the runs of changes that follow it, each naming the end of the one before, are a state at the index
-//! of the last one; so a new checkpoint costs what changed since the last, and an old one is never written again.
+//! A *run* is either full or incremental. A full run holds the whole state at one index. An incremental run holds the changes
+//! since the end of the previous run, which it names. Together they give the state at the index of the last run, so the cost of a
+//! checkpoint is proportional to the changes since the previous one, and older runs are never rewritten.
 //!
-//! A run is a sequence of chunks, each a head of [`CHUNK_HEADER_BYTES`] and a body. The head: magic, format version, flag
-//! "last", sequence number, body length, CRC32C of the chunk before (0 for the first), CRC32C of head and body together.
-//! So a flipped bit, a missing, doubled, swapped or foreign chunk is refused, not only a bad one, and the checksum of
-//! the last chunk stands for the whole run. A body holds whole records, so chunks are decoded in any order, on any
-//! thread. The first body begins with numbers of the state and `meta`; records are versions ascending by (key,
-//! revision), then all leases of that moment, then the whole catalog; the last body ends with their number. What is restored must have the hash that the last header promises.
+//! A run is a sequence of chunks, each with a header of [`CHUNK_HEADER_BYTES`] and a body. The header holds a magic number, the
+//! format version, a last-chunk flag, a sequence number, the body length, the CRC32C of the previous chunk (0 for the first) and
+//! the CRC32C of the header and body. This detects corrupt, missing, duplicated, reordered and unrelated chunks, and the last
+//! checksum identifies the whole run.
 //!
-//! Merging follows from what compaction forgets: a version goes with the change that replaced it, a tombstone with its
-//! own change. Both are decided by the place among all changes up to which compaction came, which the header holds.
+//! Records do not span chunks, so chunks can be decoded in parallel. The first body starts with the run header, which includes
+//! `meta`. The records are the key versions in (key, revision) order, then all leases, then the whole catalog. The last body ends
+//! with the record count. The restored state must match the hash in the newest run header.
+//!
+//! Merging runs reproduces compaction: a version is dropped with the change that replaced it, and a tombstone with its own
+//! change. The run header records how far compaction had progressed.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -34,12 +36,12 @@ use crate::storage::state::{ALARMS_MAX, State};
 use crate::storage::store::{Loader, Store, TreeStore};
 use crate::view::View;
 
-/// A chunk ends with the record that brings it here: large enough that a stream of them is as fast as the disk, small
-/// enough to be sent again.
+/// Target chunk size; a chunk ends with the record that reaches it. Large enough to stream at disk speed and small enough to
+/// resend.
 pub const CHUNK_BYTES: usize = 1 << 20;
-/// Largest chunk, head included: one record may be as large as an entry of the log (16 MiB) and come on top.
+/// Maximum chunk size, including the header. The last record may be as large as a log entry (16 MiB).
 pub const CHUNK_BYTES_MAX: usize = 20 << 20;
-/// magic 4, version 1, last 1, sequence 4, body length 4, CRC of the chunk before 4, CRC 4.
+/// Field sizes: magic 4, version 1, last flag 1, sequence 4, body length 4, previous CRC 4, CRC 4.
 pub const CHUNK_HEADER_BYTES: usize = 22;
 const VERSION_AT: usize = 4;
 const BODY_BYTES_AT: usize = 10;
@@ -47,14 +49,14 @@ const MAGIC: u32 = 0x5153_4E50;
 pub const FORMAT_VERSION: u8 = 3;
 const RECORD: u8 = 1;
 const END: u8 = 2;
-/// After all versions. Only a cluster that has agreed on leases has any, so an older program never meets one.
+/// Lease records follow the versions. They exist only if the cluster version supports leases, so older programs never see them.
 const LEASE: u8 = 3;
-/// After all leases, and as new.
+/// Catalog records follow the leases and are gated on the cluster version in the same way.
 const CATALOG_ENTRY: u8 = 4;
-/// Beyond every change: all of the changes kept are pruned.
+/// A position after every change. It means that all retained changes are pruned.
 const AFTER_ALL: ChangePosition = (i64::MAX, u32::MAX);
 
-/// Why chunks are not a snapshot.
+/// An invalid snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("chunk {sequence}: {found} (fetch the snapshot again)")]
@@ -69,16 +71,16 @@ pub enum RestoreError {
     Chain,
     #[error("a key belongs to lease {id:x}, which is not in the snapshot")]
     Lease { id: i64 },
-    #[error("the snapshot's {field} is {got}, but its header promised {wanted}")]
+    #[error("the snapshot's {field} is {got}, but its header specifies {wanted}")]
     Promise { field: &'static str, wanted: u64, got: u64 },
 }
 
-/// What is wrong with one chunk.
+/// A defect in one chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChunkDamage {
-    #[error("its length does not fit its head")]
+    #[error("the chunk length does not match its header")]
     Length,
-    #[error("its head is not that of a chunk of format {FORMAT_VERSION}")]
+    #[error("the chunk header is invalid or not of format {FORMAT_VERSION}")]
     Header,
     #[error("its checksum does not match")]
     Checksum,
@@ -88,7 +90,7 @@ pub enum ChunkDamage {
     AfterLast,
 }
 
-/// A restored machine and what travelled with it.
+/// A restored machine and the metadata stored with it.
 #[derive(Debug)]
 pub struct RestoredMachine {
     pub machine: Machine,
@@ -97,20 +99,20 @@ pub struct RestoredMachine {
 
 // ---- chunks ----------------------------------------------------------------------------------------------------
 
-/// The head of a chunk.
+/// The header of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkHeader {
     pub is_last: bool,
     pub sequence: u32,
     pub body_bytes: usize,
     crc_before: u32,
-    /// Of this chunk and so, by way of `crc_before`, of all before it.
+    /// The checksum of this chunk. Through `crc_before` it also covers all earlier chunks.
     pub crc: u32,
 }
 
 impl ChunkHeader {
     /// # Errors
-    /// These are no bytes of a head, or promise a body that is too long.
+    /// The header is invalid or specifies a body that is too long.
     pub fn parse(mut bytes: &[u8]) -> Result<ChunkHeader, ChunkDamage> {
         if bytes.len() < CHUNK_HEADER_BYTES {
             return Err(ChunkDamage::Length);
@@ -133,13 +135,13 @@ impl ChunkHeader {
     }
 }
 
-/// The checksum that belongs into the head of a whole chunk.
+/// Computes the checksum of a complete chunk, excluding its CRC field.
 fn crc_of(chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&chunk[..CHUNK_HEADER_BYTES - 4]), &chunk[CHUNK_HEADER_BYTES..])
 }
 
-/// The format of the sound chunk that these bytes begin with, if it is not this program's: no damage, and not to be taken for
-/// any.
+/// If `bytes` start with an intact chunk of another format version, returns that version. Such data must not be treated as
+/// corrupt.
 pub fn other_format(bytes: &[u8]) -> Option<u8> {
     let version = *bytes.get(VERSION_AT)?;
     let body_bytes = bytes.get(BODY_BYTES_AT..)?.first_chunk().map(|length| u32::from_le_bytes(*length))?;
@@ -148,10 +150,10 @@ pub fn other_format(bytes: &[u8]) -> Option<u8> {
     (bytes.starts_with(&MAGIC.to_le_bytes()) && version != FORMAT_VERSION && is_sound).then_some(version)
 }
 
-/// Checks a chunk for itself: length and checksum. Its place is another matter.
+/// Verifies a chunk's length and checksum, but not its position in the run.
 ///
 /// # Errors
-/// Any byte differs from what was sealed.
+/// The chunk is corrupt.
 pub fn check(chunk: &[u8]) -> Result<ChunkHeader, ChunkDamage> {
     let head = ChunkHeader::parse(chunk)?;
     if chunk.len() != head.chunk_bytes() {
@@ -163,22 +165,22 @@ pub fn check(chunk: &[u8]) -> Result<ChunkHeader, ChunkDamage> {
     Ok(head)
 }
 
-/// Where the next chunk of a run belongs.
+/// The expected position of the next chunk in a run.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RunPosition {
-    /// How many chunks are before it.
+    /// The number of preceding chunks.
     pub sequence: u32,
     /// The checksum of the chunk before it.
     pub crc: u32,
-    /// The last chunk was taken.
+    /// Whether the last chunk has been seen.
     pub is_over: bool,
 }
 
 impl RunPosition {
-    /// Moves on if `head` is that of the next chunk.
+    /// Advances past the chunk with this header.
     ///
     /// # Errors
-    /// It is not.
+    /// The chunk is out of sequence.
     pub fn take(&mut self, head: &ChunkHeader) -> Result<(), ChunkDamage> {
         if self.is_over {
             return Err(ChunkDamage::AfterLast);
@@ -216,16 +218,16 @@ pub struct RunEnd {
     pub crc: u32,
 }
 
-/// Iterator over the chunks of one run. Owns what it writes, so it may run for as long as it takes, on any thread.
+/// An iterator over the chunks of one run. It owns its data, so it can run on any thread for any length of time.
 #[derive(Clone, Debug)]
 pub struct SnapshotChunks {
     source: Source,
     is_source_empty: bool,
     leases: Leases,
-    /// The last one written.
+    /// The ID of the last lease written.
     lease: Option<i64>,
     catalog: Catalog,
-    /// The key of the last one written.
+    /// The key of the last catalog entry written.
     entry: Option<Bytes>,
     chunk_bytes: usize,
     pending: BytesMut,
@@ -235,7 +237,7 @@ pub struct SnapshotChunks {
 
 #[derive(Clone, Debug)]
 enum Source {
-    /// Everything of a view; the last version written.
+    /// All versions in a view. `after` is the last version written.
     Whole { view: Box<View>, after: Option<(Bytes, i64)> },
     /// Versions ascending by (key, revision), and the first unpruned change.
     Changes { versions: Peekable<IntoIter<Arc<KeyValue>>>, first_unpruned: ChangePosition },
@@ -282,18 +284,18 @@ impl SnapshotChunks {
         }
     }
 
-    /// Ends chunks at another size.
+    /// Overrides the target chunk size.
     #[must_use]
     pub fn of_bytes(self, chunk_bytes: usize) -> SnapshotChunks {
         SnapshotChunks { chunk_bytes, ..self }
     }
 
-    /// Where the chunks given so far end.
+    /// The position after the chunks returned so far.
     pub fn place(&self) -> RunPosition {
         self.place
     }
 
-    /// Writes records until a body is full; true when nothing is left.
+    /// Writes records until the body is full. Returns true if no records remain.
     fn fill(&mut self) -> bool {
         let full = self.chunk_bytes.saturating_sub(CHUNK_HEADER_BYTES).max(1);
         self.is_source_empty = self.is_source_empty || self.fill_with_versions(full);
@@ -340,7 +342,7 @@ impl SnapshotChunks {
             Source::Changes { versions, first_unpruned } => {
                 while self.pending.len() < full {
                     let Some(version) = versions.next() else { return true };
-                    // Compaction came by already: whoever merges would forget it.
+                    // Skip a version that compaction has already removed, since the merge would drop it.
                     let is_gone =
                         versions.peek().is_some_and(|next| next.key == version.key && next.at() < *first_unpruned);
                     if !is_gone {
@@ -372,11 +374,11 @@ impl Iterator for SnapshotChunks {
     }
 }
 
-/// What a run says of the state at its end.
+/// A summary of the state at the end of a run.
 #[derive(Clone, Debug)]
 pub struct RunHeader {
     pub applied_index: u64,
-    /// None: the run is the whole state.
+    /// The end of the previous run, or `None` for a full run.
     pub follows: Option<RunEnd>,
     pub meta: Bytes,
     applied_term: u64,
@@ -497,7 +499,7 @@ fn put_lease(out: &mut BytesMut, id: i64, lease: Lease) {
 
 fn get_record(input: &mut &[u8]) -> Result<KeyValue, DecodeError> {
     Ok(KeyValue {
-        // Copies: a slice would keep its whole chunk in memory for as long as the version lives.
+        // Copy the bytes, because a slice would keep the whole chunk in memory as long as the version exists.
         key: get_copy(input, "key")?,
         value: get_copy(input, "value")?,
         create_revision: get_i64(input, "create revision")?,
@@ -525,7 +527,7 @@ fn get_u32(input: &mut &[u8], field: &'static str) -> Result<u32, DecodeError> {
     u32::try_from(got).map_err(|_| DecodeError::TooLarge { field, got, limit: u32::MAX as usize })
 }
 
-/// A chunk that is right in itself.
+/// A verified and decoded chunk. Its position in the run has not been checked yet.
 #[derive(Debug)]
 pub struct DecodedChunk {
     head: ChunkHeader,
@@ -533,18 +535,18 @@ pub struct DecodedChunk {
     versions: Vec<Arc<KeyValue>>,
     leases: Vec<(i64, Lease)>,
     catalog: Vec<(Bytes, Bytes)>,
-    /// Of the versions.
+    /// The sum of the versions' hashes.
     hash: u64,
     size_bytes: u64,
     /// The number of records in the end mark.
     promised: Option<u64>,
 }
 
-/// Checks and decodes one chunk. Pure and by far the most of a load, so chunks may be decoded side by side; `at` is for
-/// the error.
+/// Verifies and decodes one chunk. This is most of the work of loading and is pure, so chunks can be decoded in parallel. `at` is
+/// the chunk number for error messages.
 ///
 /// # Errors
-/// Any byte that differs from what was sealed.
+/// The chunk is corrupt.
 pub fn decode(chunk: &[u8], at: u32) -> Result<DecodedChunk, RestoreError> {
     let head = check(chunk).map_err(|found| RestoreError::Chunk { sequence: at, found })?;
     let input = &mut &chunk[CHUNK_HEADER_BYTES..];
@@ -578,7 +580,7 @@ pub fn decode(chunk: &[u8], at: u32) -> Result<DecodedChunk, RestoreError> {
 }
 
 impl DecodedChunk {
-    /// How many records it has.
+    /// The number of records in the chunk.
     pub fn record_count(&self) -> usize {
         self.versions.len() + self.leases.len() + self.catalog.len()
     }
@@ -598,7 +600,7 @@ fn is_after(before: &KeyValue, version: &KeyValue) -> bool {
     (&before.key, before.mod_revision) < (&version.key, version.mod_revision)
 }
 
-/// A run as far as it was taken.
+/// The run that is being read.
 #[derive(Default, Debug)]
 struct TakenRun {
     place: RunPosition,
@@ -643,17 +645,17 @@ impl TakenRun {
     }
 }
 
-/// Builds a machine from decoded chunks: first those of the runs of changes, if there are any, oldest run first; then
-/// those of the whole run that they follow. The whole run streams through.
+/// Builds a machine from decoded chunks. Push the incremental runs first, oldest to newest, and then the full run on which they
+/// are based. The full run is merged as it streams in.
 ///
 /// # Errors
-/// After an error it gives nothing more; start again with a new one.
+/// After an error, the restorer must be discarded.
 #[derive(Default, Debug)]
 pub struct Restorer {
     run: TakenRun,
-    /// Runs of changes that are complete: headers and ends.
+    /// The header and end of each completed run.
     ended: Vec<(RunHeader, RunEnd)>,
-    /// Of the newest run, like the catalog.
+    /// The leases of the newest run. `catalog` also comes from that run.
     leases: Leases,
     catalog: Catalog,
     changes: Vec<Arc<KeyValue>>,
@@ -663,7 +665,7 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    /// Takes the next chunk.
+    /// Adds the next chunk.
     pub fn push(&mut self, mut decoded: DecodedChunk) -> Result<(), RestoreError> {
         if self.run.place.is_over {
             if self.merge.is_some() {
@@ -683,11 +685,11 @@ impl Restorer {
         if self.merge.is_none() {
             let newest = self.ended.last().map_or(header, |(newest, _)| newest);
             let mut changes = std::mem::take(&mut self.changes);
-            // Stable, as it is quick where sorted runs follow each other.
+            // The stable sort is fast on concatenated sorted runs.
             changes.sort_by(|a, b| (&a.key, a.mod_revision).cmp(&(&b.key, b.mod_revision)));
             self.merge = Some(Merge::new(newest.clone(), changes));
         }
-        let merge = self.merge.as_mut().expect("made just now");
+        let merge = self.merge.as_mut().expect("the merge was initialized above");
         decoded.versions.into_iter().try_for_each(|version| merge.push(version))
     }
 
@@ -695,21 +697,21 @@ impl Restorer {
         let run = std::mem::take(&mut self.run);
         let header = run.header.expect("a run that is over has a header");
         let end = RunEnd { index: header.applied_index, crc: run.place.crc };
-        // The whole run comes last and is the oldest.
+        // The full run is read last but is the oldest.
         if header.follows.is_some() || self.ended.is_empty() {
             (self.leases, self.catalog) = (run.leases, run.catalog);
         }
         self.ended.push((header, end));
     }
 
-    /// Builds the machine, if the last chunk was seen, and compares it with what the newest header promised.
+    /// Builds the machine and verifies it against the newest run header. Fails if the last chunk is missing.
     pub fn finish(mut self) -> Result<RestoredMachine, RestoreError> {
         let chunks = self.run.place.sequence;
         let (true, Some(merge)) = (self.run.place.is_over, self.merge.take()) else {
             return Err(RestoreError::Truncated { chunks });
         };
         self.end_run();
-        let ((_, whole), changes) = self.ended.split_last().expect("ended just now");
+        let ((_, whole), changes) = self.ended.split_last().expect("end_run added a run");
         let mut end = *whole;
         for (header, next) in changes {
             if header.follows != Some(end) {
@@ -721,7 +723,7 @@ impl Restorer {
     }
 }
 
-/// The whole run with the changes worked in, key by key.
+/// Merges the incremental changes into the full run, one key at a time.
 #[derive(Debug)]
 struct Merge {
     header: RunHeader,
@@ -729,7 +731,7 @@ struct Merge {
     /// The versions of one key.
     group: Vec<Arc<KeyValue>>,
     loader: Loader,
-    /// Of what was left out.
+    /// The hash sum of the dropped versions.
     hash: u64,
     size_bytes: u64,
     pruned: usize,
@@ -761,7 +763,7 @@ impl Merge {
         Ok(())
     }
 
-    /// Leaves out what compaction has forgotten.
+    /// Finishes the current key, dropping the versions that compaction had removed.
     fn end_key(&mut self) {
         let first = self.header.first_change.unwrap_or(AFTER_ALL);
         let mut versions = self.group.drain(..).peekable();
@@ -774,7 +776,7 @@ impl Merge {
                 continue;
             }
             self.pruned += usize::from(first <= at && at < self.header.first_unpruned);
-            // A tombstone names none.
+            // A tombstone has no lease.
             if versions.peek().is_none() && version.lease != 0 {
                 self.leased.push((version.lease, version.key.clone()));
             }
@@ -834,14 +836,13 @@ pub(crate) fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Restore
 }
 
 impl View {
-    /// The whole state as a run of chunks in key order, each with a checksum and its place. `meta` travels along and
-    /// comes back from [`crate::Machine::restore`].
+    /// Serializes the state as a full run. `meta` is stored with it and returned by [`crate::Machine::restore`].
     pub fn snapshot_chunks(&self, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::whole(self.clone(), meta)
     }
 
-    /// The run that leads from the run ending at `follows` to this view. `changes` are all changes that were made in
-    /// between, in any order: what [`crate::Applied::events`] told.
+    /// Serializes an incremental run from `follows` to this view. `changes` must contain every change in between, in any order,
+    /// as reported by [`crate::Applied::events`].
     pub fn change_chunks(&self, changes: Vec<Arc<KeyValue>>, follows: RunEnd, meta: &[u8]) -> SnapshotChunks {
         SnapshotChunks::changes(self, changes, follows, meta)
     }
@@ -851,7 +852,7 @@ impl Machine {
     /// Rebuilds a machine from all chunks of [`View::snapshot_chunks`], in order.
     ///
     /// # Errors
-    /// Any byte that differs, any chunk missing, doubled or out of place. Nothing of the chunks is to be trusted then.
+    /// A chunk is corrupt, missing, duplicated or out of order. None of the chunks can then be trusted.
     pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<RestoredMachine, RestoreError> {
         restore(chunks)
     }

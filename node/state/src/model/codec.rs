@@ -6,17 +6,17 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// First byte of every command. A change of the format takes another one.
+/// First byte of every command. A format change needs a new value.
 pub const FORMAT_VERSION: u8 = 1;
-/// Deepest nesting of transactions. Each level takes at least one of 128 operations.
+/// Maximum nesting depth of transactions. Each level uses at least one of the 128 operations that a request may have by default.
 pub const TXN_DEPTH_MAX: usize = 128;
-/// Most compares or operations of one list in the log; requests are held to a lower, configurable limit.
+/// Maximum length of a list of compares or operations in the log. Requests have a lower, configurable limit.
 pub const LIST_LEN_MAX: usize = 65_536;
 
-/// Why bytes are not a command. In a committed entry it means corruption or a newer format: the member must stop.
+/// A decoding failure. In a committed entry it indicates corruption or a newer format, and the member must stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    #[error("{field}: the bytes end early")]
+    #[error("{field}: unexpected end of input")]
     Short { field: &'static str },
     #[error("{field}: unknown tag {got}")]
     Tag { field: &'static str, got: u8 },
@@ -85,7 +85,7 @@ pub(crate) fn get_bytes(input: &mut Bytes, field: &'static str) -> Result<Bytes>
     }
 }
 
-/// A count of things that take a byte each at least.
+/// Reads a list length and checks it against the remaining input, since each element takes at least one byte.
 pub(crate) fn get_len(input: &mut Bytes, field: &'static str) -> Result<usize> {
     let got = get_u64(input, field)?;
     match usize::try_from(got) {

@@ -1,8 +1,8 @@
-//! Why a command or a read was refused. All of these are deterministic: every member gives the same one.
+//! Errors from commands and reads. They are deterministic: every member returns the same error.
 
 use quorate_patterns::TransactionId;
 
-/// A refusal with etcd's words. Clients recognise errors by this text, so it is part of the interface.
+/// A rejected request. Clients identify errors by their text, as with etcd, so the messages are part of the API.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub enum StateError {
     /// The revision asked for is below the compact revision.
@@ -11,7 +11,7 @@ pub enum StateError {
     /// The revision asked for does not exist yet.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The revision of a store can be chosen before its first write only, and only upwards.
+    /// The revision can only be raised, and only before the store's first write.
     #[error("etcdserver: the revision can be raised before the first write only: restore into a new cluster")]
     AlreadyWritten,
     /// A backup was not installed.
@@ -23,7 +23,7 @@ pub enum StateError {
     /// A key is empty.
     #[error("etcdserver: key is not provided")]
     EmptyKey,
-    /// `ignore_value` or `ignore_lease` on a key that does not exist; also what an operation without a request gets.
+    /// `ignore_value` or `ignore_lease` was set for a missing key. Also returned for an empty transaction operation.
     #[error("etcdserver: key not found")]
     KeyNotFound,
     /// `ignore_value` together with a value.
@@ -53,7 +53,7 @@ pub enum StateError {
     /// An expiry was decided in an earlier term than the one it was appended in: the lease may have been renewed since.
     #[error("etcdserver: leader changed")]
     LeaderChanged,
-    /// An alarm that was raised stands against what grows.
+    /// A NOSPACE alarm is raised and the command would add data.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
     /// An administrator has raised the CORRUPT alarm.
@@ -62,27 +62,27 @@ pub enum StateError {
     /// More alarms than `ALARMS_MAX`.
     #[error("etcdserver: too many alarms are raised: lower some first")]
     TooManyAlarms,
-    /// More or longer settings than [`crate::setting::SETTINGS_MAX`] and [`crate::setting::SETTING_BYTES_MAX`], or one without a name.
+    /// A setting has no name, or [`crate::setting::SETTINGS_MAX`] or [`crate::setting::SETTING_BYTES_MAX`] is exceeded.
     #[error("etcdserver: too many settings, or too long ones")]
     SettingTooLong,
-    /// A transaction across clusters has locked the key, and will end soon.
+    /// A cross-cluster transaction holds a lock on the key.
     #[error("etcdserver: key is locked by transaction {0}")]
     KeyLocked(TransactionId),
-    /// More transactions than [`crate::transaction::TRANSACTIONS_MAX`] are under way, or larger ones.
+    /// Open transactions exceed [`crate::transaction::TRANSACTIONS_MAX`] or the limit on their total size.
     #[error("etcdserver: too many transactions across clusters are under way")]
     TooManyTransactions,
-    /// A client's id of a transaction stands for another request.
+    /// The client's transaction ID was already used for a different request.
     #[error("etcdserver: client_id was given for another transaction: make a new one")]
     ClientIdUsed,
-    /// It may have been executed: what became of it is forgotten.
+    /// The transaction may have been executed, but its outcome is no longer stored.
     #[error(
         "etcdserver: client_id is too old to tell whether its transaction was executed: look at the keys, then make a new one"
     )]
     ClientIdForgotten,
-    /// A decision on a write that does not wait, or not any more; or a request that cannot wait.
+    /// A decision refers to a write that is not pending, or the request cannot be stored as a pending write.
     #[error("etcdserver: no such write is pending")]
     NoPendingWrite,
-    /// More writes, or more bytes of them, than [`crate::pending_write::PENDING_WRITES_MAX`] allows.
+    /// Pending writes exceed [`crate::pending_write::PENDING_WRITES_MAX`] or the limit on their total size.
     #[error("etcdserver: too many writes wait for their replicas: try again, or ask for fewer")]
     TooManyPendingWrites,
     /// A pending write was dropped. It was never executed, and never will be.
@@ -96,44 +96,44 @@ pub enum StateError {
     /// The command was proposed before a restore and applied after it.
     #[error("etcdserver: the cluster was restored while the request was in progress, so nothing was done: try again")]
     RestoredMeanwhile,
-    /// The version that all members understand is below that of the feature.
+    /// The cluster version is too low for the feature.
     #[error("etcdserver: not every member can do that yet: upgrade all of them first")]
     NotAllMembersCan,
-    /// The lock key of a fence stands in no line.
+    /// The fence's key does not have the form of a lock key.
     #[error("fence: the lock key has no \"/\": use the fence that the lock's answer carries")]
     NotALockKey,
-    /// The lock key of a fence is not there, or is a later one of that name.
+    /// The fence's lock key was deleted or recreated.
     #[error("fence: the lock is lost, as its lease has ended or it was unlocked: take it again")]
     LockLost,
-    /// Another key stands before the lock key of a fence.
+    /// An earlier key in the wait queue holds the lock.
     #[error("fence: another one holds the lock: wait until it is your turn")]
     LockNotHeld,
-    /// The lease that a request id names is not there.
+    /// The lease in the request ID does not exist.
     #[error(
         "request id: its session is over or never was, so nothing was done now; an earlier attempt may have been executed: read, then go on under a new lease"
     )]
     SessionNotFound,
-    /// The session keeps later requests only.
+    /// The request is older than those whose outcomes the session still stores.
     #[error(
         "request id: the session keeps only its newest requests, so nothing was done now; an earlier attempt may have been executed: read, then use a higher number"
     )]
     RequestForgotten,
-    /// Another request was made under this id.
+    /// The request ID was already used for a different request.
     #[error("request id: another request had this number, so nothing was done: use each number for one request")]
     RequestDiffers,
     /// More sessions than [`crate::sessions::SESSIONS_MAX`].
     #[error("request id: too many sessions are open: revoke leases that are not needed")]
     TooManySessions,
-    /// Only writes of keys can have a guard. A fault of the caller, never of the client.
+    /// Only key writes can have a guard. Indicates a server bug, not a client error.
     #[error("etcdserver: this command cannot have a guard")]
     NotGuardable,
-    /// A transaction that writes was given to a view. A fault of the caller, never of the client.
+    /// A transaction with writes was evaluated on a view. Indicates a server bug, not a client error.
     #[error("etcdserver: txn with writes cannot be evaluated on a view")]
     NotReadOnly,
 }
 
 impl StateError {
-    /// The text without what differs between two errors of one kind.
+    /// The error message without its variable parts.
     pub fn message(self) -> &'static str {
         match self {
             StateError::Compacted => "etcdserver: mvcc: required revision has been compacted",

@@ -1,10 +1,10 @@
-//! Writes that are executed only while what their caller counts on still holds, and at most once.
+//! Guards on writes: lock fences and request IDs.
 //!
-//! A *fence* says: only while I hold this lock. Whoever was paused past the end of its lease believes that it still does, so the
-//! check belongs here, where the write takes effect, and nowhere earlier. Its *fencing token* is the revision that created the lock
-//! key: a lock that is taken again has a higher one.
+//! A *fence* makes a write conditional on holding a lock. A client that was paused past its lease's expiry still believes that it
+//! holds the lock, so the check must happen when the write is applied. The *fencing token* is the create revision of the lock
+//! key, which increases with each acquisition.
 //!
-//! A *request id* says: not a second time. See [`crate::sessions`].
+//! A *request ID* makes a write execute at most once. See [`crate::sessions`].
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,28 +12,28 @@ use super::codec::{DecodeError, get_bytes, get_flags, get_i64, get_u64, put_byte
 use super::error::StateError;
 use super::kv::KeyRange;
 
-/// What must hold for a write.
+/// The preconditions of a write.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Guard {
     pub fence: Option<Fence>,
     pub request: Option<RequestId>,
 }
 
-/// Holds while this key has the lock.
+/// The condition that a given key holds its lock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fence {
-    /// As the lock's answer named it: the lock's name, a `/`, and what tells the contenders apart.
+    /// The key from the lock response: the lock's name, a `/`, and a suffix that identifies the contender.
     pub lock_key: Bytes,
     /// The revision that created the key.
     pub token: i64,
 }
 
-/// Names one request of a session, however often it is sent.
+/// Identifies one request of a session across retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestId {
-    /// The id of a lease. The session lives as long as that.
+    /// The ID of the lease that defines the session's lifetime.
     pub session: i64,
-    /// From 1 on, and higher for later requests.
+    /// Starts at 1 and increases with each new request.
     pub number: u64,
 }
 
@@ -47,7 +47,7 @@ impl Guard {
 }
 
 impl Fence {
-    /// Every key that stands in line for the same lock. None: the key is in no line.
+    /// The key range of the lock's wait queue, or `None` if the key is not a lock key.
     pub fn line(&self) -> Option<KeyRange> {
         let end = self.lock_key.iter().rposition(|byte| *byte == b'/')? + 1;
         Some(KeyRange::prefix(self.lock_key.slice(..end)))

@@ -1,6 +1,6 @@
-//! A 64-bit hash of versions, added up without order, so that the hash of the whole state follows each change.
+//! 64-bit hashes of key versions and catalog entries. They are summed, so the state hash can be updated incrementally.
 //!
-//! It finds corruption and divergence; it is no defence against someone who chooses collisions.
+//! The hash detects corruption and divergence. It is not cryptographic and does not resist deliberate collisions.
 
 use super::version::KeyValue;
 
@@ -23,7 +23,7 @@ pub fn of_version(version: &KeyValue) -> u64 {
     finish(hash)
 }
 
-/// Of an entry of the catalog.
+/// Hashes a catalog entry.
 pub fn of_entry(key: &[u8], value: &[u8]) -> u64 {
     finish(bytes(bytes(K2, key), value))
 }
@@ -33,8 +33,8 @@ pub fn of_numbers(numbers: &[u64]) -> u64 {
     finish(numbers.iter().fold(K2, |hash, number| word(hash, *number)))
 }
 
-/// The length goes in first, so that moving a byte from key to value changes the hash. Long data goes through lanes that
-/// do not wait for each other: a member that starts hashes everything it has.
+/// Hashes the length first, so that moving a byte from key to value changes the result. Long data is processed in independent
+/// lanes for speed, because a member hashes its whole state at startup.
 fn bytes(hash: u64, data: &[u8]) -> u64 {
     let mut hash = word(hash, data.len() as u64);
     let mut blocks = data.chunks_exact(8 * LANES);

@@ -1,13 +1,13 @@
-//! Leases: groups of keys that are deleted when nobody renews the lease any more.
+//! Leases: groups of keys that are deleted when the lease is not renewed in time.
 //!
-//! The machine knows which leases there are and which keys belong to each. It knows no time: a leader decides by its own
-//! clock that a lease has expired, and says so with [`crate::Command::LeaseExpire`].
+//! The state machine tracks leases and their keys but has no clock. The leader detects expiry with its own clock and proposes
+//! [`crate::Command::LeaseExpire`].
 
 use super::hash;
 
 /// Longest time to live in seconds, as in etcd.
 pub const TTL_MAX: i64 = 9_000_000_000;
-/// Most leases at one time. Every checkpoint holds all of them.
+/// Maximum number of leases. Every checkpoint contains all of them.
 pub const LEASES_MAX: usize = 1_000_000;
 /// Bytes by which a lease grows the state: an estimate, but the same on every member.
 pub const LEASE_BYTES: u64 = 128;
@@ -16,7 +16,7 @@ pub const LEASE_BYTES: u64 = 128;
 pub struct Lease {
     /// Time to live in seconds.
     pub ttl: i64,
-    /// Index of the entry that granted it. Tells it from an earlier lease with the same id.
+    /// Index of the entry that granted the lease. Distinguishes it from an earlier lease with the same ID.
     pub granted_at: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Bytes of an outcome that is kept for whoever asks again.
+//! Encoding of the outcomes that sessions store to answer retries.
 
 use std::sync::Arc;
 
@@ -13,11 +13,12 @@ use super::error::StateError;
 use super::response::{DeleteRangeResult, PutResult, RangeResult, Response, TxnResult};
 use super::version::KeyValue;
 
-/// Longest outcome that is kept whole: enough for what writes answer, not for values.
+/// Maximum size of an outcome that is stored in full. It fits typical write responses, but not large values.
 const OUTCOME_BYTES_MAX: usize = 256;
 
-/// Refusals that are kept, by their place, which never changes: those that depend on the state, and settle the request. What is refused
-/// for want of room may be sent again, and what is refused for its form is refused again.
+/// The errors that are stored as a request's final outcome, because they depend on the state. They are encoded by position, so
+/// the order must not change. Other errors are not stored: a request rejected for lack of space may be retried, and a malformed
+/// request fails the same way again.
 const KEPT_REFUSALS: [StateError; 6] = [
     StateError::Compacted,
     StateError::FutureRevision,
@@ -34,7 +35,7 @@ const RANGE: u8 = 3;
 const TXN: u8 = 4;
 const NOT_KEPT: u8 = 5;
 
-/// None: it settles nothing.
+/// Encodes an outcome for storage. Returns `None` for an error that is not final.
 pub(crate) fn kept_outcome(outcome: &Result<Response, StateError>, version: ClusterVersion) -> Option<Bytes> {
     let mut out = BytesMut::new();
     match outcome {
@@ -72,7 +73,7 @@ pub(crate) fn get_outcome(mut bytes: Bytes) -> Result<Result<Response, StateErro
     })
 }
 
-/// None: it is too large.
+/// Returns `None` if the response is too large to store.
 fn put_response(out: &mut BytesMut, response: &Response) -> Option<()> {
     match response {
         Response::Put(PutResult { revision, prev_kv }) => {
@@ -100,7 +101,7 @@ fn put_response(out: &mut BytesMut, response: &Response) -> Option<()> {
             put_u64(out, responses.len() as u64);
             responses.iter().try_for_each(|response| put_response(out, response))?;
         }
-        // No write answers so.
+        // Writes never produce these responses.
         Response::Compact { .. }
         | Response::Transaction { .. }
         | Response::Nothing { .. }

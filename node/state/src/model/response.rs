@@ -1,4 +1,4 @@
-//! What the store answers, and what watchers see.
+//! Responses and watch events.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ pub enum Response {
     Compact {
         revision: i64,
     },
-    /// About a transaction across clusters.
+    /// The response to a step of a cross-cluster transaction.
     Transaction {
         revision: i64,
         answer: TransactionAnswer,
@@ -27,7 +27,7 @@ pub enum Response {
     Nothing {
         revision: i64,
     },
-    /// A request that was sent again had been executed at this revision, and its answer was too large to keep.
+    /// A retried request was already executed at this revision, but its response was too large to store.
     NotKept {
         revision: i64,
         /// For a `Txn`, whether its compares held.
@@ -52,13 +52,13 @@ impl Response {
     }
 }
 
-/// What became of a pending write.
+/// The outcome of a pending write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DecidedWrite {
     pub revision: i64,
-    /// [`StateError::RolledBack`]: it was dropped. Any other error: it was executed and refused.
+    /// [`StateError::RolledBack`] if the write was discarded. Other errors come from evaluating it.
     pub outcome: Result<Response, StateError>,
-    /// Who held it, as members say it to each other.
+    /// The members that had stored the write, in the encoding that members exchange.
     pub report: Bytes,
 }
 
@@ -82,9 +82,9 @@ pub struct RangeResult {
     /// Store revision for the header, not the revision read.
     pub revision: i64,
     pub kvs: Vec<Arc<KeyValue>>,
-    /// Whether `limit` cut keys off.
+    /// Whether keys were omitted because of `limit`.
     pub more: bool,
-    /// Every key of the range at the revision read, whatever limit and filters say.
+    /// The number of keys in the range at the revision read, ignoring the limit and filters.
     pub count: i64,
 }
 
@@ -102,7 +102,7 @@ pub struct TxnResult {
 pub struct Event {
     pub kind: EventKind,
     pub kv: Arc<KeyValue>,
-    /// What was there before this revision, as the change itself tells it. Events that are read from history later do not:
+    /// The key's version before this revision. Set only on events produced by apply; for events read from history, use
     /// [`crate::View::prev_kv`].
     pub replaced: Option<Arc<KeyValue>>,
 }
@@ -119,7 +119,7 @@ impl Event {
         Event { kind, kv: version.clone(), replaced: None }
     }
 
-    /// Whether this put brought the key into being.
+    /// Whether this put created the key.
     pub fn is_create(&self) -> bool {
         self.kind == EventKind::Put && self.kv.create_revision == self.kv.mod_revision
     }

@@ -1,10 +1,11 @@
-//! What became of the last requests of each session, so that one that is sent again is not executed again.
+//! Stores the outcomes of each session's recent requests, so that a retry is not executed twice.
 //!
-//! A session is a lease: [`crate::Command::LeaseGrant`] opens it, keep-alives keep it, and with the lease it ends. So sessions begin and
-//! expire through the log and need no clock of their own. Each keeps the outcomes of its newest [`REQUESTS_KEPT`] requests. One that
-//! is older, or whose session is over, may have been executed: nobody can tell any more, so it is refused.
+//! A session is a lease: [`crate::Command::LeaseGrant`] opens it, keep-alives extend it, and it ends with the lease. Sessions
+//! therefore start and expire through the log and need no clock of their own. Each stores the outcomes of its last
+//! [`REQUESTS_KEPT`] requests. An older request, or one whose session has ended, is rejected because it may already have been
+//! executed.
 //!
-//! A session has one entry in the catalog, from its first request on. The entry with the empty key holds how many there are.
+//! A session's first request creates its catalog entry. The entry with the empty key holds the number of sessions.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -14,11 +15,11 @@ use super::error::StateError;
 use super::outcome::{get_outcome, kept_outcome};
 use super::response::Response;
 
-/// Most sessions that have made a request with an id, at one time.
+/// Maximum number of live sessions that have sent a request with an ID.
 pub const SESSIONS_MAX: u64 = 4_096;
-/// Requests of a session whose outcomes are known. A client has fewer under way at one time.
+/// Number of outcomes stored per session. A client must have fewer requests in flight.
 pub const REQUESTS_KEPT: usize = 32;
-/// By which a request with an id grows the state at most: its outcome, the session's entry and the count.
+/// Upper bound on the bytes that a request ID adds to the state: its outcome, the session's entry and the session count.
 pub(crate) const REQUEST_BYTES: u64 = 768;
 
 /// Every write with a request ID updates its session on every member, so the requests stay encoded and are spliced.
@@ -28,7 +29,7 @@ pub(crate) const REQUEST_BYTES: u64 = 768;
 /// - `count` is at most [`REQUESTS_KEPT`].
 #[derive(Default, Debug)]
 pub(crate) struct ClientSession {
-    /// The highest number that was let go.
+    /// The highest request number whose outcome was evicted.
     forgotten: u64,
     /// The highest number in `requests`.
     newest: u64,
@@ -39,7 +40,7 @@ pub(crate) struct ClientSession {
 #[derive(Debug)]
 struct KeptRequest<'a> {
     number: u64,
-    /// Tells it from another request under the same number.
+    /// A hash of the request, to detect reuse of its number for a different request.
     content: u64,
     outcome: &'a [u8],
 }
@@ -66,7 +67,7 @@ impl ClientSession {
         self.requests.split_at(at)
     }
 
-    /// The outcome of this request. None: it is a new one.
+    /// Returns the stored outcome of a request, or `None` if the request is new.
     pub fn find(&self, number: u64, content: u64) -> Result<Option<Result<Response, StateError>>, StateError> {
         let (older, mut rest) = self.split(number);
         match KeptRequest::take(&mut rest).filter(|request| request.number == number) {
@@ -75,14 +76,14 @@ impl ClientSession {
                 get_outcome(self.requests.slice_ref(kept.outcome)).map(Some).map_err(|_| StateError::RequestForgotten)
             }
             None if number <= self.forgotten => Err(StateError::RequestForgotten),
-            // It would be let go at once.
+            // The request is older than all stored ones, so its outcome would be evicted immediately.
             None if older.is_empty() && self.count >= REQUESTS_KEPT => Err(StateError::RequestForgotten),
             None => Ok(None),
         }
     }
 
-    /// Encodes the session with a request that [`ClientSession::find`] reported as new.
-    /// None: this refusal says nothing about the next attempt.
+    /// Encodes the session with a request that [`ClientSession::find`] reported as new. Returns `None` if the outcome is an error
+    /// that is not final.
     pub fn encode_with(
         &self,
         number: u64,

@@ -1,19 +1,19 @@
-//! Settings of a cluster: texts by name, the same on every member from one entry of the log on, so that none needs a restart.
+//! Cluster settings: named strings that change on every member at the same log index, without a restart.
 //!
-//! The machine keeps them and knows no meaning. Whoever takes a setting from a person checks it first; whoever reads one takes what
-//! it cannot read as not set, as it may come from a later release.
+//! The state machine stores settings without interpreting them. The API must validate a setting before proposing it. Readers must
+//! treat a value that they cannot parse as unset, because it may come from a later release.
 
 use bytes::{Bytes, BytesMut};
 
 use super::codec::{DecodeError, get_bytes, get_flags, get_len, put_bytes, put_flags, put_u64};
 use super::error::StateError;
 
-/// Most settings at one time, and in one command.
+/// Maximum number of settings, both in total and per command.
 pub const SETTINGS_MAX: usize = 1_024;
 /// Longest name, and longest value.
 pub const SETTING_BYTES_MAX: usize = 4_096;
 
-/// A setting's new value; `None` takes it back to its default.
+/// A setting's new value. `None` resets it to its default.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SettingChange {
     pub name: Bytes,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-/// Bytes that a stored version costs besides its key and value: the version itself, its places in the key map and in
-/// the log of changes, and the heads of three allocations. An estimate, but the same on every member.
+/// Memory overhead of a stored version beyond its key and value: the struct, its slots in the key tree and the change log, and
+/// three allocation headers. It is an estimate, but identical on every member.
 pub const VERSION_OVERHEAD_BYTES: u64 = 256;
 
 /// One version of one key. A tombstone has version 0, no value and create revision 0.
@@ -11,13 +11,13 @@ pub const VERSION_OVERHEAD_BYTES: u64 = 256;
 pub struct KeyValue {
     pub key: Bytes,
     pub value: Bytes,
-    /// Main revision at which the key last came into being.
+    /// Main revision at which the key was last created.
     pub create_revision: i64,
     /// Main revision that made this version.
     pub mod_revision: i64,
-    /// Place among the changes of `mod_revision`, from 0. Orders watch events; not on the wire.
+    /// Position among the changes of `mod_revision`, starting at 0. It orders watch events and is not sent to clients.
     pub sub_revision: u32,
-    /// Counts the puts since the key came into being, from 1; 0 is a tombstone.
+    /// Number of puts since the key was created, starting at 1. It is 0 for a tombstone.
     pub version: i64,
     pub lease: i64,
 }
@@ -27,7 +27,7 @@ impl KeyValue {
         self.version == 0
     }
 
-    /// Its place among all changes.
+    /// The position of this version in the order of all changes.
     pub fn at(&self) -> ChangePosition {
         (self.mod_revision, self.sub_revision)
     }

@@ -64,7 +64,7 @@ pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Res
     (outcome, Vec::new())
 }
 
-/// Makes the changes of `write` one main revision.
+/// Runs `write` and groups its changes into one main revision.
 fn write_revision<S: Store>(
     state: &mut State<S>,
     write: impl FnOnce(&mut RevisionWriter<'_, S>) -> Result<Response, StateError>,
@@ -76,8 +76,8 @@ fn write_revision<S: Store>(
     (outcome, events)
 }
 
-/// Executes `write` if its guard holds; otherwise it changes nothing. What became of it is kept with its request id, refused or not:
-/// whoever is told "refused" must not find later that another attempt has succeeded.
+/// Executes `write` if its guard holds. The outcome is stored under the request ID even if it is an error, so that a client that
+/// saw a final error cannot later find that another attempt succeeded.
 pub(crate) fn execute_guarded<S: Store>(state: &mut State<S>, guard: &Guard, write: &Command) -> Executed {
     let refused = |error| (Err(error), Vec::new());
     if let Err(error) = state.require(Feature::GuardedWrites) {
@@ -109,7 +109,7 @@ fn execute_fenced<S: Store>(state: &mut State<S>, guard: &Guard, write: &Command
 }
 
 impl<S: Store> State<S> {
-    /// The first decision on a write counts.
+    /// Executes or discards a pending write. Only the first decision has an effect.
     pub(crate) fn decide_write(&mut self, decision: &WriteDecision) -> (Result<Response, StateError>, Vec<Event>) {
         let Some(pending) = self.take_pending(decision.index) else {
             return (Err(StateError::NoPendingWrite), Vec::new());

@@ -28,7 +28,7 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Whether the lease that an expiry means is there, and nobody can have renewed it since that was decided.
+    /// Checks that the expiry refers to the current grant of the lease, and that no other leader can have renewed it since.
     pub(crate) fn check_expiry(&self, id: i64, granted_at: u64, term: u64) -> Result<(), StateError> {
         if term != self.applied_term {
             return Err(StateError::LeaderChanged);
@@ -37,7 +37,7 @@ impl<S: Store> State<S> {
         if is_meant { Ok(()) } else { Err(StateError::LeaseNotFound) }
     }
 
-    /// Takes out a lease whose keys are deleted.
+    /// Removes a lease whose keys have been deleted.
     pub fn forget_lease(&mut self, id: i64) {
         self.close_session(id);
         self.forget_remainder(id);
@@ -74,7 +74,7 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// The lease was renewed, or is over.
+    /// Removes the recorded remaining TTL of a lease that was renewed or has ended.
     pub(crate) fn forget_remainder(&mut self, id: i64) {
         if self.catalog.lease_remainder(id).is_some() {
             self.set_entry(Table::LeaseRemainders, &id.to_be_bytes(), None);

@@ -24,7 +24,7 @@ impl<S: Store> State<S> {
         Ok(Response::Compact { revision: self.revision })
     }
 
-    /// Once is enough: who asks again for the same is told that it is so.
+    /// Raises the revision of an unused store. Repeating the same bump succeeds without effect.
     pub(crate) fn bump(&mut self, revision: i64) -> Result<Response, StateError> {
         self.require(Feature::RevisionBumps)?;
         let is_done = self.revision == revision && self.compact_revision == revision && self.store.change_count() == 0;
@@ -58,7 +58,7 @@ impl<S: Store> State<S> {
             return Err(StateError::SettingTooLong);
         }
         for SettingChange { name, value } in changes {
-            // A copy: a slice would keep the whole log entry in memory.
+            // Copy the value, because a slice would keep the whole log entry in memory.
             self.set_entry(Table::Settings, name, value.as_ref().map(|value| Bytes::copy_from_slice(value)));
         }
         Ok(Response::Nothing { revision: self.revision })
@@ -82,7 +82,7 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Begins an epoch, unless another one began since the one it follows: then nothing changes.
+    /// Starts a register epoch. Has no effect if the current epoch is not `follows`.
     pub(crate) fn begin_register_epoch(&mut self, follows: u64, epoch: &[u8]) -> Result<Response, StateError> {
         self.require(Feature::Registers)?;
         if self.catalog.register_epoch().map_or(0, |(index, _)| index) == follows {

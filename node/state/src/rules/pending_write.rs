@@ -26,7 +26,7 @@ impl<S: Store> State<S> {
         self.set_entry(Table::PendingWrites, TOTAL_KEY, (total.writes > 0).then(|| bytes.freeze()));
     }
 
-    /// Keeps a write as it came.
+    /// Stores a pending write without evaluating it.
     pub(crate) fn keep_write(&mut self, pending: &PendingWrite) -> Result<Response, StateError> {
         self.require(Feature::SynchronousReplication)?;
         let mut value = BytesMut::new();
@@ -41,7 +41,7 @@ impl<S: Store> State<S> {
         Ok(Response::Nothing { revision: self.revision })
     }
 
-    /// Takes out a write that is decided on.
+    /// Removes and returns a pending write.
     pub(crate) fn take_pending(&mut self, index: u64) -> Option<PendingWrite> {
         let key = index.to_be_bytes();
         let value = self.catalog.get(Table::PendingWrites, &key)?.clone();

@@ -24,11 +24,11 @@ impl<S: Store> State<S> {
         Ok(())
     }
 
-    /// Reads a range whose revision was checked. `current` is what revision 0 stands for: inside a transaction that
-    /// has written, one above the revision before it.
+    /// Reads a range whose revision has been checked. `current` is the revision to read if the request has none. In a transaction
+    /// that has already written, it is the transaction's new revision.
     ///
-    /// Filters and any order but the natural one work on every key of the range, then the limit cuts. (etcd cuts
-    /// before it sorts when a sort target comes without an order; that loses the keys sorted for.)
+    /// Filters and sorting apply to the whole range before the limit. If a sort target has no sort order, etcd applies the limit
+    /// first, which can omit the keys that sort first.
     pub(crate) fn read(&self, range: &Range, current: i64) -> RangeResult {
         self.read_counted(range, current, None)
     }
@@ -59,7 +59,7 @@ pub(crate) fn limit_of(range: &Range) -> usize {
     usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
-/// Whether the answer is more than the first keys in natural order.
+/// Whether the request has filters or an order other than ascending by key.
 pub(crate) fn is_shaped(range: &Range) -> bool {
     let filtered =
         [range.min_mod_revision, range.max_mod_revision, range.min_create_revision, range.max_create_revision]
@@ -68,7 +68,7 @@ pub(crate) fn is_shaped(range: &Range) -> bool {
     filtered || range.sort_order == SortOrder::Descend || range.sort_target != SortTarget::Key
 }
 
-/// Filters, sorts and cuts `all`, every living version of the range. With a limit, takes linear time and O(limit) memory.
+/// Filters, sorts and limits `all`, the live versions in the range. With a limit, it takes linear time and O(limit) memory.
 fn answer<'a>(range: &Range, current: i64, all: impl Iterator<Item = &'a Arc<KeyValue>>, limit: usize) -> RangeResult {
     if range.count_only {
         return RangeResult { revision: current, kvs: Vec::new(), more: false, count: as_i64(all.count()) };

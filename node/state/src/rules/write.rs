@@ -1,8 +1,8 @@
-//! Writing: puts, deletes and transactions, each all or nothing.
+//! Atomic puts, deletes and transactions.
 //!
-//! A transaction runs in two passes. The first takes every compare, nested ones too, and every check that needs the
-//! state, all against the state before the transaction; it yields the branches to take or a refusal. The second
-//! executes them and cannot fail.
+//! A transaction runs in two passes. The first evaluates all compares, including nested ones, and all state-dependent checks
+//! against the state before the transaction. It yields the branches to take or an error. The second executes those branches and
+//! cannot fail.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -64,7 +64,7 @@ impl<S: Store> State<S> {
         }
     }
 
-    /// Evaluates a transaction of ranges only.
+    /// Evaluates a read-only transaction.
     pub(crate) fn read_txn(&self, txn: &Txn) -> Result<TxnResult, StateError> {
         if !txn.is_read_only() {
             return Err(StateError::NotReadOnly);
@@ -106,8 +106,7 @@ fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
 /// Makes the changes of one main revision.
 ///
 /// # Invariants
-/// - Changes carry the main revision `state.revision + 1` until [`RevisionWriter::finish`] moves the state there, if there
-///   are any.
+/// - Changes use the main revision `state.revision + 1`. [`RevisionWriter::finish`] advances the state to it if there are any.
 pub(crate) struct RevisionWriter<'a, S> {
     state: &'a mut State<S>,
     main: i64,
@@ -122,7 +121,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         RevisionWriter { state, main, events: Vec::new(), recreated: BTreeSet::new() }
     }
 
-    /// Ends the revision and gives its changes.
+    /// Completes the revision and returns its changes.
     pub fn finish(self) -> Vec<Event> {
         if !self.events.is_empty() {
             self.state.revision = self.main;
@@ -177,7 +176,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
 
     pub fn put(&mut self, put: &Put) -> PutResult {
         let newest = self.state.store.latest(&put.key).cloned();
-        // The key in use is shared; new bytes are copied, as a slice would keep the whole log entry in memory.
+        // Reuse the stored key if there is one. Otherwise copy it, because a slice would keep the whole log entry in memory.
         let key = newest.as_ref().map_or_else(|| Bytes::copy_from_slice(&put.key), |newest| newest.key.clone());
         let prev = newest.filter(|newest| !newest.is_tombstone());
         let lease_before = prev.as_ref().map_or(0, |prev| prev.lease);
@@ -226,7 +225,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         Ok(Response::Nothing { revision: self.current() })
     }
 
-    /// Puts a tombstone on a living version.
+    /// Appends a tombstone for a live key.
     fn bury(&mut self, kv: &Arc<KeyValue>) {
         self.state.leases.move_key(&kv.key, kv.lease, 0);
         let tombstone = KeyValue {
@@ -239,12 +238,12 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
     }
 
     fn next_sub_revision(&self) -> u32 {
-        u32::try_from(self.events.len()).expect("a revision has fewer changes than memory has keys")
+        u32::try_from(self.events.len()).expect("a revision has fewer than 2^32 changes")
     }
 
     fn append(&mut self, version: KeyValue, replaced: Option<Arc<KeyValue>>) {
         let version = Arc::new(version);
-        // What the same transaction made was never there for others.
+        // A version from the same transaction was never visible, so it is not reported as the previous value.
         let replaced = replaced.filter(|replaced| replaced.mod_revision < self.main);
         self.events.push(Event { replaced, ..Event::of(&version) });
         self.state.append(version);
@@ -252,7 +251,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
 }
 
 impl<S: Store> State<S> {
-    /// Whether a client without a transaction may change keys of the range.
+    /// Fails if a cross-cluster transaction has locked a key in the range.
     pub(crate) fn check_unlocked(&self, range: &KeyRange) -> Result<(), StateError> {
         self.catalog.locked_by(range).map_or(Ok(()), |holder| Err(StateError::KeyLocked(holder)))
     }

@@ -46,7 +46,7 @@ impl Leases {
         self.keys.range((from, Bound::Unbounded)).take_while(move |(lease, _)| *lease == id).map(|(_, key)| key)
     }
 
-    /// What became of each lease that differs between `before` and now: `None` is gone. Costs little when little differs.
+    /// The leases that changed since `before`, with `None` for removed ones. The cost depends on the size of the difference.
     pub fn changes_since<'a>(&'a self, before: &'a Leases) -> impl Iterator<Item = (i64, Option<Lease>)> + 'a {
         before.by_id.diff(&self.by_id).map(|item| match item {
             DiffItem::Add(id, lease) | DiffItem::Update { new: (id, lease), .. } => (*id, Some(*lease)),
@@ -60,18 +60,18 @@ impl Leases {
         self.by_id.range((from, Bound::Unbounded)).next().map(|(id, lease)| (*id, *lease))
     }
 
-    /// Gives the lease that had this id before.
+    /// Returns the previous lease with this ID, if any.
     pub(crate) fn insert(&mut self, id: i64, lease: Lease) -> Option<Lease> {
         self.by_id.insert(id, lease)
     }
 
     /// Its keys must have been deleted.
     pub(crate) fn remove(&mut self, id: i64) -> Option<Lease> {
-        assert!(self.keys(id).next().is_none(), "a lease ends with its keys");
+        assert!(self.keys(id).next().is_none(), "a lease's keys are deleted before the lease");
         self.by_id.remove(&id)
     }
 
-    /// A key whose newest version named the lease `before` names `after` from now on; 0 is no lease.
+    /// Moves a key from lease `before` to lease `after`. 0 means no lease.
     pub(crate) fn move_key(&mut self, key: &Bytes, before: i64, after: i64) {
         if before == after {
             return;

@@ -17,13 +17,13 @@ use crate::model::version::KeyValue;
 /// The compact revision of a store that was never compacted. As in etcd, below every revision a client can name.
 pub const NEVER_COMPACTED: i64 = -1;
 
-/// Of a store that nobody wrote to.
+/// The revision of a store that has never been written to.
 pub(crate) const FIRST_REVISION: i64 = 1;
 
-/// Leaves room for as many changes again.
+/// Leaves half of the revision range for later writes.
 pub const BUMPED_REVISION_MAX: i64 = i64::MAX / 2;
 
-/// Most alarms raised at one time: more than a cluster has members. Bounds what a view copies.
+/// Maximum number of raised alarms. It exceeds any cluster size and bounds the data that a view copies.
 pub const ALARMS_MAX: usize = 64;
 
 /// Everything a member holds, at one applied index.
@@ -40,16 +40,16 @@ pub(crate) struct State<S> {
     pub compact_revision: i64,
     pub hash: u64,
     pub size_bytes: u64,
-    /// What every member understands.
+    /// The version that every member supports.
     pub cluster_version: ClusterVersion,
-    /// Members that a person has declared to be out of space.
+    /// Members for which an administrator has raised the NOSPACE alarm.
     pub alarms: BTreeSet<u64>,
     pub leases: Leases,
     pub catalog: Catalog,
 }
 
 impl<S> State<S> {
-    /// Whether every member can do it, from this entry on.
+    /// Fails unless the cluster version supports `feature`.
     pub fn require(&self, feature: Feature) -> Result<(), StateError> {
         if self.cluster_version >= feature.since() { Ok(()) } else { Err(StateError::NotAllMembersCan) }
     }
@@ -82,7 +82,7 @@ impl<S: Store> State<S> {
         self.size_bytes += version.size_bytes();
     }
 
-    /// The hash of everything replicated but the applied index, so that an entry without effect leaves it alone.
+    /// The hash of all replicated state except the applied index, so an entry without effect does not change it.
     pub fn whole_hash(&self) -> u64 {
         let first = self.store.first_change().unwrap_or_default();
         let version = u64::from(self.cluster_version.major) << 16 | u64::from(self.cluster_version.minor);
@@ -99,12 +99,12 @@ impl<S: Store> State<S> {
         ])
     }
 
-    /// Whether a change is left to forget.
+    /// Whether compacted changes remain to be removed.
     pub fn compaction_pending(&self) -> bool {
         self.store.can_forget(self.compact_revision)
     }
 
-    /// Writes an entry of the catalog; `None` takes it out.
+    /// Sets a catalog entry, or removes it if `value` is `None`. Updates the hash and size.
     pub fn set_entry(&mut self, table: Table, key: &[u8], value: Option<Bytes>) {
         let added = value.clone();
         let (key, removed) = self.catalog.set(table, key, value);

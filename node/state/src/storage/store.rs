@@ -1,8 +1,8 @@
-//! Where versions live: the seam between semantics and data structure.
+//! The interface between the state machine and the data structure that stores key versions.
 //!
-//! A store keeps every version that the machine appended and has not forgotten, findable by (key, revision), and the
-//! changes in the order they were made. It knows nothing of commands. `tests/store.rs` holds the contract; every
-//! implementation passes it.
+//! A store holds every version that has been appended and not compacted, indexed by (key, revision) and in the order of the
+//! changes. It does not interpret commands. `tests/integration/store.rs` tests the contract that every implementation must
+//! satisfy.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::model::version::KeyValue;
 
 pub use crate::model::version::ChangePosition;
 
-/// Versions by key and revision, and changes by revision. A clone is a picture in O(1), not moved by later changes.
+/// A multi-version key store. Cloning takes O(1), and later changes do not affect the clone.
 pub trait Store: Clone + Default + Send + Sync {
     /// The newest version of `key`, a tombstone included.
     fn latest(&self, key: &[u8]) -> Option<&Arc<KeyValue>>;
@@ -23,10 +23,10 @@ pub trait Store: Clone + Default + Send + Sync {
     /// The newest version of `key` made at or before `revision`, a tombstone included.
     fn at(&self, key: &[u8], revision: i64) -> Option<&Arc<KeyValue>>;
 
-    /// The living versions of a range at a revision, ascending by key.
+    /// The live versions in a range at a revision, in key order.
     fn scan<'a>(&'a self, range: &KeyRange, revision: i64) -> impl Iterator<Item = &'a Arc<KeyValue>>;
 
-    /// How many versions [`Store::scan`] gives.
+    /// The number of versions that [`Store::scan`] returns.
     fn count(&self, range: &KeyRange, revision: i64) -> usize {
         self.scan(range, revision).count()
     }
@@ -43,27 +43,27 @@ pub trait Store: Clone + Default + Send + Sync {
     /// How many changes are kept.
     fn change_count(&self) -> usize;
 
-    /// How many of the oldest changes kept are pruned: what they replaced is forgotten already.
+    /// The number of oldest retained changes that are pruned, which means that the versions they replaced have been removed.
     fn pruned_changes(&self) -> usize;
 
-    /// Adds a version newer than everything there. A tombstone only follows a living version.
+    /// Appends a version that is newer than all others. A tombstone must follow a live version.
     fn append(&mut self, version: Arc<KeyValue>);
 
-    /// One step of a compaction at `revision`: forgets the oldest change if it was made before, with what only it kept
-    /// visible: the version it replaced, and itself if it is a tombstone. A change made at `revision` itself stays, as a
-    /// watch may start there, but what it replaced goes: no read sees it any more. Gives `None` when nothing is left.
+    /// Performs one step of compaction at `revision`. If the oldest change is older than `revision`, removes it from the change
+    /// log together with the version it replaced, and removes its own version if that is a tombstone. A change at exactly
+    /// `revision` is kept because a watch may start there, but the version it replaced is removed. Returns `None` when compaction
+    /// is complete.
     fn forget_change(&mut self, revision: i64) -> Option<RemovedVersions>;
 
     /// Whether [`Store::forget_change`] has anything left to do.
     fn can_forget(&self, revision: i64) -> bool;
 
-    /// Builds a store from what [`Store::versions`] gave, the [`Store::first_change`] and the [`Store::pruned_changes`]
-    /// it had.
+    /// Rebuilds a store from the results of [`Store::versions`], [`Store::first_change`] and [`Store::pruned_changes`].
     fn load(versions: impl Iterator<Item = Arc<KeyValue>>, first_change: Option<ChangePosition>, pruned: usize)
     -> Self;
 }
 
-/// Versions that are gone.
+/// The versions removed by one compaction step.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RemovedVersions {
     pub replaced: Option<Arc<KeyValue>>,
@@ -76,13 +76,13 @@ impl RemovedVersions {
     }
 }
 
-/// The store in use: a counting B+ tree of keys and a log of changes, both persistent.
+/// The production store: a B+ tree of keys with subtree counts, and a log of changes. Both are persistent data structures.
 ///
 /// # Invariants
-/// - `keys` holds every version kept; a key goes with its last tombstone.
-/// - `log` holds every change from the first one not forgotten on, in order. The newest change is never forgotten, as
-///   compaction stays at or below the current revision.
-/// - The first `pruned` changes of the log have nothing left that they replaced.
+/// - `keys` holds every retained version. A key is removed when its final tombstone is compacted.
+/// - `log` holds every retained change in order. The newest change is never removed, because compaction does not pass the current
+///   revision.
+/// - The versions replaced by the first `pruned` changes of the log have been removed.
 #[derive(Clone, Default, Debug)]
 pub struct TreeStore {
     keys: KeyTree,
@@ -116,7 +116,7 @@ impl TreeStore {
         self.log.get(self.pruned).map(|change| change.at())
     }
 
-    /// Forgets the version that `change` replaced, if it is kept.
+    /// Removes the version that `change` replaced, if it is still stored.
     fn strip(&mut self, change: &KeyValue) -> Option<Arc<KeyValue>> {
         let entry = self.keys.get(&change.key).expect("a change in the log is a version of its key");
         let replaced = entry.oldest_replaced().filter(|oldest| oldest.mod_revision < change.mod_revision).cloned();
@@ -191,7 +191,7 @@ impl Store for TreeStore {
 
     fn forget_change(&mut self, revision: i64) -> Option<RemovedVersions> {
         if self.log.front()?.mod_revision < revision {
-            let change = self.log.pop_front().expect("there is a front");
+            let change = self.log.pop_front().expect("the log is not empty");
             let is_pruned = self.pruned > 0;
             self.pruned = self.pruned.saturating_sub(1);
             let replaced = if is_pruned { None } else { self.strip(&change) };

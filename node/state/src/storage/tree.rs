@@ -1,15 +1,15 @@
-//! A persistent B+ tree from keys to their versions, which counts.
+//! A persistent B+ tree that maps keys to their versions and counts live keys.
 //!
-//! A clone shares every node; a change copies the nodes on one path that are shared, and no others. Two things set it
-//! apart from an ordered map off the shelf:
+//! A clone shares every node, and a change copies only the shared nodes on its path. It differs from a standard ordered map in
+//! two ways:
 //!
-//! - each branch knows how many living keys are below it, so that the number of keys in a range takes O(log n). Paged
-//!   lists ask for it with every page;
-//! - each node keeps, beside its keys, the eight bytes of each that follow what all of them share. A search then reads
-//!   one line of numbers and touches one or two keys, where every touched key is a cache miss.
+//! - Each branch stores the number of live keys below it, so counting a range takes O(log n). Every page of a paginated list
+//!   needs that count.
+//! - Each node stores, for each key, the eight bytes after the node's common prefix. A search compares these integers and
+//!   dereferences only one or two keys, each of which costs a cache miss.
 //!
-//! Nodes that fall below a quarter are merged with a neighbour if both fit; there is no stricter balance, as depth only
-//! grows by splits.
+//! A node that is less than a quarter full is merged with a neighbor if both fit. Stricter balancing is unnecessary, because only
+//! splits increase the depth.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use imbl::Vector;
 
 use crate::model::version::KeyValue;
 
-/// Most entries of a leaf: what one change of a shared leaf copies.
+/// Maximum entries per leaf. Changing a shared leaf copies all of them.
 const LEAF_MAX: usize = 32;
-/// Most children of a branch.
+/// Maximum children per branch.
 const BRANCH_MAX: usize = 64;
-/// Entries of a leaf built from sorted entries: nearly full, but not so that the first new key splits it.
+/// Entries per leaf in a bulk load: nearly full, with enough slack that the first insertion does not cause a split.
 const LEAF_BUILT: usize = 28;
-/// Children of a branch built from below.
+/// Children per branch in a bulk load.
 const BRANCH_BUILT: usize = 56;
 
-/// So many replaced versions of a key lie in a plain array. A change copies it while a view holds it, which costs less than the
-/// smallest node of a structure that shares, in time and in memory.
+/// Number of a key's recent replaced versions that are kept in a plain array. At this size, copying the array on write takes less
+/// time and memory than one node of a persistent vector.
 const RECENT_MAX: usize = 16;
 
 /// A key with every version kept.
@@ -42,7 +42,7 @@ pub(crate) struct KeyVersions {
     older: Option<Arc<OlderVersions>>,
 }
 
-/// Oldest first.
+/// The replaced versions of a key, oldest first.
 ///
 /// # Invariants
 /// - `long_ago` is `None` rather than empty, and everything in it is older than what is in `recent`.
@@ -164,7 +164,7 @@ struct Leaf {
 
 /// # Invariants
 /// - `lowest[i]` is at or below every key of child `i` and above every key of child `i - 1`.
-/// - `living[i]` counts the living keys of child `i`.
+/// - `living[i]` is the number of live keys in child `i`.
 #[derive(Clone, Debug)]
 struct Branch {
     lowest: Arc<Lowest>,
@@ -179,7 +179,7 @@ struct Lowest {
     keys: Vec<Bytes>,
 }
 
-/// What makes a search in sorted keys cheap.
+/// Fixed-size key prefixes that speed up binary search in a node.
 ///
 /// # Invariants
 /// - All keys begin with the same `shared` bytes.
@@ -190,8 +190,8 @@ struct Heads {
     heads: Vec<u64>,
 }
 
-/// The first eight bytes as a number that sorts like them. Shorter keys are filled up with zeros, so equal heads say
-/// nothing.
+/// The first eight bytes of a key as an integer with the same sort order. Shorter keys are padded with zeros, so equal heads do
+/// not imply equal keys.
 fn head(key: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     let len = key.len().min(8);
@@ -212,7 +212,7 @@ impl Heads {
         Heads { shared, heads: (0..len).map(|at| head(&key_at(at)[shared..])).collect() }
     }
 
-    /// Where `key` is, or where it belongs.
+    /// Returns the position of `key`, or its insertion point as `Err`.
     fn search<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Result<usize, usize> {
         if self.heads.is_empty() {
             return Err(0);
@@ -227,12 +227,13 @@ impl Heads {
         self.search_heads(key, key_at)
     }
 
-    /// Where `key` is. Need not compare what the keys share: a key without it is equal to none of them.
+    /// Returns the position of `key` if present. The common prefix need not be checked, since a key without it equals none of the
+    /// keys.
     fn find<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
         if key.len() < self.shared { None } else { self.search_heads(key, key_at).ok() }
     }
 
-    /// [`Heads::search`] for a key that has what the others share.
+    /// [`Heads::search`] for a key that has the common prefix.
     fn search_heads<'a>(&self, key: &[u8], key_at: impl Fn(usize) -> &'a [u8]) -> Result<usize, usize> {
         let wanted = head(&key[self.shared..]);
         let mut low = self.heads.partition_point(|head| *head < wanted);
@@ -248,7 +249,7 @@ impl Heads {
         Err(low)
     }
 
-    /// Adds a key at `at`, if it shares what the others do.
+    /// Inserts the head of `key` at `at`. Returns false and changes nothing if the key lacks the common prefix.
     fn insert(&mut self, at: usize, key: &[u8], other: &[u8]) -> bool {
         let fits = key.len() >= self.shared && key[..self.shared] == other[..self.shared];
         if fits {
@@ -338,10 +339,10 @@ impl Lowest {
     }
 }
 
-/// What inserting below a node did to it.
+/// The effect of an insertion on a subtree.
 struct Inserted {
     replaced: bool,
-    /// Living keys gained (or lost, when a tombstone came).
+    /// 1 if the key was live before the insertion, otherwise 0. `living_after` is the same afterwards.
     living_before: usize,
     living_after: usize,
     /// The upper part, if the node had to split.
@@ -370,7 +371,7 @@ impl TreeNode {
         }
     }
 
-    /// Two neighbours as one.
+    /// Merges two adjacent nodes.
     fn merge(left: &TreeNode, right: &TreeNode) -> TreeNode {
         match (left, right) {
             (TreeNode::Leaf(a), TreeNode::Leaf(b)) => {
@@ -400,7 +401,7 @@ impl TreeNode {
             TreeNode::Branch(branch) => {
                 let at = branch.child_of(key);
                 let removed = branch.children[at].remove(key)?;
-                assert_eq!(removed.living(), 0, "a key is taken out with its last tombstone");
+                assert_eq!(removed.living(), 0, "a removed key ends with a tombstone");
                 if branch.children[at].len() == 0 {
                     branch.drop_child(at);
                 } else {
@@ -476,20 +477,20 @@ impl Branch {
     }
 }
 
-/// Where to split `len` things of which the one at `grew_at` is new: in the middle, but after everything else when
-/// things come in ascending order, so that nodes of keys that ascend are full.
+/// The position at which to split a node of `len` items after an insertion at `grew_at`. Normally the middle; after an append,
+/// only the new item is split off, so that ascending insertions leave full nodes.
 fn split_point(len: usize, grew_at: usize) -> usize {
     if grew_at + 1 == len { len - 1 } else { len / 2 }
 }
 
-/// Builds a tree from entries that ascend by key, leaves first: a load costs no search and no split.
+/// Bulk-loads a tree from entries in key order, from the leaves up, without searches or splits.
 #[derive(Default, Debug)]
 pub(crate) struct Builder {
     entries: Vec<KeyVersions>,
     leaves: TreeLevel,
 }
 
-/// Nodes of one depth: lowest key, node, living keys below it.
+/// The nodes at one depth, each with its lowest key and its number of live keys.
 type TreeLevel = Vec<(Bytes, Arc<TreeNode>, usize)>;
 
 impl Builder {
@@ -556,7 +557,7 @@ impl KeyTree {
         }
     }
 
-    /// Makes `version` the newest of its key. Gives whether the key had one.
+    /// Adds `version` as the newest version of its key. Returns whether the key already had a version.
     pub fn insert(&mut self, version: Arc<KeyValue>) -> bool {
         let inserted = self.root.insert(version);
         if let Some((lowest, upper)) = inserted.split {
@@ -567,7 +568,7 @@ impl KeyTree {
         inserted.replaced
     }
 
-    /// Takes a key out whose last version is a tombstone.
+    /// Removes a key whose newest version is a tombstone.
     pub fn remove(&mut self, key: &[u8]) {
         drop(self.root.remove(key));
         while let TreeNode::Branch(branch) = &*self.root {
@@ -579,12 +580,12 @@ impl KeyTree {
         }
     }
 
-    /// Takes the oldest version out of a key that has more than one.
+    /// Removes the oldest version of a key that has more than one.
     pub fn forget_oldest(&mut self, key: &[u8]) {
         self.root.forget_oldest(key);
     }
 
-    /// How many living keys are in `[from, end)`.
+    /// The number of live keys from `from` (inclusive) to `end`.
     pub fn count_living(&self, from: &[u8], end: Bound<&[u8]>) -> usize {
         let before_end = match end {
             Bound::Unbounded => self.root.living(),
@@ -641,7 +642,7 @@ impl KeyTree {
     }
 }
 
-/// Ascending walk: the rest of a leaf, and of each branch above it.
+/// An ascending iterator. It holds the remainder of the current leaf and of each ancestor.
 #[derive(Debug)]
 pub(crate) struct Entries<'a> {
     branches: Vec<std::slice::Iter<'a, Arc<TreeNode>>>,
@@ -695,7 +696,7 @@ impl<'a> Iterator for Entries<'a> {
 mod tests {
     use super::*;
 
-    /// Checks the invariants of every node; gives how many keys live below it.
+    /// Checks the invariants of a subtree and returns its number of live keys.
     fn check(node: &TreeNode, from: &[u8], end: Option<&[u8]>) -> usize {
         match node {
             TreeNode::Leaf(leaf) => {
@@ -723,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn invariants_hold_while_stretches_go_and_come_back_lower() {
+    fn invariants_hold_when_ranges_are_removed_and_reinserted_with_lower_keys() {
         let mut tree = KeyTree::default();
         for n in 0..6_000 {
             tree.insert(version(n * 1_000, 1, 1));

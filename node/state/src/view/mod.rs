@@ -1,4 +1,4 @@
-//! Reads, on a picture that never moves.
+//! Reads on an immutable view of the state.
 
 pub(crate) mod cost;
 mod image;
@@ -24,12 +24,12 @@ use crate::storage::store::{Store, TreeStore};
 
 pub use cost::ReadCost;
 
-/// Most changes that one [`View::events`] looks at, matching or not. Bounds the time of a call to some milliseconds.
+/// Maximum number of changes that one [`View::events`] call examines, matching or not. Limits a call to a few milliseconds.
 pub const EVENTS_EXAMINED_MAX: usize = 20_000;
 /// After this many changes, [`View::events`] tries the key index if fewer than one in eight matched.
 const EVENTS_SAMPLED: usize = 256;
 
-/// Everything at one applied index, immutable. Clones are O(1); may be held for as long as memory allows.
+/// The immutable state at one applied index. Cloning takes O(1), and a view may be held for as long as memory allows.
 #[derive(Clone, Debug)]
 pub struct View<S = TreeStore> {
     state: State<S>,
@@ -38,12 +38,13 @@ pub struct View<S = TreeStore> {
 /// Everything but the keys.
 pub type Overview = View<()>;
 
-/// A stretch of history.
+/// A batch of historical events.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Events {
     /// Whole revisions, in order.
     pub events: Vec<Event>,
-    /// Where to go on. Every event of the range below it was given. Above [`View::revision`]: nothing is left.
+    /// The revision at which to continue. All earlier events in the range have been returned. If it exceeds [`View::revision`],
+    /// no events remain.
     pub next_revision: i64,
 }
 
@@ -80,7 +81,7 @@ impl<S> View<S> {
         self.state.revision
     }
 
-    /// Reads below it are refused; it can be read itself. -1 before the first compaction.
+    /// The oldest readable revision, or -1 before the first compaction.
     pub fn compact_revision(&self) -> i64 {
         self.state.compact_revision
     }
@@ -90,7 +91,7 @@ impl<S> View<S> {
         self.state.size_bytes
     }
 
-    /// What the cluster has agreed that every member understands, up to the last entry this view contains.
+    /// The cluster version as of this view's applied index.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.state.cluster_version
     }
@@ -101,7 +102,8 @@ impl<S> View<S> {
         self.state.require(feature)
     }
 
-    /// Members that a person has declared to be out of space, ascending. While there are any, nothing may grow.
+    /// Members for which an administrator has raised the NOSPACE alarm, in ascending order. Any such alarm blocks writes that add
+    /// data.
     pub fn alarms(&self) -> impl Iterator<Item = u64> + '_ {
         self.state.alarms.iter().copied()
     }
@@ -111,19 +113,19 @@ impl<S> View<S> {
         &self.state.leases
     }
 
-    /// What the cluster notes for itself.
+    /// The cluster's internal metadata.
     pub fn catalog(&self) -> &Catalog {
         &self.state.catalog
     }
 }
 
 impl<S: Store> View<S> {
-    /// Whether memory of compacted revisions is still to be given back. It is, bit by bit, with further entries.
+    /// Whether compacted versions still occupy memory. They are freed incrementally as further entries are applied.
     pub fn compaction_pending(&self) -> bool {
         self.state.compaction_pending()
     }
 
-    /// How many changes are kept for watches: all from the compact revision on, and those not forgotten yet.
+    /// The number of retained changes: all from the compact revision on, plus older ones that have not been removed yet.
     pub fn change_count(&self) -> usize {
         self.state.store.change_count()
     }
@@ -157,12 +159,12 @@ impl<S: Store> View<S> {
         Ok(self.state.store.count(range, if revision > 0 { revision } else { self.state.revision }))
     }
 
-    /// The living version of a key now.
+    /// The current version of a key, or `None` if the key does not exist.
     pub fn get(&self, key: &[u8]) -> Option<Arc<KeyValue>> {
         self.state.store.latest(key).filter(|version| !version.is_tombstone()).cloned()
     }
 
-    /// The living version of a key at a revision (0: now).
+    /// The version of a key at `revision` (0 for the current one), or `None` if the key did not exist.
     ///
     /// # Errors
     /// [`StateError::Compacted`], [`StateError::FutureRevision`].
@@ -190,8 +192,9 @@ impl<S: Store> View<S> {
 
     /// The events of `range` from `from_revision` on, in order, whole revisions only.
     ///
-    /// Stops after the revision that brings the events to `limit` (0: no limit) or the changes examined to
-    /// [`EVENTS_EXAMINED_MAX`]; go on at [`Events::next_revision`]. A start above the current revision gives nothing.
+    /// Stops at the end of the revision in which it reaches `limit` events (0 for no limit) or has examined
+    /// [`EVENTS_EXAMINED_MAX`] changes. Continue at [`Events::next_revision`]. A start above the current revision returns no
+    /// events.
     ///
     /// # Errors
     /// [`StateError::Compacted`] if `from_revision` is below [`View::compact_revision`].

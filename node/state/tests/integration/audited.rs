@@ -1,5 +1,5 @@
-//! The machine under the auditor: what it answers to overlapping clients passes both checkers, what its history gives
-//! to watchers keeps every promise. So an alarm of the auditor in a whole system is not about the machine.
+//! Checks the state machine with the history checkers. Responses to concurrent clients must pass both consistency checkers, and
+//! events must satisfy the watch guarantees. This rules out the state machine as the cause of a violation in a system test.
 
 use crate::common::rng::Rng;
 use bytes::Bytes;
@@ -44,7 +44,7 @@ fn answer(response: &Response) -> Answer {
         | Response::Transaction { .. }
         | Response::Nothing { .. }
         | Response::NotKept { .. }
-        | Response::Decided(_) => panic!("not asked for here"),
+        | Response::Decided(_) => panic!("unexpected response type"),
     }
 }
 
@@ -117,7 +117,7 @@ fn compare(compare: &history::KeyCompare) -> Compare {
     }
 }
 
-/// Executes a call; gives nothing if it is refused.
+/// Executes a call. Returns `None` if it is invalid.
 fn execute(machine: &mut Machine, call: &Call) -> Option<Answer> {
     let command: Command = match op(call) {
         TxnOp::Put(put) => put.into(),
@@ -163,7 +163,7 @@ fn record(seed: u64, len: u64) -> History {
 }
 
 #[test]
-fn what_the_machine_answers_is_strictly_serializable() {
+fn responses_are_strictly_serializable() {
     let (mut writes, mut events) = (0, 0);
     for seed in 0..150 {
         let history = record(seed, 60);

@@ -1,4 +1,4 @@
-//! Bytes of commands: round trips, garbage, limits.
+//! Command encoding: round trips, malformed input and limits.
 
 use crate::common::commands;
 use crate::common::rng::Rng;
@@ -13,7 +13,7 @@ fn encoded(command: &Command) -> Bytes {
 }
 
 #[test]
-fn every_command_comes_back_and_no_prefix_of_it_is_a_command() {
+fn commands_round_trip_and_truncated_commands_are_rejected() {
     let mut rng = Rng::new(7);
     for _ in 0..2_000 {
         let command = commands::command(&mut rng, 50);
@@ -28,7 +28,7 @@ fn every_command_comes_back_and_no_prefix_of_it_is_a_command() {
 }
 
 #[test]
-fn garbage_is_refused_or_means_what_it_says_but_never_panics() {
+fn mutated_input_is_rejected_or_round_trips_without_panicking() {
     let mut rng = Rng::new(8);
     for _ in 0..20_000 {
         let mut bytes = encoded(&commands::command(&mut rng, 50)).to_vec();
@@ -76,7 +76,7 @@ fn nesting_and_counts_are_bounded() {
 }
 
 #[test]
-fn another_format_version_is_named() {
+fn an_unknown_format_version_is_reported() {
     let error = Command::decode(Bytes::from_static(&[9, 1])).unwrap_err();
     assert_eq!(error, DecodeError::Version { got: 9 });
     assert_eq!(error.to_string(), "format version 9 is unknown (this program writes 1); upgrade this member");

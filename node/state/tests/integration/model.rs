@@ -1,4 +1,4 @@
-//! The machine against the model over random commands, with snapshots and restores between.
+//! Compares the state machine with the reference model on random commands, interleaved with snapshots and restores.
 
 use crate::common::commands;
 use crate::common::model::Model;
@@ -10,7 +10,7 @@ use quorate_state::{
     ClusterVersion, Command, EventKind, KeyRange, LeaseRemainder, LeaseRemainders, Machine, StateError,
 };
 
-/// Reads of every kind give what the model gives.
+/// Asserts that every kind of read matches the model.
 fn assert_same_reads(rng: &mut Rng, view: &View, model: &Model) {
     assert_eq!(view.revision(), model.revision);
     assert_eq!(view.compact_revision(), model.compact_revision);
@@ -21,7 +21,7 @@ fn assert_same_reads(rng: &mut Rng, view: &View, model: &Model) {
     assert!(view.catalog().settings("").map(|(name, value)| (name.as_bytes(), value.as_bytes())).eq(settings));
     let (index, epoch) = &model.register_epoch;
     assert_eq!(view.catalog().register_epoch().unwrap_or_default(), (*index, &epoch[..]));
-    assert!(view.catalog().pending_writes(0).eq(model.pending.clone()), "what waits to be decided on");
+    assert!(view.catalog().pending_writes(0).eq(model.pending.clone()), "pending writes differ");
     assert!(view.leases().iter().eq(model.leases.iter().map(|(id, lease)| (*id, *lease))));
     for id in 1..=3 {
         assert!(view.leases().keys(id).eq(&model.keys_of(id)), "lease {id}");
@@ -58,7 +58,7 @@ fn assert_same_history(rng: &mut Rng, view: &View, model: &Model) {
     let mut got = Vec::new();
     while from <= view.revision() {
         let events = view.events(&range, from, limit).unwrap();
-        assert!(events.next_revision > from, "the reading of history goes on");
+        assert!(events.next_revision > from, "each call makes progress");
         assert!(events.events.iter().all(|e| (from..events.next_revision).contains(&e.revision())));
         from = events.next_revision;
         got.extend(events.events);
@@ -93,13 +93,13 @@ fn assert_same_snapshot(machine: &Machine, index: u64) -> Machine {
     restored.machine
 }
 
-/// Of a lease that is there, mostly; sometimes it means an earlier one, or comes in a later term.
+/// Usually a valid expiry. Sometimes it refers to an earlier grant or comes from an earlier term.
 fn expiry(rng: &mut Rng, machine: &Machine) -> Command {
     let (id, granted_at) = machine.view().leases().iter().next().map_or((1, 1), |(id, lease)| (id, lease.granted_at));
     Command::LeaseExpire { id, granted_at: granted_at - u64::from(rng.one_in(4)), term: 1 - u64::from(rng.one_in(4)) }
 }
 
-/// Notes of a few leases, some of which are there; numbers rise, but now and then an earlier command comes late.
+/// Random remaining TTLs for leases that may not exist. Command numbers usually increase, but some commands arrive late.
 fn remainders(rng: &mut Rng, machine: &Machine, index: u64) -> Command {
     let view = machine.view();
     let one = |rng: &mut Rng| {
@@ -112,13 +112,13 @@ fn remainders(rng: &mut Rng, machine: &Machine, index: u64) -> Command {
     Command::LeaseRemainders(LeaseRemainders { term: 1 - u64::from(rng.one_in(6)), number, remainders })
 }
 
-/// Of a write that waits, if there is one.
+/// A decision on the first pending write, if there is one.
 fn decision(rng: &mut Rng, machine: &Machine) -> Command {
     let pending = machine.view().catalog().pending_writes(0).next();
     Command::DecideWrite(commands::decision(rng, pending.map_or(3, |(index, _)| index)))
 }
 
-/// What executing a kept write may add.
+/// An upper bound on the growth from executing a pending write.
 fn pending_growth(command: &Command, view: &View) -> u64 {
     let Command::DecideWrite(decision) = command else { return 0 };
     let pending = view.catalog().pending_writes(decision.index).next().filter(|(index, _)| *index == decision.index);
@@ -134,7 +134,7 @@ fn run(seed: u64) {
     let mut sent = vec![Command::Compact { revision: 0 }];
     for index in 1..=250 {
         let mut command = match rng.below(20) {
-            // Only a store that nobody wrote to can be one that goes on from elsewhere.
+            // A revision bump succeeds only before the first write.
             _ if index == 1 && seed.is_multiple_of(4) => Command::ClusterVersion(ClusterVersion::new(0, 1)),
             _ if index == 2 && seed.is_multiple_of(4) => Command::BumpRevision { revision: 30 },
             0 => expiry(&mut rng, &machine),
@@ -172,12 +172,12 @@ fn run(seed: u64) {
         assert_eq!(applied.revision, model.revision);
         let mut touched = std::collections::BTreeSet::new();
         for event in applied.events.iter().filter(|event| touched.insert(event.kv.key.clone())) {
-            assert_eq!(event.replaced, before.get(&event.kv.key), "an event tells what was there before its revision");
+            assert_eq!(event.replaced, before.get(&event.kv.key), "an event carries the key's previous version");
         }
         let tombstones = made.iter().filter(|v| v.is_tombstone()).map(|v| v.key.len() as u64 + VERSION_OVERHEAD_BYTES);
         let growth = growth + pending_growth(&command, &before);
         let bound = before.size_bytes() + growth + tombstones.sum::<u64>();
-        // Settings and audits stay possible in a full store.
+        // These commands report no growth, so that they remain possible in a full store.
         let bound = bound
             + match &command {
                 Command::Configure(changes) => 256 * changes.len() as u64,
@@ -186,7 +186,7 @@ fn run(seed: u64) {
                 _ => 0,
             };
         let bound = bound + if has_id { 768 } else { 0 };
-        assert!(machine.size_bytes() <= bound, "puts grow the state by no more than they say: {command:?}");
+        assert!(machine.size_bytes() <= bound, "the state grew by more than the command's estimate: {command:?}");
         if outcome.is_err() && settled && !has_id {
             assert_eq!(machine.state_hash(), hash, "a refused command changes nothing");
         }
@@ -196,7 +196,7 @@ fn run(seed: u64) {
         {
             let wanted = applied.outcome.map(|r| match r {
                 quorate_state::Response::Txn(txn) => txn,
-                other => panic!("a txn answers as a txn, not {other:?}"),
+                other => panic!("expected a txn response, got {other:?}"),
             });
             assert_eq!(machine.view().txn(txn), wanted);
         }
@@ -217,14 +217,14 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn the_machine_does_what_the_model_does() {
+fn the_state_machine_matches_the_reference_model() {
     for seed in 0..150 {
         run(seed);
     }
 }
 
 #[test]
-fn hash_kv_does_not_depend_on_how_far_compaction_has_cleared_up() {
+fn hash_kv_is_independent_of_compaction_progress() {
     let put = |n: i64| {
         Command::Put(quorate_state::Put {
             key: Bytes::from(format!("k{}", n % 700)),
@@ -259,7 +259,7 @@ fn hash_kv_does_not_depend_on_how_far_compaction_has_cleared_up() {
 }
 
 #[test]
-fn small_writes_forget_little_from_version_0_3() {
+fn small_writes_do_little_compaction_work_from_version_0_3() {
     for (minor, forgotten_by_put) in [(2, 256), (3, 8)] {
         let mut machine = Machine::new();
         let mut apply = |command: Command| {
@@ -283,7 +283,7 @@ fn small_writes_forget_little_from_version_0_3() {
 }
 
 #[test]
-fn views_and_snapshots_may_go_to_other_threads() {
+fn views_and_snapshots_are_send_and_sync() {
     fn may_go<T: Send + Sync + 'static>(_: &T) {}
     let machine = Machine::new();
     may_go(&machine.view());

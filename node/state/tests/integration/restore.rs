@@ -71,7 +71,7 @@ fn an_install_keeps_revisions_survives_a_checkpoint_and_happens_once() {
 }
 
 #[test]
-fn every_restore_is_above_the_earlier_ones() {
+fn each_restore_gets_a_higher_revision_and_incarnation() {
     let restore = |source: &Machine, unix_us, nonce| {
         Machine::restored(source.view().image(1), &plan(source, unix_us, nonce), 1).unwrap()
     };

@@ -1,9 +1,10 @@
-//! Golden scripts in `tests/scripts`: commands, then what the machine says. `UPDATE=1 cargo test -p quorate-state`
-//! writes what it says now; read the difference before you commit it.
+//! Runs the golden scripts in `tests/scripts`, which list commands and their expected output.
+//! `UPDATE=1 cargo test -p quorate-state` rewrites the expected output; review the diff before committing it.
 //!
 //! A block is comment lines (`#`), command lines, `---`, output lines, an empty line. Words of a command:
 //! `put KEY VALUE [lease=N] [prev] [ignore-value] [ignore-lease]`, `del RANGE [prev]`, `get RANGE [option]`,
-//! `compact REV`, `version MAJOR MINOR`, `alarm raise|lower MEMBER`, `grant LEASE TTL`, `revoke LEASE`, `expire LEASE GRANTED-AT TERM`, `leases`,
+//! `compact REV`, `version MAJOR MINOR`, `alarm raise|lower MEMBER`,
+//! `grant LEASE TTL`, `revoke LEASE`, `expire LEASE GRANTED-AT TERM`, `leases`,
 //! `configure NAME=VALUE …` (an empty value is the default), `settings`,
 //! `tx begin PARTICIPANT …`, `tx step NUMBER prepare|decide|commit|finish|abort`, `tx commit|abort NUMBER`, `tx list`, and
 //! `tx prepare NUMBER` with indented lines as of `txn`; words after the number: `to=INCARNATION` (1), `wait`.
@@ -26,7 +27,7 @@ use quorate_state::{
 };
 
 #[test]
-fn every_script_says_what_it_says() {
+fn golden_scripts_produce_the_expected_output() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     let mut paths: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -42,7 +43,7 @@ fn every_script_says_what_it_says() {
     }
 }
 
-/// The script with its output lines replaced by what is said now.
+/// Returns the script with its expected output replaced by the actual output.
 fn run(script: &str) -> String {
     let mut machine = Machine::new();
     let mut blocks = Vec::new();
@@ -150,7 +151,7 @@ fn step(machine: &mut Machine, lines: &[&str]) -> String {
 }
 
 #[test]
-fn a_nested_transaction_has_the_operations_its_parent_left() {
+fn a_nested_transaction_shares_its_parents_operation_limit() {
     let get = |times: usize| vec![TxnOp::Range(get(&["a"])); times];
     let nested = |outer: usize, inner: usize| {
         let inside = Txn { success: get(inner), ..Txn::default() };
@@ -249,7 +250,7 @@ fn transactions(view: &View) -> String {
 // ---- input ----
 
 fn number(word: &str) -> i64 {
-    word.parse().unwrap_or_else(|_| panic!("{word:?} is a number"))
+    word.parse().unwrap_or_else(|_| panic!("{word:?} is not a number"))
 }
 
 fn option<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
@@ -300,7 +301,7 @@ fn get(words: &[&str]) -> Range {
             None => SortOrder::None,
             Some("ascend") => SortOrder::Ascend,
             Some("descend") => SortOrder::Descend,
-            Some(other) => panic!("no order is called {other}"),
+            Some(other) => panic!("unknown sort order {other}"),
         },
         sort_target: match option(words, "by=") {
             None | Some("key") => SortTarget::Key,
@@ -308,7 +309,7 @@ fn get(words: &[&str]) -> Range {
             Some("create") => SortTarget::CreateRevision,
             Some("mod") => SortTarget::ModRevision,
             Some("value") => SortTarget::Value,
-            Some(other) => panic!("no sort target is called {other}"),
+            Some(other) => panic!("unknown sort target {other}"),
         },
         keys_only: words.contains(&"keys-only"),
         count_only: words.contains(&"count-only"),
@@ -388,7 +389,7 @@ fn command(lines: &[&str]) -> Command {
             is_executed: words[0] == "execute",
             report: Bytes::new(),
         }),
-        other => panic!("no command is called {other}"),
+        other => panic!("unknown command {other}"),
     }
 }
 
@@ -419,7 +420,7 @@ fn transaction(words: &[&str], lines: &[&str]) -> TransactionCommand {
                 "commit" => CoordinatorStep::Commit,
                 "finish" => CoordinatorStep::Finish { revisions: vec![5, 6] },
                 "abort" => CoordinatorStep::Abort { why: "a person said so".to_owned() },
-                other => panic!("no step is called {other}"),
+                other => panic!("unknown coordinator step {other}"),
             },
         },
         "prepare" => TransactionCommand::Prepare {
@@ -432,7 +433,7 @@ fn transaction(words: &[&str], lines: &[&str]) -> TransactionCommand {
         },
         "commit" => TransactionCommand::Commit(message),
         "abort" => TransactionCommand::Abort(message),
-        other => panic!("nothing of a transaction is called {other}"),
+        other => panic!("unknown tx subcommand {other}"),
     }
 }
 
@@ -451,13 +452,13 @@ fn txn(lines: &[&str]) -> Txn {
             "del" => TxnOp::DeleteRange(delete(&words[1..])),
             "get" => TxnOp::Range(get(&words[1..])),
             "txn" => TxnOp::Txn(self::txn(&lines[at + 1..=at + inside])),
-            other => panic!("no operation is called {other}"),
+            other => panic!("unknown operation {other}"),
         };
         match words[0] {
             "if" => txn.compares.push(compare(&words[1..])),
             "then" => txn.success.push(op(&words[1..])),
             "else" => txn.failure.push(op(&words[1..])),
-            other => panic!("no part of a transaction is called {other}"),
+            other => panic!("unknown txn clause {other}"),
         }
         at += 1 + inside;
     }
@@ -473,7 +474,7 @@ fn compare(words: &[&str]) -> Compare {
             ">" => CompareResult::Greater,
             "<" => CompareResult::Less,
             "!=" => CompareResult::NotEqual,
-            other => panic!("no relation is written {other}"),
+            other => panic!("unknown comparison operator {other}"),
         },
         target: match target {
             "version" => CompareTarget::Version(number(given)),
@@ -481,7 +482,7 @@ fn compare(words: &[&str]) -> Compare {
             "mod" => CompareTarget::ModRevision(number(given)),
             "lease" => CompareTarget::Lease(number(given)),
             "value" => CompareTarget::Value(text(given)),
-            other => panic!("no target is called {other}"),
+            other => panic!("unknown compare target {other}"),
         },
     }
 }

@@ -1,4 +1,4 @@
-//! What is kept of requests with an id has bounds, and nothing beyond them is executed twice.
+//! Sessions store a bounded number of outcomes, and no request is executed twice even after its outcome is evicted.
 
 use bytes::Bytes;
 use quorate_state::sessions::{REQUESTS_KEPT, SESSIONS_MAX};
@@ -29,11 +29,11 @@ impl Store {
 }
 
 #[test]
-fn the_newest_requests_are_known_and_older_ones_are_refused() {
+fn recent_requests_are_deduplicated_and_older_ones_are_rejected() {
     let (mut store, value) = (Store::new(), Bytes::from_static(b"v"));
     store.grant(1);
     let kept = REQUESTS_KEPT as u64;
-    // Each pair the wrong way round, as clients have several under way.
+    // Send each pair out of order, like a client with several requests in flight.
     let numbers = (1..=kept).flat_map(|pair| [10 * pair + 5, 10 * pair]);
     let first: Vec<_> = numbers.map(|number| (number, store.put(1, number, &value))).collect();
     let revision = store.0.revision();
@@ -46,15 +46,15 @@ fn the_newest_requests_are_known_and_older_ones_are_refused() {
         assert_eq!(store.put(1, *number, &value), Err(StateError::RequestForgotten));
     }
     let least = newest.iter().map(|(number, _)| *number).min().unwrap();
-    assert_eq!(store.put(1, least - 1, &value), Err(StateError::RequestForgotten), "nobody knows whether it was made");
+    assert_eq!(store.put(1, least - 1, &value), Err(StateError::RequestForgotten), "it may have been executed");
     assert_eq!(store.0.revision(), revision, "nothing was executed twice");
-    assert!(store.put(1, least + 1, &value).is_ok(), "a number that was left out may come late");
+    assert!(store.put(1, least + 1, &value).is_ok(), "a skipped number may arrive late");
     assert_eq!(store.0.revision(), revision + 1);
-    assert_eq!(store.put(1, least, &value), Err(StateError::RequestForgotten), "it made room for the other");
+    assert_eq!(store.put(1, least, &value), Err(StateError::RequestForgotten), "the oldest outcome was evicted");
 }
 
 #[test]
-fn what_is_too_large_to_keep_is_known_to_be_done() {
+fn a_retry_of_a_large_response_returns_only_its_revision() {
     let (mut store, value) = (Store::new(), Bytes::from(vec![b'v'; 1_000]));
     store.grant(1);
     let Ok(Response::Put(first)) = store.put(1, 1, &value) else { panic!("it is a put") };
@@ -66,7 +66,7 @@ fn what_is_too_large_to_keep_is_known_to_be_done() {
 }
 
 #[test]
-fn sessions_have_a_bound_and_give_their_room_back() {
+fn sessions_are_limited_and_freed_with_their_lease() {
     let (mut store, value) = (Store::new(), Bytes::new());
     let most = i64::try_from(SESSIONS_MAX).unwrap();
     for session in 1..=most + 1 {
@@ -77,7 +77,7 @@ fn sessions_have_a_bound_and_give_their_room_back() {
         store.put(session, 1, &value).unwrap();
     }
     assert_eq!(store.put(most + 1, 1, &value), Err(StateError::TooManySessions));
-    assert!(store.put(most, 1, &value).is_ok(), "those that are open go on");
+    assert!(store.put(most, 1, &value).is_ok(), "existing sessions still work");
     store.apply(&Command::LeaseRevoke { id: 7 }).outcome.unwrap();
     assert!(store.put(most + 1, 1, &value).is_ok());
     for id in (1..=most + 1).filter(|id| *id != 7) {

@@ -1,4 +1,4 @@
-//! Snapshots: what is damaged is refused, whatever the damage; what is whole comes back.
+//! Intact snapshots restore the state exactly, and damaged snapshots are rejected.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn small() -> Machine {
     machine
 }
 
-/// Some chunks' worth, with a value larger than a chunk, many versions of one key, and deletions.
+/// A state of several chunks, with a value larger than a chunk, many versions of one key, and deletions.
 fn large() -> Machine {
     let mut machine = Machine::new();
     for n in 0..60_u32 {
@@ -47,7 +47,7 @@ fn chunks(machine: &Machine) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_large_state_comes_back_in_chunks_of_about_a_mebibyte() {
+fn a_large_state_round_trips_in_chunks_of_about_a_mebibyte() {
     let machine = large();
     let chunks = chunks(&machine);
     let most = CHUNK_BYTES + (3 << 20) + 100;
@@ -64,7 +64,7 @@ fn a_large_state_comes_back_in_chunks_of_about_a_mebibyte() {
 }
 
 #[test]
-fn a_snapshot_is_of_its_moment_and_writes_go_on_beside_it() {
+fn a_snapshot_is_unaffected_by_later_writes() {
     let mut machine = large();
     let hash = machine.state_hash();
     let mut stream = machine.view().snapshot_chunks(b"");
@@ -85,7 +85,7 @@ fn an_empty_store_has_a_snapshot() {
 }
 
 #[test]
-fn every_flipped_byte_and_every_cut_is_refused() {
+fn every_bit_flip_and_truncation_is_rejected() {
     let chunks = chunks(&small());
     assert_eq!(chunks.len(), 1);
     for at in 0..chunks[0].len() {
@@ -99,7 +99,7 @@ fn every_flipped_byte_and_every_cut_is_refused() {
 }
 
 #[test]
-fn a_flip_in_a_later_chunk_names_it() {
+fn a_checksum_error_names_the_corrupt_chunk() {
     let mut chunks = chunks(&large());
     let mut bytes = chunks[3].to_vec();
     bytes[CHUNK_HEADER_BYTES + 1_000] ^= 1;
@@ -128,7 +128,7 @@ fn missing_doubled_swapped_and_foreign_chunks_are_refused() {
     let after = RestoreError::Chunk { sequence: last, found: ChunkDamage::AfterLast };
     assert_eq!(refused([&whole[..], &whole[..1]].concat()), after);
 
-    // The same place in the snapshot of another moment: right sequence, right checksum, another predecessor.
+    // A chunk from another snapshot has a valid sequence number and checksum, but a different predecessor.
     let other: Vec<_> = machine.view().snapshot_chunks(b"mete").collect();
     let mut mixed = whole.clone();
     mixed[1] = other[1].clone();
@@ -145,7 +145,7 @@ fn chunks_may_be_fed_one_by_one() {
     assert_eq!(restorer.finish().unwrap().machine.state_hash(), machine.state_hash());
 }
 
-/// A chain of runs, as checkpoints make it.
+/// A chain of runs, as written by checkpoints.
 struct Chain {
     whole: Vec<Bytes>,
     changes: Vec<Vec<Bytes>>,
@@ -181,7 +181,7 @@ impl Chain {
     }
 }
 
-/// Random commands, compactions among them, with a run of changes after every few.
+/// Applies random commands, including compactions, and writes an incremental run every few commands.
 fn chain_and_machine(seed: u64) -> (Chain, Machine) {
     let mut rng = Rng::new(seed);
     let (mut machine, mut changes) = (Machine::new(), Vec::new());
@@ -203,7 +203,7 @@ fn chain_and_machine(seed: u64) -> (Chain, Machine) {
             assert_eq!(restored.view().hash_kv(0), machine.view().hash_kv(0));
             assert!(restored.view().snapshot_chunks(b"").eq(machine.view().snapshot_chunks(b"")));
             if rng.one_in(2) {
-                // What was restored goes on like the one that was not.
+                // The restored machine must behave like the original from here on.
                 std::mem::swap(&mut machine, &mut restored);
             }
         }
@@ -213,7 +213,7 @@ fn chain_and_machine(seed: u64) -> (Chain, Machine) {
 }
 
 #[test]
-fn a_whole_run_and_the_changes_since_make_the_state() {
+fn a_full_run_and_its_incremental_runs_restore_the_state() {
     for seed in 0..150 {
         let (chain, machine) = chain_and_machine(seed);
         assert_eq!(chain.restore().unwrap().state_hash(), machine.state_hash());
@@ -245,13 +245,13 @@ fn a_chain_with_a_run_missing_swapped_or_foreign_is_refused() {
     chain.changes[long].pop();
     let error = chain.restore().unwrap_err();
     assert!(matches!(error, RestoreError::Chunk { found: ChunkDamage::Misplaced, .. }), "{error}");
-    // Without the last run it is an older state, and a right one.
+    // Without the last run, the chain restores a valid older state.
     chain.changes = whole[..whole.len() - 1].to_vec();
     assert_eq!(chain.restore().unwrap().applied_index(), machine.applied_index() - 1);
 }
 
 #[test]
-fn a_store_that_compacts_exactly_at_its_last_revision_gives_back_what_was_deleted_there() {
+fn compacting_at_the_current_revision_frees_values_deleted_in_it() {
     let mut machine = Machine::new();
     for n in 0..1_000 {
         put(&mut machine, format!("k{n}"), vec![1; 100]);

@@ -1,4 +1,4 @@
-//! The contract of [`Store`], run on every implementation, and on a list of versions that is obviously right.
+//! Tests the [`Store`] contract on each implementation and on a simple reference store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use quorate_state::{
 
 use crate::common::rng::Rng;
 
-/// Every version in order of making. Slow and plain.
+/// A reference store that keeps every version in a list, in order of creation.
 #[derive(Clone, Default)]
 struct ListStore {
     versions: Vec<Arc<KeyValue>>,
@@ -115,7 +115,7 @@ impl Store for ListStore {
 }
 
 fn key(number: u64) -> Bytes {
-    // Of different lengths, so that order by bytes differs from order by number.
+    // Keys have different lengths, so that byte order differs from numeric order.
     Bytes::from(format!("{number}").repeat(usize::try_from(number % 3).unwrap() + 1))
 }
 
@@ -138,7 +138,7 @@ fn owned<'a>(versions: impl Iterator<Item = &'a Arc<KeyValue>>) -> Vec<Arc<KeyVa
     versions.cloned().collect()
 }
 
-/// Every question a store answers, at every revision, gives the same as the list.
+/// Asserts that every query at every revision matches the reference store.
 fn assert_same(store: &impl Store, list: &ListStore, revision: i64) {
     assert_eq!(store.first_change(), list.first_change());
     assert_eq!(store.change_count(), list.change_count());
@@ -225,7 +225,7 @@ fn the_list_store_keeps_the_contract() {
     contract::<ListStore>(1);
 }
 
-/// Keys of many lengths and shared beginnings, zeros and high bytes included.
+/// Keys with various lengths and common prefixes, including zero and 0xff bytes.
 fn wide_key(rng: &mut Rng) -> Bytes {
     let parts: [&[u8]; 6] = [b"/registry/", b"a", b"\0", b"\xff\xff", b"pods/", b"0123456789"];
     let mut key = vec![b'k'];
@@ -237,14 +237,14 @@ fn wide_key(rng: &mut Rng) -> Bytes {
     key.into()
 }
 
-/// Trees of several levels that grow, shrink and split everywhere, against a map of what lives.
+/// Compares multi-level trees with a map of live keys while they grow, shrink and split.
 #[test]
 fn scans_and_counts_are_right_in_deep_trees() {
     let mut rng = Rng::new(11);
     let (mut store, mut living) = (TreeStore::default(), BTreeMap::new());
     let mut pictures = Vec::new();
     for main in 2..40_000 {
-        // Phases of growth and of decline, so that nodes merge and the tree becomes shallow again.
+        // Alternate growth and shrinking, so that nodes merge and the tree loses levels.
         let delete = rng.one_in(if main / 8_000 % 2 == 0 { 5 } else { 1 });
         let key = match living.range(wide_key(&mut rng)..).next() {
             Some((key, _)) if delete => Bytes::clone(key),
@@ -282,9 +282,9 @@ fn scans_and_counts_are_right_in_deep_trees() {
     assert!(most > Some(2_000), "some trees have two levels of branches: {most:?} keys");
 }
 
-/// Whole stretches go and others come in their place, downwards: lower bounds of branches must follow.
+/// Replaces whole key ranges with lower keys, which must update the branches' lower bounds.
 #[test]
-fn stretches_of_keys_that_go_and_come_back_lower_keep_the_order() {
+fn replacing_key_ranges_with_lower_keys_keeps_the_order() {
     let key = |n: u64| Bytes::from(format!("{n:08}"));
     let (mut store, mut living, mut main) = (TreeStore::default(), BTreeMap::new(), 1);
     let mut change = |store: &mut TreeStore, living: &mut BTreeMap<Bytes, Arc<KeyValue>>, n: u64, delete: bool| {

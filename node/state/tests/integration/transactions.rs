@@ -1,5 +1,5 @@
-//! Three clusters as three machines, with transfers between accounts while messages are lost, doubled and late: no money is made or
-//! lost. Any of them coordinates. Each machine is also restored from its own checkpoint now and then.
+//! Three state machines act as clusters and transfer money between accounts while messages are lost, duplicated and delayed. The
+//! total must not change. Any cluster can coordinate, and each is occasionally reloaded from its own checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,7 @@ impl Clusters {
     fn transact(&mut self, cluster: u64, command: TransactionCommand) -> Result<TransactionAnswer, StateError> {
         match self.apply(cluster, &Command::Transaction(command))? {
             Response::Transaction { answer, .. } => Ok(answer),
-            other => panic!("a transaction is answered as one, not {other:?}"),
+            other => panic!("expected a transaction response, got {other:?}"),
         }
     }
 
@@ -88,7 +88,7 @@ impl Clusters {
         let amount = i64::try_from(rng.below(20)).unwrap();
         let enlisted = [(from, -amount), (to, amount)].map(|(cluster, change)| {
             let key = account(rng.below(ACCOUNTS));
-            // A client reads first. The compare refuses what has changed since.
+            // The client reads first. The compare fails if the balance has changed since.
             let now = self.amount(cluster, &key);
             let operations = encoded(&share(&key, now, now + change));
             Enlisted { name: cluster.to_string(), history: history(cluster), operations, ..Enlisted::default() }
@@ -107,7 +107,7 @@ impl Clusters {
         self.attempts.insert(TransactionId { coordinator: history(coordinator), number }, attempt);
     }
 
-    /// What a leader does next for one transaction. `is_reliable`: no message is lost.
+    /// Performs the leader's next step for one transaction. If `is_reliable`, no message is lost.
     fn drive(&mut self, rng: &mut Rng, id: TransactionId, is_reliable: bool) {
         let coordinator = id.coordinator.cluster;
         let view = self.machines[usize::try_from(coordinator).unwrap()].view();
@@ -122,7 +122,7 @@ impl Clusters {
             }
             let Command::Txn(share) = Command::decode(one.operations.clone()).unwrap() else { panic!("a share") };
             let command = match question {
-                Question::Accept => panic!("there are two phases"),
+                Question::Accept => panic!("this test uses only two-phase commit"),
                 Question::Prepare => TransactionCommand::Prepare {
                     message,
                     now_ms: 0,
@@ -144,7 +144,7 @@ impl Clusters {
                     attempt.hear_vote(at, Vote::Yes(read[0].value.clone()));
                 }
                 TransactionAnswer::Voted(Err(why)) => attempt.hear_vote(at, Vote::No(why.to_string())),
-                TransactionAnswer::Ended(done) => drop(attempt.done.insert(at, done.expect("nobody was restored"))),
+                TransactionAnswer::Ended(done) => drop(attempt.done.insert(at, done.expect("no cluster was restored"))),
                 TransactionAnswer::Begun { .. }
                 | TransactionAnswer::Stepped(_)
                 | TransactionAnswer::TakenOver(_)
@@ -166,7 +166,7 @@ impl Clusters {
         open.collect()
     }
 
-    /// A participant in doubt asks by itself.
+    /// Lets a participant in doubt ask the coordinator for the outcome.
     fn ask(&mut self, cluster: u64) {
         let view = self.machines[usize::try_from(cluster).unwrap()].view();
         for (id, prepared) in view.catalog().in_doubt(TransactionId::default()) {
@@ -177,7 +177,7 @@ impl Clusters {
                 Fate::Commit => TransactionCommand::Commit(message),
                 Fate::Abort => TransactionCommand::Abort(message),
                 Fate::Undecided => continue,
-                Fate::Unknowable => panic!("nobody was restored"),
+                Fate::Unknowable => panic!("no cluster was restored"),
             };
             self.transact(cluster, command).unwrap();
         }
@@ -207,10 +207,10 @@ fn no_money_is_made_or_lost_between_clusters() {
                 0 | 1 => clusters.begin(&mut rng),
                 2 => clusters.ask(rng.below(CLUSTERS)),
                 3 if rng.one_in(4) => clusters.restore(rng.below(CLUSTERS)),
-                // Every leader is another one now.
+                // Simulate a leader change in every cluster.
                 4 if rng.one_in(8) => clusters.attempts.clear(),
                 5 => {
-                    // Somebody without a transaction adds nothing to an account, and must not come between.
+                    // A plain write that leaves the balance unchanged must not interfere with a transaction.
                     let (cluster, key) = (rng.below(CLUSTERS), account(rng.below(ACCOUNTS)));
                     let same = put(&key, clusters.amount(cluster, &key));
                     match clusters.apply(cluster, &same.into()) {
@@ -241,7 +241,7 @@ fn no_money_is_made_or_lost_between_clusters() {
         }
     }
     println!("{committed} committed, {aborted} aborted, {refused} writes on locked keys refused");
-    assert!(committed > 200 && aborted > 500 && refused > 50, "the test reaches what it is about");
+    assert!(committed > 200 && aborted > 500 && refused > 50, "commits, aborts and lock conflicts all occur");
 }
 
 fn samples() -> Vec<TransactionCommand> {
@@ -300,7 +300,7 @@ fn samples() -> Vec<TransactionCommand> {
 }
 
 #[test]
-fn every_command_about_a_transaction_comes_back_and_no_prefix_of_it_is_one() {
+fn transaction_commands_round_trip_and_truncated_ones_are_rejected() {
     for command in samples() {
         let command = Command::Transaction(command);
         let mut out = BytesMut::new();
@@ -314,7 +314,7 @@ fn every_command_about_a_transaction_comes_back_and_no_prefix_of_it_is_one() {
 }
 
 #[test]
-fn what_is_over_is_forgotten_with_later_ones_and_its_client_is_refused() {
+fn finished_records_are_evicted_and_their_client_ids_rejected() {
     let mut clusters = Clusters::new();
     let begin = |ms: u64| {
         TransactionCommand::Begin(BeginTransaction {
@@ -341,9 +341,9 @@ fn what_is_over_is_forgotten_with_later_ones_and_its_client_is_refused() {
 }
 
 #[test]
-fn a_client_whose_clock_is_fast_shuts_out_nobody_and_is_not_served_twice() {
+fn a_fast_client_clock_neither_blocks_other_clients_nor_allows_a_duplicate() {
     let mut clusters = Clusters::new();
-    // Each has read so much that there is room for one.
+    // The results are so large that only one record fits.
     let mut execute = |id_ms: u64, now_ms: u64| {
         let begin = TransactionCommand::Begin(BeginTransaction {
             client_id: Some(u128::from(id_ms) << 80),
@@ -367,15 +367,15 @@ fn a_client_whose_clock_is_fast_shuts_out_nobody_and_is_not_served_twice() {
         Ok(clusters.machines[0].view().catalog().transactions(true, 0).count())
     };
     assert_eq!(execute(50_000, 1_000), Ok(1), "its clock is 49 s ahead");
-    assert_eq!(execute(1_001, 1_001), Ok(1), "no room for two");
-    assert_eq!(execute(1_002, 1_002), Ok(1), "a clock that is right");
+    assert_eq!(execute(1_001, 1_001), Ok(1), "only one record fits");
+    assert_eq!(execute(1_002, 1_002), Ok(1), "a client with a correct clock");
     assert_eq!(execute(50_000, 1_003), Err(StateError::ClientIdForgotten));
     assert_eq!(execute(60_000, 60_000), Ok(1));
     assert_eq!(execute(50_000, 60_001), Err(StateError::ClientIdForgotten), "by its time");
     assert_eq!(execute(49_999, 60_002), Err(StateError::ClientIdForgotten));
 }
 
-/// Of another cluster's transaction, to the first machine.
+/// A message to the first machine about a transaction that another cluster coordinates.
 fn to_first(coordinator: u64, number: u64) -> Addressed {
     let id = TransactionId { coordinator: history(coordinator), number };
     Addressed { id, to: history(0), own: history(0) }
@@ -387,7 +387,7 @@ fn prepare(message: Addressed, began_ms: u64) -> TransactionCommand {
 }
 
 #[test]
-fn who_waits_is_told_so_from_what_is_noted_until_the_lock_is_free() {
+fn a_waiting_transaction_is_reported_as_waiting_until_the_lock_is_free() {
     let mut clusters = Clusters::new();
     let (holder, waiting) = (to_first(9, 1), to_first(9, 2));
     let still_waits = |clusters: &Clusters| still_waits(clusters.machines[0].view().catalog(), waiting.id);
@@ -397,11 +397,11 @@ fn who_waits_is_told_so_from_what_is_noted_until_the_lock_is_free() {
     let no = still_waits(&clusters).expect("it waits");
     assert_eq!(answer, TransactionAnswer::Voted(Err(no)));
     clusters.transact(0, TransactionCommand::Abort(holder)).unwrap();
-    assert_eq!(still_waits(&clusters), None, "it is its turn");
+    assert_eq!(still_waits(&clusters), None, "the lock is free");
 }
 
 #[test]
-fn a_cluster_that_was_restored_says_that_it_has_committed() {
+fn a_restored_cluster_reports_its_earlier_commit() {
     let mut clusters = Clusters::new();
     let message = to_first(9, 1);
     clusters.transact(0, prepare(message, 1)).unwrap();
@@ -415,7 +415,7 @@ fn a_cluster_that_was_restored_says_that_it_has_committed() {
 }
 
 #[test]
-fn new_coordinators_are_taken_however_many_there_were_and_what_has_ended_stays_so() {
+fn new_coordinators_are_accepted_and_finished_transactions_stay_finished() {
     const MANY: u64 = 600;
     let mut clusters = Clusters::new();
     for coordinator in 10..10 + MANY {

@@ -194,7 +194,7 @@ impl Command {
     }
 }
 
-/// A command that may stand behind a guard.
+/// Decodes a command of a kind that may have a guard.
 fn get_write(input: &mut Bytes, kind: u8) -> Result<Command> {
     match kind {
         1 => Ok(Command::Put(get_put(input)?)),
@@ -205,7 +205,7 @@ fn get_write(input: &mut Bytes, kind: u8) -> Result<Command> {
 }
 
 impl Command {
-    /// The same for the same command, however often it is sent.
+    /// A hash of the encoded command, used to recognize retries.
     pub(crate) fn content_hash(&self) -> u64 {
         let mut bytes = BytesMut::with_capacity(512);
         self.encode(&mut bytes);

@@ -28,20 +28,20 @@ pub enum Command {
     Put(Put),
     DeleteRange(DeleteRange),
     Txn(Txn),
-    /// Forgets what only revisions below `revision` can see.
+    /// Discards versions that are visible only below `revision`.
     Compact {
         revision: i64,
     },
-    /// A store that nobody ever wrote to goes on from `revision`, as if all before had been made and compacted. Clients that remember a
-    /// revision of another cluster are told that it is gone, instead of waiting for it.
+    /// Advances a store that has never been written to `revision` and marks all earlier revisions as compacted. A client that
+    /// resumes from another cluster's revision then gets a compaction error instead of waiting for that revision.
     BumpRevision {
         revision: i64,
     },
     /// A step of a restore.
     Restore(RestoreCommand),
-    /// Every member understands this version. A lower one than agreed on before changes nothing.
+    /// Raises the cluster version to one that every member supports. A lower version has no effect.
     ClusterVersion(ClusterVersion),
-    /// Raises or lowers, by a person's word, the alarm that `member` is out of space. While one is up nothing may grow.
+    /// Raises or clears an administrator's NOSPACE alarm for `member`. While any is raised, writes that add data are rejected.
     Alarm {
         member: u64,
         is_raised: bool,
@@ -51,40 +51,40 @@ pub enum Command {
         alarm: CorruptAlarm,
         is_raised: bool,
     },
-    /// Keeps a write until it is decided on.
+    /// Stores a pending write until it is decided.
     KeepWrite(PendingWrite),
-    /// Executes or drops it.
+    /// Executes or discards a pending write.
     DecideWrite(WriteDecision),
-    /// Changes settings of the cluster, all at once.
+    /// Changes cluster settings atomically.
     Configure(Vec<SettingChange>),
     /// A step of a transaction across clusters.
     Transaction(TransactionCommand),
-    /// Begins an epoch of the registers, if the newest one is the one it follows. Its number will be the index of this entry.
+    /// Starts a register epoch if the current epoch is `follows`. The new epoch's number is the index of this entry.
     RegisterEpoch {
         follows: u64,
         epoch: Bytes,
     },
-    /// The auditor's mark, to be read back through other members.
+    /// The auditor's probe write, which it reads back through other members.
     Audit {
         round: u64,
     },
-    /// Begins a lease. The id is not 0, and `ttl` is in seconds.
+    /// Grants a lease. `id` is nonzero and `ttl` is in seconds.
     LeaseGrant {
         id: i64,
         ttl: i64,
     },
-    /// Ends a lease by its owner's word and deletes its keys.
+    /// Revokes a lease at a client's request and deletes its keys.
     LeaseRevoke {
         id: i64,
     },
-    /// Ends a lease that nobody renewed in time, by the clock of the leader of `term`. In any other term it is refused: the
-    /// lease may have been renewed there. `granted_at` tells which lease is meant, as ids are used again.
+    /// Expires a lease that was not renewed in time, as measured by the leader of `term`. It is rejected in any other term,
+    /// because a new leader may have renewed the lease. `granted_at` identifies the lease, since IDs can be reused.
     LeaseExpire {
         id: i64,
         granted_at: u64,
         term: u64,
     },
-    /// Notes what is left of leases, or that they were renewed.
+    /// Records the remaining TTL of leases, or that they were renewed.
     LeaseRemainders(LeaseRemainders),
     /// A put, a deletion or a transaction that is executed only if its guard holds.
     Guarded {
@@ -101,7 +101,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether carrying it out can make the state larger. What frees room must stay possible on a full volume.
+    /// Whether the command can make the state larger. Commands that free space must remain possible on a full volume.
     pub fn grows(&self) -> bool {
         match self {
             Command::DeleteRange(_)
@@ -128,8 +128,8 @@ impl Command {
         }
     }
 
-    /// Most bytes by which its puts make the state larger. `value_bytes` tells how long the value of a key is, for puts that keep
-    /// it. Deletions are not among them: they must stay possible.
+    /// An upper bound on the bytes that the command adds to the state. `value_bytes` returns the length of a key's current value,
+    /// for puts with `ignore_value`. Deletions count as zero, so that they remain possible.
     pub fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         match self {
             Command::DeleteRange(_)
@@ -160,7 +160,8 @@ impl Command {
         }
     }
 
-    /// Whether it takes microseconds: it names the few keys that it touches. What is not brief is right anywhere, only dearer.
+    /// Whether the command touches only a few named keys and so applies in microseconds. Returning false is always safe, only
+    /// slower.
     pub(crate) fn is_brief(&self) -> bool {
         match self {
             Command::As { command, .. } => command.is_brief(),
@@ -168,7 +169,7 @@ impl Command {
             Command::LeaseGrant { .. } => true,
             Command::DeleteRange(delete) => delete.range.is_one(),
             Command::Txn(txn) => txn.is_brief(),
-            // A fence looks at all who stand in line for its lock.
+            // Checking a fence scans all waiters for its lock.
             Command::Guarded { guard, write } => guard.fence.is_none() && write.is_brief(),
             _ => false,
         }
@@ -225,7 +226,7 @@ mod tests {
     use crate::model::kv::{KeyRange, TxnOp};
 
     #[test]
-    fn what_makes_room_does_not_grow() {
+    fn deletes_and_compactions_do_not_count_as_growth() {
         let put = Put { key: "k".into(), ..Put::default() };
         let delete = DeleteRange { range: KeyRange::one("k"), prev_kv: false };
         assert!(Command::Put(put.clone()).grows());

@@ -1,11 +1,11 @@
-//! Writes that are executed only once enough members hold them, or never.
+//! Writes that take effect only after enough members have stored them.
 //!
-//! Such a write takes two entries of the log. The first one keeps the request as it came, without looking at it: there is no
-//! revision, no lock and nothing to read. The second one decides: the request is executed there, on the state of that moment, or is
-//! dropped. So the value is seen nowhere before that entry is committed, and after a drop it never was.
+//! A pending write uses two log entries. The first stores the request without evaluating it, so it creates no revision, takes no
+//! lock and is invisible to reads. The second either executes the request against the state at that point or discards it. The
+//! value is therefore never visible before the second entry is committed, or at all if the write is discarded.
 //!
-//! What is kept is in the catalog, by the index of its first entry: whoever leads finds it there and decides. The machine knows
-//! neither who must hold it nor for how long that is waited for; both are the leader's business.
+//! Pending writes are stored in the catalog under the index of their first entry, so any leader can find and decide them. The
+//! leader, not the state machine, interprets the replication requirement and the timeout.
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,37 +15,37 @@ use crate::model::codec::{DecodeError, get_bytes, get_flags, get_u64, put_bytes,
 use crate::model::error::StateError;
 use crate::model::kv::validate::Limits;
 
-/// Most writes that wait at one time, and most bytes of them: every checkpoint holds them all.
+/// Limits on the number and total size of pending writes, which every checkpoint contains.
 pub const PENDING_WRITES_MAX: u64 = 4_096;
 pub const PENDING_BYTES_MAX: u64 = 32 << 20;
-/// Longest text about who must hold a write, and longest report about who does.
+/// Maximum length of an encoded replication requirement or replication report.
 pub const PENDING_TEXT_BYTES_MAX: usize = 16_384;
 
-/// Most bytes that a pending write takes in the catalog besides its own, the total included.
+/// Upper bound on the catalog overhead of a pending write, including the entry that holds the totals.
 const PENDING_OVERHEAD_BYTES: u64 = 512;
 
 /// A write that waits for the entry that decides on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PendingWrite {
-    /// Who hears what became of it: a member, and its number for the request.
+    /// The member that waits for the outcome. `token` is that member's number for the request.
     pub origin: u64,
     pub token: u64,
-    /// It counts in this incarnation of the cluster only: whoever restores a backup decides anew what to write.
+    /// The write is valid only in this incarnation of the cluster, so it is not executed after a restore.
     pub incarnation: u64,
-    /// Who must hold it, as members say it to each other.
+    /// The replication requirement, in the encoding that members exchange.
     pub demand: Bytes,
     pub timeout_us: u64,
     pub write: Box<Command>,
 }
 
-/// What becomes of a pending write.
+/// The decision to execute or discard a pending write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteDecision {
-    /// Of the entry that brought it.
+    /// Index of the entry that stored the write.
     pub index: u64,
-    /// Otherwise it is dropped.
+    /// If false, the write is discarded.
     pub is_executed: bool,
-    /// Who held it then, as members say it to each other.
+    /// The members that had stored the write at the time of the decision, in the encoding that members exchange.
     pub report: Bytes,
 }
 
@@ -66,7 +66,7 @@ impl PendingWrite {
             (number("incarnation of a pending write")?, number("timeout of a pending write")?);
         let demand = get_bytes(input, "demand of a pending write")?;
         let write = get_bytes(input, "pending write")?;
-        // Looked at before it is decoded, so that nothing is nested in itself.
+        // Check the kind before decoding, to prevent unbounded recursion.
         match write.get(1).copied() {
             Some(1..=3 | 11 | AS_CALLER) => {}
             got => return Err(DecodeError::Tag { field: "kind of a pending write", got: got.unwrap_or(0) }),
@@ -86,7 +86,7 @@ impl PendingWrite {
         self.write.validate(limits)
     }
 
-    /// Of the request as it is kept. What it adds when it is executed counts then.
+    /// The size of the stored request. Growth from executing it is counted at execution.
     pub(crate) fn growth(&self) -> u64 {
         let mut bytes = BytesMut::new();
         self.put(&mut bytes);

@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::{DeleteRange, FROM_KEY, KeyRange, Put, Range, Txn, TxnOp};
 use crate::model::error::StateError;
 
-/// What a request may ask for.
+/// Limits on the contents of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Most compares, and most operations of each branch. A nested transaction has what its parent left.
+    /// Maximum number of compares, and of operations per branch. A nested transaction gets the remainder of its parent's limit.
     pub txn_ops_max: usize,
     /// Whether a transaction may put keys that it has just deleted. See [`Txn::replacing_puts`].
     pub may_replace_keys: bool,
@@ -21,8 +21,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// What apply accepts: above every configurable limit, because a limit that differs between members must not
-    /// make them apply different things.
+    /// The limits used when applying entries. They exceed every configurable limit, so that members with different configurations
+    /// still apply the same commands.
     pub const APPLY: Limits = Limits { txn_ops_max: 65_536, may_replace_keys: false };
 }
 
@@ -96,11 +96,11 @@ impl Txn {
     }
 }
 
-/// What a list of operations may change.
+/// The keys that a list of operations may put or delete.
 ///
-/// Two operations of one list must not both put a key, nor one put what another deletes, whichever comes first and
-/// however deep they are nested. The two branches of a nested transaction exclude each other, so they may. (etcd
-/// overlooks a nested put followed by a nested delete; refusing it keeps "one version per key and main revision".)
+/// Two operations in one list must not put the same key, or put and delete the same key, in any order or at any depth. The two
+/// branches of a nested transaction are mutually exclusive, so they may overlap. etcd accepts a nested put followed by a nested
+/// delete; rejecting it preserves the invariant of one version per key and main revision.
 #[derive(Default)]
 struct Changes<'a> {
     /// The key, the position of its operation in the list, and its group.

@@ -149,7 +149,7 @@ pub(crate) fn get_list<T>(
     (0..get_len(input, field)?).map(|_| get(input)).collect()
 }
 
-/// Empty: the client gave none.
+/// Encodes a missing ID as an empty string.
 fn put_client_id(out: &mut BytesMut, id: Option<u128>) {
     put_bytes(out, id.map(u128::to_be_bytes).as_ref().map_or(&[], |id| &id[..]));
 }
@@ -312,9 +312,9 @@ fn get_enlisted(input: &mut Bytes) -> Result<Enlisted> {
     })
 }
 
-/// The value of an entry. Only this module writes them, and a checkpoint is compared with its hash.
+/// Decodes a table entry. This cannot fail: only this module encodes entries, and checkpoints are verified by their hash.
 pub(crate) fn read<T>(value: &Bytes, get: impl Fn(&mut Bytes) -> Result<T>) -> T {
-    get(&mut value.clone()).expect("the tables of transactions hold what was written into them")
+    get(&mut value.clone()).expect("the transaction tables contain only valid entries")
 }
 
 pub(crate) fn write(put: impl FnOnce(&mut BytesMut)) -> Bytes {
@@ -340,7 +340,7 @@ pub(crate) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request
     }
 }
 
-/// With the hash of the client's request.
+/// Decodes a record and the hash of the client's request.
 pub(crate) fn get_record(input: &mut Bytes) -> Result<(TransactionRecord, u64)> {
     let got = get_u8(input, "state")?;
     let state = TransactionState::ALL.into_iter().find(|state| *state as u8 == got);
@@ -395,14 +395,14 @@ pub(crate) fn get_participation(input: &mut Bytes) -> Result<Participation> {
     Ok(Participation { state, history, began_ms, keys, operations, since_ms, revision, acceptor })
 }
 
-/// `at` is the index of the entry that noted it.
+/// `at` is the index of the log entry that wrote the note.
 pub(crate) fn put_note(out: &mut BytesMut, note: CoordinatorNote, at: u64) {
     put_u64(out, note.forgotten);
     put_u64(out, note.tombstones);
     put_u64(out, at);
 }
 
-/// With the index of the entry that noted it: 0 in a checkpoint from before that was kept.
+/// Decodes a note and the index of the log entry that wrote it. The index is 0 in older checkpoints that lack it.
 pub(crate) fn get_note(input: &mut Bytes) -> Result<(CoordinatorNote, u64)> {
     let note = CoordinatorNote { forgotten: get_u64(input, "forgotten")?, tombstones: get_u64(input, "tombstones")? };
     Ok((note, if input.is_empty() { 0 } else { get_u64(input, "index")? }))

@@ -1,4 +1,4 @@
-//! Prepares, commits and aborts this cluster's shares.
+//! Prepares, commits and aborts this cluster's operations (its share) in a cross-cluster transaction.
 
 use std::sync::Arc;
 
@@ -26,12 +26,13 @@ use crate::storage::catalog::transaction::{put_usage, table_key};
 use crate::storage::state::State;
 use crate::storage::store::Store;
 
-/// Coordinators that are remembered with their tombstones. When one more comes, those of the longest silent are forgotten.
+/// Maximum number of coordinators whose tombstones are kept. Beyond it, the least recently active coordinator becomes "silent".
 const COORDINATORS_MAX: u64 = 256;
-/// Of a silent one only the highest number that has ended here is kept, so that none is ever prepared again.
+/// Maximum number of silent coordinators. For each, only the highest finished transaction number is kept, so that no finished
+/// transaction is prepared again.
 const SILENT_MAX: u64 = 65_536;
 
-/// A transaction with longer keys is refused where another one would wait.
+/// A transaction whose keys exceed this total size is rejected instead of waiting for locks.
 const WAITING_KEYS_BYTES_MAX: usize = 64 << 10;
 
 impl<S: Store> State<S> {
@@ -89,8 +90,8 @@ impl<S: Store> State<S> {
         self.catalog.coordinator_note(coordinator).is_some() || self.catalog.usage(SILENT).count < SILENT_MAX
     }
 
-    /// Forgets the tombstones of the coordinator from which nothing has ended here for the longest time. A late message about one of them
-    /// still finds that it has ended.
+    /// Removes the tombstones of the least recently active coordinator. Its highest finished number is kept, so a late message
+    /// about one of those transactions is still recognized.
     fn silence_a_coordinator(&mut self) {
         let known = self.catalog.scan(Table::Prepared, &[COORDINATOR]).take_while(|(key, _)| key[0] == COORDINATOR);
         let notes = known.map(|(key, value)| (coordinator_of(key), read(value, get_note)));
@@ -112,7 +113,8 @@ impl<S: Store> State<S> {
         participant::abort(self, message).map(|()| 0)
     }
 
-    /// Of a coordinator that is not taken nothing will ever be prepared, so there is nothing to remember.
+    /// Whether the coordinator is rejected by the coordinator limit. Its transaction can never be prepared, so it needs no
+    /// tombstone.
     fn will_never_vote(&self, message: Addressed) -> bool {
         self.catalog.participation(message.id).is_none() && !self.may_take(message.id.coordinator)
     }

@@ -1,9 +1,8 @@
-//! What a cluster notes for itself beside the keys of its users: its settings, and the state of requests that need more than one
-//! entry of the log.
+//! Internal metadata that is stored alongside user keys: settings, and the state of requests that span several log entries.
 //!
-//! The catalog is replicated, hashed and written to checkpoints like everything else. It has no revisions, no history and no
-//! watchers, so that a store nobody wrote to stays at revision 1. Each table belongs to one module, which alone knows the bytes in it
-//! and keeps them few: every checkpoint holds the whole catalog.
+//! The catalog is replicated, hashed and checkpointed like the rest of the state. It has no revisions, history or watchers, so a
+//! store without user writes stays at revision 1. Each table's encoding belongs to one module, which must keep the table small
+//! because every checkpoint contains the whole catalog.
 
 pub(crate) mod auth;
 pub(crate) mod history;
@@ -24,27 +23,27 @@ use auth::AuthStore;
 /// Bytes that an entry costs besides its key and value: an estimate, but the same on every member.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
-/// Which module an entry belongs to. The number is its first byte, in checkpoints too: it never changes.
+/// The table of an entry. The discriminant is the first byte of the stored key, so it must never change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Table {
-    /// Defaults for all requests, and what the operator tells about members.
+    /// Request defaults, and information about members from the operator.
     Settings = 1,
     /// Writes that wait until enough members have them.
     PendingWrites = 2,
-    /// Sessions of clients, and what became of their last requests.
+    /// Client sessions and the outcomes of their recent requests.
     Sessions = 3,
     /// Transactions that this cluster coordinates.
     Transactions = 4,
-    /// What this cluster has promised as a participant of transactions.
+    /// This cluster's state as a participant in cross-cluster transactions.
     Prepared = 5,
     /// Keys that are locked by transactions.
     TransactionLocks = 6,
     /// The keys that the auditor writes and reads.
     Audit = 7,
-    /// Who holds the registers.
+    /// The current register epoch, which determines the members that store the registers.
     Registers = 8,
-    /// What was left of leases that nobody renewed.
+    /// The remaining TTL of leases that have not been renewed.
     LeaseRemainders = 9,
     /// The incarnation that the latest restore began.
     History = 10,
@@ -71,7 +70,7 @@ impl fmt::Debug for Catalog {
     }
 }
 
-/// An entry with its table.
+/// Prefixes `key` with its table.
 fn key_of(table: Table, key: &[u8]) -> Bytes {
     let mut whole = BytesMut::with_capacity(1 + key.len());
     whole.put_u8(table as u8);
@@ -118,7 +117,7 @@ impl Catalog {
         self.entries.is_empty()
     }
 
-    /// Gives what the entry was before. `None` takes it out.
+    /// Sets an entry, or removes it if `value` is `None`. Returns the prefixed key and the previous value.
     pub(crate) fn set(&mut self, table: Table, key: &[u8], value: Option<Bytes>) -> (Bytes, Option<Bytes>) {
         let key = key_of(table, key);
         self.update_auth(&key, value.as_ref());
@@ -129,13 +128,13 @@ impl Catalog {
         (key, before)
     }
 
-    /// The entry behind `key`, tables included; the first one for `None`.
+    /// Returns the entry after the prefixed `key`, or the first entry if `key` is `None`.
     pub(crate) fn next_after(&self, key: Option<&Bytes>) -> Option<(&Bytes, &Bytes)> {
         let from = key.map_or(Bound::Unbounded, |key| Bound::Excluded(key.clone()));
         self.entries.range((from, Bound::Unbounded)).next()
     }
 
-    /// Takes an entry from a checkpoint, and gives the one that had its key.
+    /// Inserts an entry from a checkpoint and returns any previous value.
     pub(crate) fn restore(&mut self, key: Bytes, value: Bytes) -> Option<Bytes> {
         self.update_auth(&key, Some(&value));
         self.entries.insert(key, value)

@@ -6,7 +6,7 @@ use super::{Catalog, Table};
 use crate::model::codec::get_u64;
 use crate::model::command::pending_write::PendingWrite;
 
-/// Of the entry that counts all others: theirs are eight bytes long.
+/// The key of the entry that holds the totals. All other keys are eight bytes long.
 pub(crate) const TOTAL_KEY: &[u8] = b"";
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -16,7 +16,7 @@ pub(crate) struct PendingTotal {
 }
 
 impl Catalog {
-    /// The writes that wait and were brought by this entry or a later one, in that order.
+    /// The pending writes stored at log index `from` or later, in index order.
     pub fn pending_writes(&self, from: u64) -> impl Iterator<Item = (u64, PendingWrite)> {
         let entries = self.scan(Table::PendingWrites, &from.to_be_bytes());
         entries.filter_map(|(key, value)| Some((u64::from_be_bytes(key.try_into().ok()?), decode_pending(value)?)))

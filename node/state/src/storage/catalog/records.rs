@@ -9,15 +9,15 @@ use crate::model::corruption::{AlarmOrigin, CorruptAlarm};
 
 pub(crate) const EPOCH_KEY: &[u8] = b"epoch";
 
-/// The index comes first.
+/// Length of the log index that precedes the encoded epoch.
 pub(crate) const EPOCH_INDEX_BYTES: usize = 8;
 
-/// The newest mark of the auditor.
+/// The auditor's latest probe write.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct AuditMark {
     /// Index of the entry that wrote it.
     pub index: u64,
-    /// What was written.
+    /// The audit round that was written.
     pub round: u64,
 }
 
@@ -31,7 +31,7 @@ impl AuditMark {
 }
 
 impl Catalog {
-    /// None: nothing was audited yet.
+    /// Returns `None` before the first audit.
     pub fn audit_mark(&self) -> Option<AuditMark> {
         let (index, round) = self.get(Table::Audit, b"")?.split_at_checked(8)?;
         let number = |bytes: &[u8]| Some(u64::from_le_bytes(bytes.try_into().ok()?));
@@ -52,12 +52,12 @@ impl Catalog {
         self.corrupt_alarms().any(|alarm| alarm == CorruptAlarm { member, origin: AlarmOrigin::Auditor })
     }
 
-    /// Seconds that were left of a lease when it was noted last; `None` for its whole time.
+    /// The last recorded remaining TTL of a lease, in seconds. `None` means the full TTL.
     pub fn lease_remainder(&self, id: i64) -> Option<u64> {
         number_of(self.get(Table::LeaseRemainders, &id.to_be_bytes()))
     }
 
-    /// None: it has its default.
+    /// Returns `None` if the setting is unset.
     pub fn setting(&self, name: &str) -> Option<&str> {
         std::str::from_utf8(self.get(Table::Settings, name.as_bytes())?).ok()
     }
@@ -70,7 +70,7 @@ impl Catalog {
             .filter_map(move |(name, value)| texts((name, &value[..])))
     }
 
-    /// The newest epoch and the index of its entry, which numbers it. None: there are no registers yet.
+    /// The current register epoch and its number, which is the index of its log entry. `None` before the first epoch.
     pub fn register_epoch(&self) -> Option<(u64, &[u8])> {
         let (index, epoch) = self.get(Table::Registers, EPOCH_KEY)?.split_at_checked(EPOCH_INDEX_BYTES)?;
         Some((u64::from_le_bytes(index.try_into().ok()?), epoch))
@@ -81,7 +81,7 @@ fn number_of(entry: Option<&Bytes>) -> Option<u64> {
     entry.and_then(|bytes| (&bytes[..]).try_get_u64_le().ok())
 }
 
-/// The newest command that took something back, in the entry without a key: term and number.
+/// The term and number of the latest command that cleared a lease's remaining TTL. They are stored under the empty key.
 pub(crate) fn newest_taken_back(catalog: &Catalog) -> (u64, u64) {
     let Some((term, number)) = catalog.get(Table::LeaseRemainders, b"").and_then(|bytes| bytes.split_at_checked(8))
     else {

@@ -1,4 +1,4 @@
-//! Random commands over few keys, so that they meet; some are invalid on purpose.
+//! Generates random commands over a few keys, so that they conflict. Some are deliberately invalid.
 
 use bytes::Bytes;
 use quorate_state::{
@@ -72,7 +72,7 @@ pub fn put(rng: &mut Rng) -> Put {
     }
 }
 
-/// Few, so that they are used again.
+/// Picks from a few lease IDs, so that they are reused.
 pub fn lease(rng: &mut Rng) -> i64 {
     i64::try_from(rng.below(3)).unwrap() + i64::from(!rng.one_in(10))
 }
@@ -121,7 +121,7 @@ fn op(rng: &mut Rng, current: i64, depth: usize) -> TxnOp {
     }
 }
 
-/// Few locks and few request ids, so that they meet.
+/// Uses few locks and request IDs, so that they collide.
 fn guarded(rng: &mut Rng, current: i64) -> Command {
     let fence = Fence { lock_key: key(rng), token: revision(rng, current) };
     let request = RequestId { session: lease(rng), number: rng.below(6) };
@@ -143,12 +143,12 @@ pub fn command(rng: &mut Rng, current: i64) -> Command {
     match rng.below(24) {
         0..=8 => put(rng).into(),
         9 | 10 => delete(rng).into(),
-        // Mostly refused: somebody has written already.
+        // Usually rejected, because the store has already been written to.
         13 if rng.one_in(9) => Command::BumpRevision { revision: revision(rng, current) },
         11 => Command::Compact { revision: revision(rng, current) - 3 },
         12 if rng.one_in(3) => Command::Compact { revision: revision(rng, current) },
         13 => Command::ClusterVersion(ClusterVersion::new(0, u16::from(rng.one_in(2)))),
-        // Lowered more often than raised, or hardly anything would be written.
+        // Clear alarms more often than raising them, or most writes would be rejected.
         14 if rng.one_in(4) => Command::Alarm { member: rng.below(2), is_raised: rng.one_in(4) },
         18 | 19 => guarded(rng, current),
         20 | 21 => Command::LeaseGrant { id: lease(rng), ttl: if rng.one_in(9) { i64::MAX } else { 60 } },

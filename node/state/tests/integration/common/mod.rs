@@ -1,4 +1,4 @@
-//! What several test binaries share.
+//! Shared test helpers.
 
 pub mod commands;
 pub mod model;

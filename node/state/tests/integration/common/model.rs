@@ -1,5 +1,5 @@
-//! What the machine must do, written as plainly as possible: all versions ever made in one list, whole copies for
-//! atomicity, every read a full scan. Shares no code with the machine but the types.
+//! A simple reference model of the state machine. It keeps all versions in one list, copies itself for atomicity and scans
+//! everything on each read. It shares only types with the real implementation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ type Answered = (Result<Response, StateError>, Vec<Arc<KeyValue>>);
 pub struct Model {
     pub revision: i64,
     pub compact_revision: i64,
-    /// The revision that was chosen; 0 if none was.
+    /// The target of the last revision bump, or 0.
     pub bumped: i64,
     pub versions: Vec<Arc<KeyValue>>,
     pub cluster_version: ClusterVersion,
     pub alarms: Vec<u64>,
     pub leases: BTreeMap<i64, Lease>,
-    /// Seconds that were left of leases, and the number of the newest command that took such a note back.
+    /// The remaining TTL of each lease, and the number of the latest command that cleared one.
     pub remainders: (BTreeMap<i64, u64>, u64),
     pub settings: BTreeMap<Bytes, Bytes>,
     pub register_epoch: (u64, Bytes),
-    /// What was asked under each id, and what became of it.
+    /// The command and outcome of each request ID.
     pub requests: BTreeMap<(i64, u64), (Command, Result<Response, StateError>)>,
     pub pending: BTreeMap<u64, PendingWrite>,
     pub audit_mark: Option<AuditMark>,
-    /// Entries so far, refused ones too. All are of term 1.
+    /// The number of applied entries, including rejected ones. All have term 1.
     pub applied: u64,
 }
 
@@ -56,7 +56,7 @@ impl Model {
         }
     }
 
-    /// Applies a command; gives the answer and the versions made.
+    /// Applies a command and returns its response and the versions it created.
     pub fn apply(&mut self, command: &Command) -> Answered {
         self.applied += 1;
         match command {
@@ -174,7 +174,7 @@ impl Model {
             }
             Command::BumpRevision { revision } => {
                 let is_new = self.revision == 1 && (1..=i64::MAX / 2).contains(revision);
-                // Nobody wrote since.
+                // A repeated bump succeeds if nothing was written in between.
                 let is_done =
                     self.revision == *revision && self.compact_revision == *revision && self.bumped == *revision;
                 if !is_new && !is_done {
@@ -225,7 +225,7 @@ impl Model {
                 }
                 Ok(Response::Nothing { revision: self.revision })
             }
-            Command::Guarded { .. } | Command::DecideWrite(_) => panic!("its write comes alone"),
+            Command::Guarded { .. } | Command::DecideWrite(_) => panic!("handled by Model::apply"),
             Command::KeepWrite(pending) => {
                 pending.write.validate(Limits::APPLY)?;
                 self.check_alarms(command)?;
@@ -299,7 +299,7 @@ impl Model {
 
     // ---- reads ----
 
-    /// All living versions at a revision.
+    /// All live versions at a revision.
     fn living(&self, revision: i64) -> BTreeMap<Bytes, Arc<KeyValue>> {
         let mut living = BTreeMap::new();
         for version in self.versions.iter().filter(|v| v.mod_revision <= revision) {
@@ -531,7 +531,7 @@ fn check_txn(txn: &Txn, left: usize) -> Result<(), StateError> {
     Ok(())
 }
 
-/// Walks every way through the branches and looks at the writes on it.
+/// Checks every path through the branches for conflicting writes.
 fn check_duplicates(txn: &Txn) -> Result<(), StateError> {
     for path in paths(txn) {
         for (at, first) in path.iter().enumerate() {

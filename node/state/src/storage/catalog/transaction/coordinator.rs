@@ -15,10 +15,10 @@ pub(crate) const OPEN: u8 = 1;
 
 pub(crate) const OVER: u8 = 2;
 
-/// The number of the transaction that a client's id stands for.
+/// Maps a client ID to its transaction number.
 const CLIENT_ID: u8 = 3;
 
-/// When the youngest client's id was made that is forgotten.
+/// The creation time of the newest client ID that has been evicted.
 pub(crate) const FORGOTTEN: u8 = 4;
 
 /// The histories that this cluster was restored from; see [`super::lineage`].
@@ -30,7 +30,7 @@ pub(crate) const FENCE: u8 = 6;
 /// The highest number of a transaction that was committed without one of its participants.
 pub(crate) const ABANDONED: u8 = 7;
 
-/// Outcomes that the state replaced by a restore knew of transactions that are open in the backup.
+/// Outcomes, known before a restore, of transactions that are still open in the backup.
 pub(crate) const REPLACED_OUTCOME: u8 = 8;
 
 pub(crate) fn client_key(id: u128) -> Vec<u8> {
@@ -52,7 +52,7 @@ impl Catalog {
         [OPEN, OVER].into_iter().any(|kind| self.get(Table::Transactions, &table_key(kind, [number])).is_some())
     }
 
-    /// The transactions that are not over, or those that are: ascending by number, from `number` on.
+    /// The finished (`is_over`) or open transactions in ascending order, starting at `number`.
     pub fn transactions(&self, is_over: bool, number: u64) -> impl Iterator<Item = (u64, TransactionRecord)> {
         let kind = if is_over { OVER } else { OPEN };
         let entries = self.scan(Table::Transactions, &table_key(kind, [number]));
@@ -61,21 +61,21 @@ impl Catalog {
             .map(|(key, value)| (number_of(key), read(value, get_record).0))
     }
 
-    /// The numbers of those that are not over, from `number` on.
+    /// The numbers of the open transactions, starting at `number`.
     pub fn open_transactions(&self, number: u64) -> impl Iterator<Item = u64> {
         let entries = self.scan(Table::Transactions, &table_key(OPEN, [number]));
         entries.take_while(|(key, _)| key[0] == OPEN).map(|(key, _)| number_of(key))
     }
 
-    /// How many are not over.
+    /// The number of open transactions.
     pub fn open_transaction_count(&self) -> u64 {
         self.coordinated(OPEN).count
     }
 
-    /// The transaction that a client has begun under this id before. None: it may begin one.
+    /// Returns the transaction that was started with this client ID, or `None` if the ID is new.
     ///
     /// # Errors
-    /// The id stands for another request, or it is so old that nobody knows what became of it.
+    /// The ID was used for a different request, or is too old for its outcome to be known.
     pub fn begun(&self, client_id: u128, request_hash: u64) -> Result<Option<u64>, StateError> {
         let Some(known) = self.get(Table::Transactions, &client_key(client_id)) else {
             let is_forgotten = made_ms(client_id) <= self.forgotten_ms();
@@ -95,7 +95,7 @@ impl Catalog {
         value.map_or(0, |value| read(value, |input| get_u64(input, "transaction")))
     }
 
-    /// When the newest client ID was made whose record is forgotten.
+    /// The creation time of the newest client ID whose record has been evicted.
     pub(super) fn newest_forgotten_ms(&self) -> u64 {
         let kept = self.client_ids().filter(|(_, number)| !self.has_transaction(*number));
         kept.map(|(id, _)| made_ms(id)).fold(self.forgotten_ms(), u64::max)

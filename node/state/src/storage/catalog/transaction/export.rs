@@ -1,7 +1,7 @@
 //! Transactions in a backup.
 //!
-//! A backup carries the coordinator's records, the prepared shares and the tombstones of ended shares. Locks, counters and
-//! the index of client IDs are rebuilt from those. Shares that only wait for locks have promised nothing and are left out.
+//! A backup contains the coordinator's records, the prepared shares and the tombstones of finished shares. Locks, counters and
+//! the index of client IDs are rebuilt from those. Shares that are waiting for locks have not voted and are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::model::transaction::{PARTICIPANTS_MAX, share_keys};
 use crate::storage::catalog::Catalog;
 
 const FORMAT: u8 = 1;
-/// Leaves room to add a log index.
+/// Low enough that adding a log index cannot overflow.
 const NUMBER_MAX: u64 = u64::MAX / 2;
 
 #[derive(Default)]

@@ -11,14 +11,14 @@ use bytes::{Bytes, BytesMut};
 use crate::model::codec::{Result, get_u64, put_u64};
 use crate::model::transaction::{TRANSACTION_BYTES_MAX, TRANSACTIONS_MAX};
 
-/// A key of a table: its kind, then numbers that sort.
+/// Builds a table key from a kind and big-endian numbers, so that keys sort numerically.
 pub(crate) fn table_key<const N: usize>(kind: u8, numbers: [u64; N]) -> Vec<u8> {
     let mut key = vec![kind];
     numbers.iter().for_each(|number| key.extend(number.to_be_bytes()));
     key
 }
 
-/// How much of a table is in use. It stands in the table itself, so that nobody has to count.
+/// The entry count and size of a table. They are stored in the table to avoid scanning it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Usage {
     pub count: u64,

@@ -42,7 +42,7 @@ pub(crate) fn coordinator_key(kind: u8, coordinator: ClusterHistory) -> Vec<u8> 
 }
 
 impl Catalog {
-    /// What this cluster has prepared and does not know the end of, from `id` on.
+    /// The prepared transactions whose outcome is unknown here, starting at `id`.
     pub fn in_doubt(&self, id: TransactionId) -> impl Iterator<Item = (TransactionId, Participation)> {
         self.participations(IN_DOUBT, id)
     }
@@ -51,7 +51,7 @@ impl Catalog {
         self.usage(IN_DOUBT).count
     }
 
-    /// What waits here for locks, from `id` on.
+    /// The transactions that are waiting for locks here, starting at `id`.
     pub fn waiting_for_locks(&self, id: TransactionId) -> impl Iterator<Item = (TransactionId, Participation)> {
         self.participations(WAITING, id)
     }
@@ -61,7 +61,7 @@ impl Catalog {
         entries.map(|(key, value)| (id_of(key), read(value, get_participation)))
     }
 
-    /// What this cluster has noted as a participant. None: it is `ACTIVE`, or has forgotten.
+    /// This cluster's participant record for a transaction, or `None` if none was written or it was evicted.
     pub fn participation(&self, id: TransactionId) -> Option<Participation> {
         let get = |kind| self.get(Table::Prepared, &id_key(kind, id));
         get(IN_DOUBT).or_else(|| get(TOMBSTONE)).or_else(|| get(WAITING)).map(|value| read(value, get_participation))
