@@ -85,7 +85,7 @@ impl Survivor {
             "member_id": format!("{:x}", self.owner.member_id),
             "name": name(&MemberId(self.owner.member_id)),
             "cluster_version": view.cluster_version().to_string(),
-            // That of the log: a restore in the log's tail may never have been committed.
+            // Use the log's incarnation, because a restore in the log's tail may never have been committed.
             "incarnation": self.owner.incarnation,
             "last_term": last_term,
             "last_index": last_index,
@@ -115,7 +115,7 @@ pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
     Ok(salvage(applied.to_machine(), &log)?)
 }
 
-/// How the data of one member can differ from what clients were told.
+/// Describes how one member's data may differ from what the cluster acknowledged.
 pub fn warnings(salvaged: &Salvaged) -> Vec<String> {
     let Salvaged { last_term, last_index, pending_writes, .. } = salvaged;
     let mut warnings = vec![format!(

@@ -25,7 +25,7 @@ pub(crate) fn is_interrupted(data_dir: &Path) -> bool {
     data_dir.join(READY).exists() || data_dir.join(MOVING).exists()
 }
 
-/// Has `write` fill an empty directory, and makes its files those of `data_dir`. If `write` fails, nothing changes.
+/// Calls `write` to fill an empty directory, then replaces the contents of `data_dir` with it. If `write` fails, nothing changes.
 pub fn replace(data_dir: &Path, write: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let staging = data_dir.join(INCOMPLETE);
     fs::create_dir(&staging).with_context(|| format!("cannot create {}", staging.display()))?;

@@ -7,8 +7,8 @@ use quorate_state::ClusterVersion;
 
 use crate::durable_file::{checked_line, write_durably};
 
-/// Beside the log: what the cluster had agreed on when this member applied it. The log tells it too, but an older program would
-/// get there only after it had answered others, who would count on it.
+/// Stores the last applied cluster version outside the log. The log has it too, but an older program would reach that entry only
+/// after it had answered peers, which would then rely on it.
 const FILE: &str = super::layout::CLUSTER_VERSION;
 
 /// Durable on return.
@@ -16,7 +16,7 @@ pub fn keep(dir: &Path, agreed: ClusterVersion) -> io::Result<()> {
     write_durably(&dir.join(FILE), checked_line(&agreed.to_string()).as_bytes())
 }
 
-/// What was kept. A damaged file says nothing, for what it says stands in the log as well.
+/// Reads the stored cluster version. A damaged file is ignored, because the log has the same information.
 pub fn kept(dir: &Path) -> io::Result<Option<ClusterVersion>> {
     let text = match std::fs::read(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -35,7 +35,7 @@ fn parse(text: &[u8]) -> Option<ClusterVersion> {
     (checked_line(&version.to_string()).as_bytes() == text).then_some(version)
 }
 
-/// Why this program may not go on from a state of that version. None: it may.
+/// Returns an error message if this program does not support the cluster version.
 pub fn why_too_old(agreed: ClusterVersion) -> Option<String> {
     (agreed > ClusterVersion::SPOKEN).then(|| {
         format!(
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_agreed_on_is_kept_and_a_damaged_file_says_nothing() {
+    fn the_cluster_version_round_trips_and_a_damaged_file_is_ignored() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert_eq!(kept(dir.path()).expect("readable"), None);
         keep(dir.path(), ClusterVersion::new(7, 2)).expect("writable");
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_newer_than_this_program_stops_it() {
+    fn only_a_newer_cluster_version_is_rejected() {
         assert_eq!(why_too_old(ClusterVersion::SPOKEN), None);
         let why = why_too_old(ClusterVersion::new(7, 2)).expect("too new");
         assert!(why.contains("7.2"), "{why}");

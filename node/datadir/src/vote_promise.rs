@@ -1,7 +1,8 @@
-//! What this member may have promised before it started: to vote for nobody for one election timeout.
+//! Persists how long this member must refuse to vote after a restart. A member promises its leader not to vote for one election
+//! timeout, and lease reads rely on that.
 //!
-//! A start with a shorter election timeout must not shorten a promise somebody reads under. The longest one that may
-//! still bind is kept in a small file beside the log, and lowered only after it has run out.
+//! Restarting with a shorter election timeout must not shorten an existing promise. The longest timeout that may still apply is
+//! therefore stored in a small file, and lowered only after it has elapsed.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ pub struct VotePromise {
 }
 
 impl VotePromise {
-    /// Before the first message leaves: what is promised from now on is durable.
+    /// Durably records the current election timeout if it is the longest. Must be called before any message is sent.
     pub fn begin(file: PathBuf, own_us: u64) -> Result<VotePromise> {
         let kept_us = match std::fs::read(&file) {
             Ok(bytes) => parse(&bytes).with_context(|| {
@@ -39,12 +40,12 @@ impl VotePromise {
         Ok(promise)
     }
 
-    /// How long after its start this member votes for nobody.
+    /// How long after startup this member must refuse to vote.
     pub fn refusal_us(&self) -> u64 {
         self.longest_us
     }
 
-    /// That time is over: only the present election timeout binds.
+    /// Lowers the stored value to the current election timeout. Call it once the refusal period has elapsed.
     pub fn lower(&self) -> Result<()> {
         if self.longest_us > self.own_us { self.write(self.own_us) } else { Ok(()) }
     }
@@ -54,7 +55,7 @@ impl VotePromise {
     }
 }
 
-/// Without its checksum a flipped bit could make it a shorter promise.
+/// Adds a checksum, so that a flipped bit cannot shorten the promise.
 fn line(us: u64) -> String {
     checked_line(&us.to_string())
 }
@@ -69,12 +70,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_promise_binds_every_start_until_it_has_run_out() {
+    fn a_longer_timeout_applies_across_restarts_until_it_is_lowered() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("promise");
         assert_eq!(VotePromise::begin(file.clone(), 1_000).unwrap().refusal_us(), 1_000);
         assert_eq!(VotePromise::begin(file.clone(), 150).unwrap().refusal_us(), 1_000);
-        // A crash before the time was over changes nothing.
+        // A restart before `lower` keeps the longer timeout.
         let again = VotePromise::begin(file.clone(), 150).unwrap();
         assert_eq!(again.refusal_us(), 1_000);
         again.lower().unwrap();
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_makes_another_promise() {
+    fn every_bit_flip_is_detected() {
         let right = line(300_000);
         assert_eq!(parse(right.as_bytes()), Some(300_000));
         for bit in 0..right.len() * 8 {
@@ -95,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_says_nothing_stops_the_start() {
+    fn an_unparsable_file_fails_startup() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("promise");
         std::fs::write(&file, "soon").unwrap();

@@ -1,8 +1,8 @@
-//! Snapshots on their way in.
+//! Receives snapshots from other members.
 //!
-//! Chunks are checked before they are written and kept when the connection breaks, or the process ends: whoever sends
-//! again is told how many whole chunks are here already. Runs that another snapshot shares are kept for it, the rest is
-//! removed when it begins. Nothing here touches the state in use before [`Staged::adopt`].
+//! Chunks are verified before they are written, and they survive a broken connection or a restart, so the sender can resume after
+//! the last complete chunk. When a different snapshot arrives, runs that it shares are kept and the rest are removed. The state
+//! in use is not changed before [`Staged::adopt`].
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -17,18 +17,18 @@ use quorate_state::{ClusterVersion, Machine};
 
 use super::{RUNS_MAX, RunFile, RunKind, Snapshots, beside, crash_point, decode_meta, load, remove_dir, sync_dir};
 
-/// Who may write into `incoming`.
+/// Controls which stream may write to `incoming`.
 #[derive(Default, Debug)]
 pub(super) struct Slot {
-    /// Of the stream that writes; an older one has lost its right.
+    /// Identifies the current stream. Streams with an older ticket may no longer write.
     ticket: u64,
-    /// A whole snapshot waits for the core's word.
+    /// A complete snapshot is waiting for the Raft core to accept or reject it.
     is_staged: bool,
-    /// What is known to be there. Unknown after a start.
+    /// The data known to be on disk. `None` after a restart.
     kept: Option<RunProgress>,
 }
 
-/// Runs that are complete, and how far the next one is.
+/// The complete runs, and the progress of the next one.
 #[derive(Clone, Default, Debug)]
 struct RunProgress {
     complete: Vec<RunFile>,
@@ -36,7 +36,7 @@ struct RunProgress {
 }
 
 impl RunProgress {
-    /// Reads what is on disk of these runs.
+    /// Determines how much of `runs` is already on disk.
     fn on_disk(dir: &Path, runs: &[RunFile]) -> Result<RunProgress> {
         let mut progress = RunProgress::default();
         for run in runs {
@@ -55,7 +55,7 @@ impl RunProgress {
         Ok(progress)
     }
 
-    /// What of it serves a snapshot of these runs.
+    /// Keeps only the progress that a snapshot with these `runs` can reuse.
     fn shared_with(mut self, runs: &[RunFile]) -> RunProgress {
         let shared = self.complete.iter().zip(runs).take_while(|(have, wanted)| have == wanted).count();
         let is_next = |(next, place, bytes): &(RunFile, RunPosition, u64)| {
@@ -71,17 +71,17 @@ fn is_complete(run: &RunFile, place: RunPosition, bytes: u64) -> bool {
     place.is_over && (place.sequence, place.crc, bytes) == (run.chunks, run.end.crc, run.bytes)
 }
 
-/// Why a chunk was not taken.
+/// Why a chunk was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
-    /// It may be asked for again.
+    /// The chunk is corrupt and can be requested again.
     #[error("{0}")]
     Damaged(#[from] ChunkDamage),
     #[error("{0:#}")]
     Failed(#[from] anyhow::Error),
 }
 
-/// A snapshot on its way in. Dropped, it leaves what it has for the next one.
+/// A snapshot that is being received. If it is dropped, its chunks stay on disk for the next attempt.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     snapshots: Arc<Snapshots>,
@@ -93,13 +93,13 @@ pub struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Takes over from any other stream.
+    /// Starts or resumes receiving a snapshot, superseding any other stream.
     pub fn begin(snapshots: &Arc<Snapshots>, meta: SnapshotMeta, runs: Vec<RunFile>) -> Result<IncomingSnapshot> {
         check_runs(&meta, &runs)?;
         let dir = snapshots.incoming_dir();
         let mut slot = snapshots.slot();
         ensure!(!slot.is_staged, "another snapshot waits to be installed");
-        std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let progress = match slot.kept.take() {
             Some(kept) => kept,
             None => RunProgress::on_disk(&dir, &runs)?,
@@ -115,7 +115,7 @@ impl IncomingSnapshot {
         Ok(incoming)
     }
 
-    /// How many whole chunks, counted over all runs, are here: the number of the one to come.
+    /// The number of complete chunks across all runs, which is also the number of the next chunk.
     pub fn have(&self) -> u64 {
         let complete: u64 = self.progress.complete.iter().map(|run| u64::from(run.chunks)).sum();
         complete + self.progress.next.as_ref().map_or(0, |(_, place, _)| u64::from(place.sequence))
@@ -125,7 +125,7 @@ impl IncomingSnapshot {
         self.progress.complete.len() == self.runs.len()
     }
 
-    /// Takes the next chunk, if it is the next and right.
+    /// Verifies and stores the next chunk.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), PushError> {
         let head = snapshot::check(chunk)?;
         let snapshots = self.snapshots.clone();
@@ -137,16 +137,16 @@ impl IncomingSnapshot {
         let mut after = *place;
         after.take(&head)?;
         let size = *bytes + chunk.len() as u64;
-        // Of another run, though it fits so far: nothing more can be made of it.
+        // The chunks are valid but belong to a different run than announced, so discard everything.
         let is_wrong = after.is_over != is_complete(run, after, size) || size > run.bytes;
         if is_wrong {
             slot.kept = None;
             remove_dir(&self.snapshots.incoming_dir())?;
-            return Err(anyhow::anyhow!("the chunks are not of the run announced").into());
+            return Err(anyhow::anyhow!("the chunks do not belong to the announced run").into());
         }
         crash_point()?;
         let file = self.file.as_mut().expect("a run that is not complete has a file");
-        // A part of a chunk may be written if this fails: then what is there is looked at again.
+        // A failed write may leave a partial chunk, so force a rescan of the disk in that case.
         slot.kept = None;
         file.write_all(chunk).context("cannot write a snapshot")?;
         (*place, *bytes) = (after, size);
@@ -162,7 +162,7 @@ impl IncomingSnapshot {
         Ok(self.open_next()?)
     }
 
-    /// Removes what is here of it: the sender cannot go on from there.
+    /// Removes the received data. Used when the sender cannot resume from it.
     pub fn discard(self) -> Result<()> {
         let mut slot = self.snapshots.slot();
         if slot.ticket == self.ticket && !slot.is_staged {
@@ -172,7 +172,7 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Opens the file of the run that is not complete, behind what is right of it.
+    /// Opens the file of the incomplete run and truncates it to its verified length.
     fn open_next(&mut self) -> Result<()> {
         let Some(run) = self.runs.get(self.progress.complete.len()) else {
             self.file = None;
@@ -189,7 +189,7 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Reads everything back: a snapshot that cannot be loaded is refused and removed here, while the old state serves.
+    /// Loads the snapshot from disk to verify it. If that fails, the snapshot is removed and the old state stays in use.
     pub fn finish(self) -> Result<Staged> {
         ensure!(self.is_complete(), "the snapshot is not complete");
         {
@@ -222,7 +222,7 @@ impl IncomingSnapshot {
     }
 }
 
-/// A whole first, then changes, each ending beyond the one before; the last where the snapshot is.
+/// Checks that the runs are one full run followed by incremental runs with increasing indexes, ending at the snapshot's index.
 fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
     let (Some(first), Some(last)) = (runs.first(), runs.last()) else { bail!("a snapshot without runs") };
     ensure!(runs.len() <= RUNS_MAX, "a snapshot of {} runs is above the limit of {RUNS_MAX}", runs.len());
@@ -234,7 +234,7 @@ fn check_runs(meta: &SnapshotMeta, runs: &[RunFile]) -> Result<()> {
     Ok(())
 }
 
-/// Removes what is not of use, and cuts off what was not verified.
+/// Removes the files that are not part of `progress`.
 fn remove_all_but(dir: &Path, progress: &RunProgress) -> Result<()> {
     let mut kept: Vec<String> = progress.complete.iter().map(RunFile::name).collect();
     kept.extend(progress.next.iter().map(|(run, _, _)| run.name()));
@@ -260,7 +260,7 @@ impl Snapshots {
     }
 }
 
-/// A verified snapshot that waits for the core to say whether it is wanted. Dropped without that, it is removed.
+/// A verified snapshot that is waiting for the Raft core to accept it. Dropping it without [`Staged::adopt`] removes its files.
 #[derive(Debug)]
 pub struct Staged {
     pub meta: SnapshotMeta,
@@ -275,17 +275,17 @@ impl Staged {
         self.machine.as_ref().map_or(0, Machine::state_hash)
     }
 
-    /// What its cluster had agreed on.
+    /// The cluster version in the snapshot.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.machine.as_ref().map_or_else(ClusterVersion::default, Machine::cluster_version)
     }
 
-    /// Puts it in place of the checkpoint there was; durable on return.
+    /// Replaces the current checkpoint with this snapshot. Durable on return.
     pub fn adopt(mut self) -> Result<Machine> {
         let incoming: PathBuf = self.snapshots.incoming_dir();
         let runs = std::mem::take(&mut self.runs);
         if !self.snapshots.put_in_place(&incoming, self.meta.clone(), runs)? {
-            bail!("a checkpoint beyond the snapshot at {} is there already", self.meta.index);
+            bail!("a checkpoint at or after the snapshot's index {} already exists", self.meta.index);
         }
         Ok(self.machine.take().expect("a staged snapshot has a machine"))
     }
@@ -298,10 +298,10 @@ impl Drop for Staged {
         if adopted {
             return snapshots.free_slot();
         }
-        // The driver drops it, and must not wait for a disk.
+        // Clean up in the background, because the driver thread drops this and must not block on the disk.
         beside(move || {
             if let Err(error) = remove_dir(&snapshots.incoming_dir()) {
-                tracing::warn!("cannot remove a snapshot that is not wanted: {error:#}");
+                tracing::warn!("cannot remove an unused snapshot: {error:#}");
             }
             snapshots.free_slot();
             drop(machine);

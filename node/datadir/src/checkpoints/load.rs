@@ -1,4 +1,4 @@
-//! Reading chains: all of one into a machine, on every core there is, or chunk by chunk.
+//! Reads checkpoint chains, either chunk by chunk or in parallel into a state machine.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,7 +15,7 @@ use quorate_state::{Machine, RestoreError, RestoredMachine, Restorer, RunEnd};
 use super::{Chain, RunFile, RunKind, decode_meta, parse_name};
 use crate::versions::why_undecodable;
 
-/// Threads that decode; more than the memory's bandwidth can feed are of no use.
+/// Maximum number of decoder threads. Memory bandwidth limits the benefit of more.
 const DECODERS_MAX: usize = 8;
 /// Chunks read ahead of the decoders: a few megabytes.
 const READ_AHEAD: usize = 16;
@@ -41,7 +41,7 @@ impl RunReader {
         Ok(self.file.rewind()?)
     }
 
-    /// Passes over the next `chunks`, looking at their heads only.
+    /// Skips the next `chunks` chunks, reading only their headers.
     pub fn skip(&mut self, chunks: u32) -> Result<()> {
         for _ in 0..chunks {
             let (head, _) = self.next_head()?.context("the run has fewer chunks")?;
@@ -67,7 +67,7 @@ impl RunReader {
         match self.file.read(&mut bytes)? {
             0 => return Ok(None),
             read => match self.file.read_exact(&mut bytes[read..]) {
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!("the run ends within a chunk's head"),
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => bail!("the run ends within a chunk header"),
                 result => result?,
             },
         }
@@ -79,7 +79,7 @@ impl RunReader {
     }
 }
 
-/// How far a run file is right: for each chunk its place, and the bytes up to there.
+/// Returns the position and byte offset after the last valid chunk of a run file.
 pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
     let mut reader = RunReader::open(path)?;
     let (mut place, mut bytes) = (RunPosition::default(), 0);
@@ -93,7 +93,7 @@ pub(super) fn verify(path: &Path) -> Result<(RunPosition, u64)> {
     Ok((place, bytes))
 }
 
-/// A run in a format of another release. It stays as it is, for a program that can read it.
+/// A run in another release's format. It is left unchanged for the release that can read it.
 #[derive(Debug)]
 pub(super) struct OtherFormat {
     path: PathBuf,
@@ -121,7 +121,7 @@ fn of_other_format(path: &Path) -> Option<OtherFormat> {
     Some(OtherFormat { path: path.to_owned(), version })
 }
 
-/// Runs of one directory as their names tell them, the whole first. Nothing is known of what is in them.
+/// The runs in one directory according to their file names, full run first. Their contents have not been verified.
 #[derive(Clone, Debug)]
 pub(super) struct Claimed {
     dir: PathBuf,
@@ -129,7 +129,7 @@ pub(super) struct Claimed {
 }
 
 impl Claimed {
-    /// None: there is no whole run, so nothing can be made of the others.
+    /// Returns `None` if the directory has no full run, since incremental runs are useless without it.
     pub(super) fn list(dir: &Path) -> io::Result<Option<Claimed>> {
         let (mut whole, mut runs) = (None, Vec::new());
         for entry in std::fs::read_dir(dir)? {
@@ -137,7 +137,7 @@ impl Claimed {
             match parse_name(&path) {
                 Some((RunKind::Whole, end)) => whole = Some((end, path)),
                 Some((RunKind::Changes, end)) => runs.push((end, path)),
-                // Unfinished: it promised nothing.
+                // Ignore unfinished files.
                 None => {}
             }
         }
@@ -147,7 +147,7 @@ impl Claimed {
         Ok(Some(Claimed { dir: dir.to_owned(), runs }))
     }
 
-    /// How far the state goes that it would give.
+    /// The index at which the chain ends.
     fn end(&self) -> Option<u64> {
         self.runs.last().map(|(end, _)| end.index)
     }
@@ -158,24 +158,24 @@ impl Claimed {
         let meta = decode_meta(restored.meta)?;
         let index = restored.machine.applied_index();
         if index != meta.index {
-            bail!("the state is at {index}, its position says {}", meta.index);
+            bail!("the state is at index {index}, but its metadata specifies {}", meta.index);
         }
         Ok((Chain { dir: self.dir.clone(), meta, runs }, restored.machine))
     }
 
-    /// The first run that cannot be read, and why. Where each can, `error` says what is wrong with all of them together.
+    /// Returns the first unreadable run and its error. If each run is readable alone, attributes `error` to the last one.
     fn find_bad(&self, error: anyhow::Error) -> (usize, anyhow::Error) {
         let bad = self.runs.iter().enumerate().find_map(|(at, run)| Some((at, check(run).err()?)));
         bad.unwrap_or((self.runs.len() - 1, error))
     }
 }
 
-/// A run that could not be read. It stays where it is.
+/// A run that could not be read. Its file is left in place.
 #[derive(Debug)]
 pub struct Unreadable {
     pub path: PathBuf,
     pub error: anyhow::Error,
-    /// The disk or the machine refused to give it: what is in it may be whole.
+    /// The failure was an I/O error, so it may be temporary and the file may be intact.
     pub may_pass: bool,
 }
 
@@ -184,26 +184,25 @@ pub fn is_undecodable(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| matches!(cause.downcast_ref(), Some(RestoreError::Record(_))))
 }
 
-/// Whether reading failed, and not what was read.
+/// Whether the error is an I/O failure rather than invalid data.
 fn is_of_disk(error: &anyhow::Error) -> bool {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     causes.any(|cause| cause.kind() != ErrorKind::UnexpectedEof)
 }
 
-/// Reads a run to its end.
+/// Verifies every chunk of a run.
 fn check((end, path): &Named) -> Result<()> {
     let mut reader = RunReader::open(path)?;
     while let Some(chunk) = reader.next_chunk()? {
         snapshot::check(&chunk)?;
     }
     if !reader.place.is_over || reader.place.crc != end.crc {
-        bail!("it is not the run that its name says");
+        bail!("the run is incomplete or does not match the checksum in its name");
     }
     Ok(())
 }
 
-/// How often a read that fails is tried again before the run counts as unreadable at this start, and the first pause between;
-/// each is twice the one before.
+/// The retry policy for failed reads at startup: the number of retries and the first delay, which doubles each time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadPatience {
     pub tries: u32,
@@ -221,13 +220,13 @@ impl ReadPatience {
     }
 }
 
-/// What chains on disk give.
+/// The result of loading the chains on disk.
 pub(super) struct Newest {
     pub loaded: Option<(Chain, Machine)>,
     pub unreadable: Vec<Unreadable>,
 }
 
-/// Loads the newest state that these chains give, and says what of them could not be read. Changes nothing on disk.
+/// Loads the newest readable state from these chains and reports the unreadable runs. Changes nothing on disk.
 pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadPatience) -> Result<Newest> {
     let mut unreadable = Vec::new();
     loop {
@@ -254,13 +253,13 @@ pub(super) fn newest(mut chains: Vec<Claimed>, mut patience: ReadPatience) -> Re
             continue;
         }
         tracing::error!("{} cannot be read and is left as it is: {error:#}", path.display());
-        // What follows it builds on it.
+        // Later runs depend on this one.
         chain.runs.truncate(at);
         unreadable.push(Unreadable { path, error, may_pass });
     }
 }
 
-/// Loads the state in `dir` that these runs, which are all there, make.
+/// Loads the state from exactly these runs in `dir`.
 pub(super) fn exactly(dir: &Path, runs: &[RunFile]) -> Result<RestoredMachine> {
     let named = |run: &RunFile| (run.end, dir.join(run.name()));
     let (whole, changes) = runs.split_first().context("a snapshot without runs")?;
@@ -270,7 +269,7 @@ pub(super) fn exactly(dir: &Path, runs: &[RunFile]) -> Result<RestoredMachine> {
 
 type Named = (RunEnd, PathBuf);
 
-/// One thread reads, some decode, this one builds.
+/// One thread reads chunks, several decode them, and the calling thread builds the machine.
 fn load(whole: &Named, changes: &[Named]) -> Result<(RestoredMachine, Vec<RunFile>)> {
     let decoders = std::thread::available_parallelism().map_or(1, usize::from).min(DECODERS_MAX);
     let (chunks, to_decode) = sync_channel(READ_AHEAD);
@@ -285,23 +284,23 @@ fn load(whole: &Named, changes: &[Named]) -> Result<(RestoredMachine, Vec<RunFil
         }
         drop(decoded);
         let restored = build(&done);
-        // Whoever is still at work finds nobody to work for.
+        // Closing the channel stops any threads that are still running.
         drop(done);
         let runs = reader.join().map_err(|_| anyhow::anyhow!("the reading thread panicked"))?;
         let (restored, mut runs) = match (restored, runs) {
             (Ok(restored), Ok(runs)) => (restored, runs),
             (Err(error), Ok(_)) | (Ok(_), Err(error)) => return Err(error),
-            // What came too short came so because the disk gave no more.
+            // Prefer the I/O error, since it caused the truncated input.
             (Err(_), Err(error)) if is_of_disk(&error) => return Err(error),
             (Err(refused), Err(error)) => return Err(refused.context(error)),
         };
-        // The whole was read last.
+        // The full run was read last.
         runs.rotate_right(1);
         Ok((restored, runs))
     })
 }
 
-/// A chunk with its number among all.
+/// A chunk with its sequence number across all runs.
 type Numbered<T> = (u64, T);
 
 fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>) -> Result<Vec<RunFile>> {
@@ -313,13 +312,13 @@ fn read(whole: &Named, changes: &[Named], chunks: &SyncSender<Numbered<Vec<u8>>>
         while let Some(chunk) = reader.next_chunk().with_context(|| format!("in {}", path.display()))? {
             bytes += chunk.len() as u64;
             if chunks.send((number, chunk)).is_err() {
-                bail!("the chunks before were refused");
+                bail!("an earlier chunk was rejected");
             }
             number += 1;
         }
         let RunPosition { sequence, crc, is_over } = reader.place;
         if !is_over || crc != end.crc {
-            bail!("{} is not the run that its name says", path.display());
+            bail!("{} is incomplete or does not match the checksum in its name", path.display());
         }
         let (kind, _) = parse_name(path).context("a run has a name")?;
         runs.push(RunFile { kind, end: *end, chunks: sequence, bytes });
@@ -336,7 +335,7 @@ fn decode(
         let Ok((number, chunk)) = next else { return };
         let result = snapshot::decode(&chunk, u32::try_from(number).unwrap_or(u32::MAX));
         if decoded.send((number, result)).is_err() {
-            // Takes what the reader still has, so that it does not wait for ever.
+            // Drain the channel so that the reader does not block forever.
             while chunks.lock().unwrap_or_else(PoisonError::into_inner).recv().is_ok() {}
             return;
         }

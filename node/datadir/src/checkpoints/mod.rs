@@ -1,12 +1,12 @@
-//! Checkpoints of the machine on disk, which are also the snapshots sent to others.
+//! On-disk checkpoints of the state machine. They also serve as the snapshots sent to other members.
 //!
-//! A directory `<index>` holds one chain: a run with the whole state, `<index>-<checksum>.whole`, and the runs of changes
-//! that follow it, `<index>-<checksum>.changes` (see [`quorate_state::snapshot`]). A checkpoint adds a run of what
-//! changed since the last one; when such runs weigh too much against the whole, it begins a new chain. A run gets its
-//! name, and a directory its place, only when all of it is durable: each swap is one rename and a flush of the directory.
-//! `incoming` holds what was received so far of another member's chain.
+//! A directory `<index>` holds one chain: a full run, `<index>-<checksum>.whole`, and the incremental runs that follow it,
+//! `<index>-<checksum>.changes` (see [`quorate_state::snapshot`]). A checkpoint normally adds an incremental run. If the
+//! incremental runs become too large relative to the full run, it starts a new chain. Runs and directories get their final names
+//! only when they are durable, through one rename and a directory flush. `incoming` holds a partially received chain from another
+//! member.
 //!
-//! Writing happens on the checkpoint thread, from a view: neither applying nor reading waits for it.
+//! The checkpoint thread writes from a view, so it blocks neither applying entries nor reads.
 
 mod incoming;
 mod load;
@@ -37,19 +37,19 @@ use load::{Claimed, Newest, ReadPatience};
 pub use load::{RunReader, Unreadable, is_undecodable};
 pub use pace::CheckpointPace;
 
-/// Runs of one chain; each is a file to open at start and when a snapshot is sent.
+/// Maximum number of runs in a chain. Each is a file that is opened at startup and when a snapshot is sent.
 pub const RUNS_MAX: usize = 64;
-/// Runs of changes may weigh this much whatever the whole weighs.
+/// Incremental runs may total this size, however small the full run is.
 const CHANGE_BYTES_MIN: u64 = 64 << 20;
-/// Beyond, runs of changes may weigh a quarter of the whole: a start reads a quarter more, and all checkpoints together
-/// write about five times what commands did.
+/// Above that minimum, incremental runs may total a quarter of the full run. Startup then reads at most 25% more, and write
+/// amplification is about five.
 const WHOLE_PER_CHANGES: u64 = 4;
-/// Written between two flushes. The log shares the disk: its flush must not wait behind gigabytes of ours.
+/// Bytes written between flushes. The log shares the disk, and its flushes must not wait behind gigabytes of checkpoint data.
 const FLUSH_BYTES: usize = 8 << 20;
 const INCOMING: &str = "incoming";
-/// Ends the names of what promises nothing, yet or any more.
+/// Extension of files and directories that are incomplete or being removed.
 const UNFINISHED: &str = "tmp";
-/// Three seconds for a disk that comes back.
+/// Retries failed reads for about three seconds in total.
 const PATIENCE: ReadPatience = ReadPatience { tries: 5, pause: Duration::from_millis(100) };
 
 /// A view to make durable.
@@ -57,17 +57,17 @@ const PATIENCE: ReadPatience = ReadPatience { tries: 5, pause: Duration::from_mi
 pub struct Checkpoint {
     pub meta: SnapshotMeta,
     pub view: View,
-    /// Index of the checkpoint or snapshot before it. `None` if a restore replaced the keys since.
+    /// Index of the previous checkpoint or snapshot. `None` if a restore has replaced the keys since then.
     pub since: Option<Index>,
-    /// All that changed since.
+    /// All changes after `since`.
     pub changes: Vec<Arc<KeyValue>>,
     pub pace: CheckpointPace,
 }
 
-/// A state and where it stands.
+/// A loaded state and its log position.
 pub type LoadedState = (SnapshotMeta, Machine);
 
-/// What a start finds.
+/// The result of opening the checkpoint directory.
 #[derive(Debug)]
 pub struct Opened {
     pub snapshots: Arc<Snapshots>,
@@ -81,7 +81,7 @@ pub enum RunKind {
     Changes,
 }
 
-/// A run on disk. Equal files are equal in all of this, on every member.
+/// A run on disk. Identical files have the same description on every member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RunFile {
     pub kind: RunKind,
@@ -104,7 +104,7 @@ fn name_of(kind: RunKind, end: RunEnd) -> String {
     format!("{:020}-{:08x}.{kind}", end.index, end.crc)
 }
 
-/// What a file's name says.
+/// Parses a run's kind and end from its file name.
 fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
     let kind = match path.extension()?.to_str()? {
         "whole" => RunKind::Whole,
@@ -115,12 +115,12 @@ fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
     Some((kind, RunEnd { index: index.parse().ok()?, crc: u32::from_str_radix(crc, 16).ok()? }))
 }
 
-/// A state on disk.
+/// A checkpoint on disk: a full run and its incremental runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {
     pub dir: PathBuf,
     pub meta: SnapshotMeta,
-    /// The whole first.
+    /// The full run comes first.
     pub runs: Vec<RunFile>,
 }
 
@@ -129,7 +129,7 @@ impl Chain {
         self.runs.last().expect("a chain has a whole run").end
     }
 
-    /// Whether another run of changes, roughly of these bytes, may follow.
+    /// Whether the chain may be extended by an incremental run of about `bytes`.
     fn has_room(&self, bytes: u64) -> bool {
         let changes: u64 = self.runs[1..].iter().map(|run| run.bytes).sum();
         self.runs.len() < RUNS_MAX && changes + bytes <= CHANGE_BYTES_MIN.max(self.runs[0].bytes / WHOLE_PER_CHANGES)
@@ -142,12 +142,12 @@ pub struct Snapshots {
     root: PathBuf,
     chunk_bytes: usize,
     current: Mutex<Option<Chain>>,
-    /// Something on disk could not be read at the start and is still there.
+    /// A run or directory that was unreadable at startup is still on disk.
     has_unreadable: AtomicBool,
-    /// Held while another chain takes the place of the current one.
+    /// Held while the current chain is extended or replaced.
     swap: Mutex<()>,
     incoming: Mutex<incoming::Slot>,
-    /// Chunks taken since the start: who is sent gigabytes gets on, though no entry comes.
+    /// Number of chunks received since startup. It shows progress during a long transfer, when no entries arrive.
     taken: AtomicU64,
 }
 
@@ -163,7 +163,7 @@ impl Snapshots {
     }
 
     fn open_with(root: PathBuf, chunk_bytes: usize, patience: ReadPatience) -> Result<Opened> {
-        std::fs::create_dir_all(&root).with_context(|| format!("cannot make {}", root.display()))?;
+        std::fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
         let (mut claimed, mut unreadable) = (Vec::new(), Vec::new());
         for dir in dirs(&root, is_chain).with_context(|| format!("cannot list {}", root.display()))? {
             match Claimed::list(&dir) {
@@ -189,14 +189,14 @@ impl Snapshots {
         Ok(Opened { snapshots, loaded, unreadable })
     }
 
-    /// Removes what is of no use once the member goes on from what was loaded: what was never finished, and older states. What
-    /// could not be read stays until another state is durable in its place.
+    /// Removes unfinished files and older chains. Call it once the member has decided to use the loaded state. Unreadable data is
+    /// kept until a newer state is durable.
     pub fn tidy(&self) {
         let mut unfinished = dirs(&self.root, is_unfinished).unwrap_or_default();
         if let Some(chain) = self.newest() {
             unfinished.extend(dirs(&chain.dir, is_unfinished).unwrap_or_default());
         }
-        // At once: the next checkpoint may take such a name.
+        // Remove these synchronously, because the next checkpoint may reuse their names.
         unfinished.iter().for_each(|path| remove(path));
         if !self.has_unreadable.load(Ordering::Relaxed) {
             self.remove_others();
@@ -228,8 +228,8 @@ impl Snapshots {
         self.root.join(format!("{index:020}"))
     }
 
-    /// Removes every chain but the current one. They are moved aside first, so that none of them is taken for a state again;
-    /// removing gigabytes takes a while and goes on beside everything else. What is left is removed at the next start.
+    /// Removes every chain except the current one. They are renamed first, so that they are never loaded again, and then deleted
+    /// in the background. Any leftovers are removed at the next start.
     fn remove_others(&self) {
         let _swap = self.swap();
         let Some(current) = self.newest() else { return };
@@ -246,7 +246,7 @@ impl Snapshots {
         }
     }
 
-    /// Makes a checkpoint durable. False: a snapshot beyond it was installed meanwhile, so it is of no use.
+    /// Makes a checkpoint durable. Returns false if a snapshot at the same or a later index was installed meanwhile.
     pub fn write(&self, checkpoint: Checkpoint) -> Result<bool> {
         let index = checkpoint.meta.index;
         let is_late = || self.current().as_ref().is_some_and(|chain| chain.meta.index >= index);
@@ -254,7 +254,7 @@ impl Snapshots {
             return Ok(false);
         }
         let bytes = checkpoint.changes.iter().map(|change| (change.key.len() + change.value.len()) as u64).sum();
-        // Behind something that could not be read a new chain begins, which takes the place of all others.
+        // If a run was unreadable, start a new chain, which replaces all others.
         let may_extend = !self.has_unreadable.load(Ordering::Relaxed);
         let is_fit = |chain: &Chain| may_extend && Some(chain.meta.index) == checkpoint.since && chain.has_room(bytes);
         let before = self.newest().filter(is_fit);
@@ -262,7 +262,7 @@ impl Snapshots {
             Some(chain) => self.extend(&chain, checkpoint),
             None => self.begin(checkpoint),
         };
-        // The directory it went into may be gone.
+        // A newer snapshot may have removed the target directory.
         if is_late() && written.is_err() { Ok(false) } else { written }
     }
 
@@ -271,12 +271,12 @@ impl Snapshots {
         let temporary = chain.dir.join("checkpoint.tmp");
         let chunks = view.change_chunks(changes, chain.end(), &encode_meta(&meta));
         let run = self.write_run(&temporary, RunKind::Changes, meta.index, chunks, &pace).inspect_err(|_| {
-            // Its bytes may be all the room there is. What stays is removed at the next start.
+            // Free the space now, since the volume may be full. If this fails, the next start removes the file.
             let _ = std::fs::remove_file(&temporary);
         })?;
         crash_point()?;
         let _swap = self.swap();
-        durable_file::rename_durably(&temporary, &chain.dir.join(run.name())).context("cannot name a checkpoint")?;
+        durable_file::rename_durably(&temporary, &chain.dir.join(run.name())).context("cannot rename a checkpoint")?;
         let mut current = self.current();
         match current.as_mut().filter(|current| current.end() == chain.end()) {
             Some(current) => {
@@ -292,18 +292,18 @@ impl Snapshots {
         let Checkpoint { meta, view, pace, .. } = checkpoint;
         let temporary = self.root.join("checkpoint.tmp");
         remove_dir(&temporary)?;
-        std::fs::create_dir(&temporary).with_context(|| format!("cannot make {}", temporary.display()))?;
+        std::fs::create_dir(&temporary).with_context(|| format!("cannot create {}", temporary.display()))?;
         let chunks = view.snapshot_chunks(&encode_meta(&meta));
         let part = temporary.join("whole.tmp");
         let run = self.write_run(&part, RunKind::Whole, meta.index, chunks, &pace).inspect_err(|_| {
             let _ = remove_dir(&temporary);
         })?;
         crash_point()?;
-        durable_file::rename_durably(&part, &temporary.join(run.name())).context("cannot name a checkpoint")?;
+        durable_file::rename_durably(&part, &temporary.join(run.name())).context("cannot rename a checkpoint")?;
         self.put_in_place(&temporary, meta, vec![run])
     }
 
-    /// Swaps the current chain for the one in `from`, which is durable there. False if the current one is newer.
+    /// Replaces the current chain with the durable chain in `from`. Returns false if the current chain is at least as new.
     fn put_in_place(&self, from: &Path, meta: SnapshotMeta, runs: Vec<RunFile>) -> Result<bool> {
         {
             let _swap = self.swap();
@@ -311,10 +311,12 @@ impl Snapshots {
                 return Ok(false);
             }
             let dir = self.chain_dir(meta.index);
-            // One that could not be read at the start, or it would be the current one. The log holds what it was made of.
+            // Any chain already at this index was unreadable at startup, or it would be the current one. The log still has its
+            // entries.
             remove_dir(&dir)?;
             crash_point()?;
-            durable_file::rename_durably(from, &dir).with_context(|| format!("cannot name {}", dir.display()))?;
+            durable_file::rename_durably(from, &dir)
+                .with_context(|| format!("cannot rename a checkpoint to {}", dir.display()))?;
             crash_point()?;
             *self.current() = Some(Chain { dir, meta, runs });
             self.has_unreadable.store(false, Ordering::Relaxed);
@@ -362,12 +364,12 @@ fn encode_meta(meta: &SnapshotMeta) -> Bytes {
 fn decode_meta(mut bytes: Bytes) -> Result<SnapshotMeta> {
     let meta = decode_snapshot_meta(&mut bytes)?;
     if !bytes.is_empty() {
-        bail!("{} bytes follow the position of a snapshot", bytes.len());
+        bail!("the snapshot metadata has {} trailing bytes", bytes.len());
     }
     Ok(meta)
 }
 
-/// What is in a directory and is wanted, in order.
+/// The sorted entries of a directory that match `is_wanted`.
 fn dirs(root: &Path, is_wanted: impl Fn(&Path) -> bool) -> std::io::Result<Vec<PathBuf>> {
     let mut found = std::fs::read_dir(root)?.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
     found.retain(|path| is_wanted(path));
@@ -383,11 +385,11 @@ fn is_unfinished(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == UNFINISHED)
 }
 
-/// For what is of no use: that it stays is no reason to stop.
+/// Removes an obsolete file or directory. A failure is only logged.
 fn remove(path: &Path) {
     let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
     if let Err(error) = removed {
-        tracing::warn!("cannot remove {}, which is of no use: {error}", path.display());
+        tracing::warn!("cannot remove obsolete {}: {error}", path.display());
     }
 }
 
@@ -404,14 +406,14 @@ fn sync_dir(path: &Path) -> Result<()> {
     File::open(path).and_then(|dir| dir.sync_all()).with_context(|| format!("cannot flush {}", path.display()))
 }
 
-/// Does what takes long and nobody waits for.
+/// Runs slow cleanup work on a detached thread.
 pub fn beside(work: impl FnOnce() + Send + 'static) {
     if let Err(error) = std::thread::Builder::new().name("tidy".to_owned()).spawn(work) {
-        tracing::warn!("cannot start a thread that tidies up: {error}");
+        tracing::warn!("cannot start a cleanup thread: {error}");
     }
 }
 
-/// Where a process may die. Tests let it.
+/// A point at which tests can simulate a crash.
 fn crash_point() -> Result<()> {
     #[cfg(test)]
     testing::crash_point()?;

@@ -1,10 +1,10 @@
-//! Lets a checkpoint that is not urgent leave the disk and the CPU to writes.
+//! Throttles a non-urgent checkpoint so that it does not compete with writes for the disk and CPU.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// With chunks of 1 MiB, a checkpoint that always gives way writes at most 20 MiB per second.
+/// With 1 MiB chunks, a fully throttled checkpoint writes at most 20 MiB per second.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Shared by the thread that asked for a checkpoint and the thread that writes it.

@@ -13,14 +13,14 @@ use quorate_state::{Command, KeyValue, Machine, Put};
 
 use super::{Checkpoint, CheckpointPace, Opened, ReadPatience, RunReader, Snapshots};
 
-/// Chunks of this size make a small state a long stream.
+/// A small chunk size, so that a small state produces many chunks.
 pub(crate) const CHUNK_BYTES: usize = 150;
 
 thread_local! {
     static CRASH_AFTER: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-/// Lets this thread die at the crash point after `points` more. `None`: never.
+/// Makes this thread fail after passing `points` more crash points. `None` disables the crash.
 pub(crate) fn crash_after(points: Option<u32>) {
     CRASH_AFTER.set(points);
 }
@@ -34,7 +34,7 @@ pub(crate) fn crash_point() -> Result<()> {
     Ok(())
 }
 
-/// Files whose next reads fail: how many, and how.
+/// Injected read errors by file: the remaining count and the errno.
 static FAILING: Mutex<BTreeMap<PathBuf, (u32, i32)>> = Mutex::new(BTreeMap::new());
 
 /// The next `times` reads of this file fail with this error of the operating system.
@@ -97,12 +97,12 @@ impl Member {
         })
     }
 
-    /// The next checkpoint must be whole.
+    /// Forces the next checkpoint to be a full one.
     pub fn forget_changes(&mut self) {
         (self.since, self.changes) = (u64::MAX, Vec::new());
     }
 
-    /// What a new process finds. The old one is gone without a word.
+    /// Simulates a crash and restart. The old instance's destructors do not run.
     pub fn restart(&mut self) {
         let Opened { snapshots, loaded, .. } = open(self.dir.path());
         snapshots.tidy();
@@ -125,13 +125,13 @@ impl Member {
     }
 }
 
-/// Reads that fail are tried twice more.
+/// Opens the checkpoints with two retries for failed reads.
 pub(crate) fn open(dir: &Path) -> Opened {
     let patience = ReadPatience { tries: 2, pause: Duration::ZERO };
     Snapshots::open_with(dir.join("snap"), CHUNK_BYTES, patience).expect("opens")
 }
 
-/// A member with a chain of a whole run and two runs of changes. Each of them has `keys` keys' worth of chunks.
+/// A member whose chain has one full and two incremental runs, each with `keys` keys.
 pub(crate) fn small_member(keys: usize) -> Member {
     let mut member = Member::new();
     for round in 0..if keys == 0 { 0 } else { 3 } {

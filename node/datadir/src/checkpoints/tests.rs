@@ -26,7 +26,7 @@ fn entries(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Removing goes on beside everything else.
+/// Waits for a condition, such as a background removal.
 fn eventually(is_so: impl Fn() -> bool) {
     while !is_so() {
         std::thread::sleep(std::time::Duration::from_millis(2));
@@ -34,7 +34,7 @@ fn eventually(is_so: impl Fn() -> bool) {
 }
 
 #[test]
-fn a_restart_finds_the_last_checkpoint_and_goes_on_from_it() {
+fn a_restart_loads_and_extends_the_last_checkpoint() {
     let mut member = small_member(20);
     assert_eq!(run_kinds(&member), [RunKind::Whole, RunKind::Changes, RunKind::Changes]);
     let hash = member.machine.state_hash();
@@ -53,7 +53,7 @@ fn a_restart_finds_the_last_checkpoint_and_goes_on_from_it() {
 }
 
 #[test]
-fn a_chain_that_is_long_enough_is_followed_by_a_new_one_and_removed() {
+fn a_full_chain_is_replaced_by_a_new_one() {
     let mut member = small_member(1);
     let first = member.snapshots.newest().expect("a checkpoint").dir;
     for n in 0..RUNS_MAX - 3 {
@@ -87,11 +87,11 @@ fn changes_since_another_checkpoint_are_not_appended() {
     assert_eq!(run_kinds(&member), [RunKind::Whole]);
 }
 
-/// What becomes of one run on disk.
+/// A fault injected into one run.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Trouble {
     Rot,
-    /// Reads fail so often with this error of the operating system.
+    /// The number of failing reads, and their errno.
     Refused(u32, i32),
 }
 
@@ -100,7 +100,7 @@ const EACCES: i32 = 13;
 const EMFILE: i32 = 24;
 
 #[test]
-fn a_run_that_cannot_be_read_costs_nothing_but_what_follows_it_and_that_only_until_it_can() {
+fn an_unreadable_run_is_kept_and_loaded_once_it_is_readable() {
     let for_ever = u32::MAX;
     let troubles = [EIO, EACCES, EMFILE].map(|error| [Trouble::Refused(1, error), Trouble::Refused(for_ever, error)]);
     for trouble in troubles.into_iter().flatten().chain([Trouble::Rot]) {
@@ -121,14 +121,14 @@ fn a_run_that_cannot_be_read_costs_nothing_but_what_follows_it_and_that_only_unt
             let before = entries(&chain.dir);
             let found = open(member.dir.path());
             found.snapshots.tidy();
-            assert_eq!(entries(&chain.dir), before, "{trouble:?} of run {bad}: a start removes nothing of it");
+            assert_eq!(entries(&chain.dir), before, "{trouble:?} of run {bad}: startup removed a file");
             let reached = if passes { Some(2) } else { bad.checked_sub(1) };
             let index = found.loaded.as_ref().map(|(meta, _)| meta.index);
             assert_eq!(index, reached.map(|run| chain.runs[run].end.index), "{trouble:?} of run {bad}");
             let told: Vec<bool> = found.unreadable.iter().map(|run| run.may_pass).collect();
             assert_eq!(told, if passes { vec![] } else { vec![trouble != Trouble::Rot] }, "{trouble:?} of run {bad}");
 
-            // As if nothing had been, once it can be read.
+            // Once the run is readable again, the full state is loaded.
             fail_reads(&path, 0, 0);
             fs::write(&path, &sound).expect("writes");
             member.restart();
@@ -138,7 +138,7 @@ fn a_run_that_cannot_be_read_costs_nothing_but_what_follows_it_and_that_only_unt
 }
 
 #[test]
-fn what_could_not_be_read_goes_when_another_state_is_durable_in_its_place() {
+fn an_unreadable_run_is_removed_after_a_new_checkpoint_is_durable() {
     for bad in 0..3 {
         let mut member = small_member(20);
         let chain = member.snapshots.newest().expect("a checkpoint");
@@ -147,9 +147,9 @@ fn what_could_not_be_read_goes_when_another_state_is_durable_in_its_place() {
         member.restart();
         member.put("k", "v");
         assert!(member.checkpoint().expect("writes"));
-        assert_eq!(run_kinds(&member), [RunKind::Whole], "nothing builds on what could not be read");
+        assert_eq!(run_kinds(&member), [RunKind::Whole], "an unreadable chain is not extended");
         eventually(|| !path.exists());
-        // Nor does it come back, whatever it is.
+        // The old chain is not used again, even if it becomes readable.
         fail_reads(&path, 0, 0);
         let hash = member.machine.state_hash();
         member.put("k", "w");
@@ -162,7 +162,7 @@ fn what_could_not_be_read_goes_when_another_state_is_durable_in_its_place() {
 }
 
 #[test]
-fn a_chain_that_cannot_be_read_is_in_nobodys_way() {
+fn an_unreadable_chain_does_not_block_a_checkpoint_at_its_index() {
     let mut member = small_member(3);
     let chain = member.snapshots.newest().expect("a checkpoint");
     let whole = chain.dir.join(chain.runs[0].name());
@@ -173,7 +173,7 @@ fn a_chain_that_cannot_be_read_is_in_nobodys_way() {
         member.put("k", "v");
     }
     member.forget_changes();
-    assert!(member.checkpoint().expect("writes where the other one was"));
+    assert!(member.checkpoint().expect("replaces the unreadable chain"));
     assert_eq!(member.snapshots.newest().expect("a checkpoint").dir, chain.dir);
     let hash = member.machine.state_hash();
     member.restart();
@@ -181,13 +181,13 @@ fn a_chain_that_cannot_be_read_is_in_nobodys_way() {
 }
 
 #[test]
-fn a_stream_goes_on_where_it_was_after_every_chunk_and_after_a_restart() {
+fn a_transfer_resumes_after_any_chunk_and_after_a_restart() {
     let from = small_member(30);
     let chain = from.snapshots.newest().expect("a checkpoint");
     let chunks = from.chunks();
     assert!(chunks.len() > 15, "{} chunks", chunks.len());
     for restart in [false, true] {
-        // With a restart, which costs more, at fewer places: all around the ends of runs.
+        // Restarts are slow, so test them only near the run boundaries.
         let ends = [chain.runs[0].chunks, chain.runs[0].chunks + chain.runs[1].chunks, chunks.len() as u32];
         let near_an_end = |cut: &usize| ends.iter().any(|end| (*end as usize).abs_diff(*cut) <= 1);
         for cut in (0..=chunks.len()).filter(|cut| !restart || *cut == 0 || near_an_end(cut)) {
@@ -199,7 +199,7 @@ fn a_stream_goes_on_where_it_was_after_every_chunk_and_after_a_restart() {
             if restart {
                 std::mem::forget(incoming);
                 to.restart();
-                assert_eq!(to.machine.state_hash(), old, "the old state is what is there");
+                assert_eq!(to.machine.state_hash(), old, "the old state is still in use");
             } else {
                 drop(incoming);
             }
@@ -207,7 +207,7 @@ fn a_stream_goes_on_where_it_was_after_every_chunk_and_after_a_restart() {
                 IncomingSnapshot::begin(&to.snapshots, chain.meta.clone(), chain.runs.clone()).expect("begins");
             assert_eq!(incoming.have(), cut as u64);
             drop(incoming);
-            let staged = receive(&to, &from).expect("the rest comes");
+            let staged = receive(&to, &from).expect("the transfer resumes");
             to.machine = staged.adopt().expect("swaps");
             assert_eq!(to.machine.state_hash(), from.machine.state_hash());
             to.restart();
@@ -217,7 +217,7 @@ fn a_stream_goes_on_where_it_was_after_every_chunk_and_after_a_restart() {
 }
 
 #[test]
-fn what_is_not_right_on_disk_is_not_counted_after_a_restart() {
+fn corrupt_received_chunks_are_discarded_after_a_restart() {
     let from = small_member(30);
     let chain = from.snapshots.newest().expect("a checkpoint");
     let chunks = from.chunks();
@@ -240,12 +240,12 @@ fn what_is_not_right_on_disk_is_not_counted_after_a_restart() {
         let incoming = IncomingSnapshot::begin(&to.snapshots, chain.meta.clone(), chain.runs.clone()).expect("begins");
         assert_eq!(incoming.have(), 3);
         drop(incoming);
-        assert_eq!(receive(&to, &from).expect("the rest comes").hash(), from.machine.state_hash());
+        assert_eq!(receive(&to, &from).expect("the transfer resumes").hash(), from.machine.state_hash());
     }
 }
 
 #[test]
-fn a_flipped_bit_in_any_chunk_is_refused_and_the_right_one_taken() {
+fn a_corrupt_chunk_is_rejected_and_its_retransmission_accepted() {
     let from = small_member(30);
     let chain = from.snapshots.newest().expect("a checkpoint");
     let to = small_member(0);
@@ -272,7 +272,7 @@ fn another_snapshot_keeps_what_it_shares_and_removes_the_rest() {
     chunks[..chunks.len() - 1].iter().for_each(|chunk| incoming.push(chunk).expect("right"));
     drop(incoming);
 
-    // Another run of changes: all that came is of use.
+    // The new snapshot only adds an incremental run, so all received chunks are reused.
     from.put("k", "v");
     assert!(from.checkpoint().expect("writes"));
     let longer = from.snapshots.newest().expect("a checkpoint");
@@ -280,7 +280,7 @@ fn another_snapshot_keeps_what_it_shares_and_removes_the_rest() {
     assert_eq!(incoming.have(), chunks.len() as u64 - 1);
     drop(incoming);
 
-    // Another whole: nothing is.
+    // This snapshot has a different full run, so nothing is reused.
     let other = small_member(13);
     let chain = other.snapshots.newest().expect("a checkpoint");
     let incoming = IncomingSnapshot::begin(&to.snapshots, chain.meta.clone(), chain.runs.clone()).expect("begins");
@@ -291,7 +291,7 @@ fn another_snapshot_keeps_what_it_shares_and_removes_the_rest() {
 }
 
 #[test]
-fn the_newer_of_two_streams_writes() {
+fn a_newer_stream_supersedes_the_older_one() {
     let from = small_member(30);
     let to = small_member(0);
     let chain = from.snapshots.newest().expect("a checkpoint");
@@ -305,7 +305,7 @@ fn the_newer_of_two_streams_writes() {
 }
 
 #[test]
-fn a_staged_snapshot_that_nobody_wants_is_removed() {
+fn a_dropped_staged_snapshot_is_removed() {
     let from = small_member(30);
     let mut to = small_member(1);
     let old = to.machine.state_hash();
@@ -313,12 +313,12 @@ fn a_staged_snapshot_that_nobody_wants_is_removed() {
     eventually(|| !to.snapshots.incoming_dir().exists());
     to.restart();
     assert_eq!(to.machine.state_hash(), old);
-    let staged = receive(&to, &from).expect("another one may come");
+    let staged = receive(&to, &from).expect("another snapshot is accepted");
     to.machine = staged.adopt().expect("swaps");
 }
 
 #[test]
-fn announcements_that_make_no_snapshot_are_refused() {
+fn invalid_run_lists_are_rejected() {
     let from = small_member(2);
     let to = small_member(0);
     let chain = from.snapshots.newest().expect("a checkpoint");
@@ -333,16 +333,16 @@ fn announcements_that_make_no_snapshot_are_refused() {
     assert!(refused(&SnapshotMeta { index: meta.index + 1, ..meta.clone() }, &runs));
     let many = vec![runs[0].clone(); RUNS_MAX + 1];
     assert!(refused(&meta, &many));
-    // Right in form, but not what the chunks are.
+    // A well-formed run list that does not match the chunks.
     let mut lying = runs.clone();
     lying[0].chunks += 1;
-    let mut incoming = IncomingSnapshot::begin(&to.snapshots, meta, lying).expect("right in form");
+    let mut incoming = IncomingSnapshot::begin(&to.snapshots, meta, lying).expect("the run list is well-formed");
     let pushed: Vec<_> = from.chunks().iter().map(|chunk| incoming.push(chunk)).collect();
     assert!(pushed.iter().any(|result| matches!(result, Err(PushError::Failed(_)))));
 }
 
 #[test]
-fn a_process_that_dies_anywhere_while_it_receives_has_the_old_state_or_the_new() {
+fn a_crash_while_receiving_leaves_the_old_or_the_new_state() {
     let from = small_member(6);
     let new = from.machine.state_hash();
     let mut seen = [false, false];
@@ -360,7 +360,7 @@ fn a_process_that_dies_anywhere_while_it_receives_has_the_old_state_or_the_new()
             assert_eq!(now, new);
             break;
         }
-        // Whatever is left of it, the next attempt gets there.
+        // A retry must succeed regardless of what the crash left behind.
         if now == old {
             to.machine = receive(&to, &from).expect("comes").adopt().expect("swaps");
             to.restart();
@@ -372,7 +372,7 @@ fn a_process_that_dies_anywhere_while_it_receives_has_the_old_state_or_the_new()
 }
 
 #[test]
-fn a_process_that_dies_anywhere_while_it_writes_a_checkpoint_has_the_one_before_or_this() {
+fn a_crash_while_writing_leaves_the_old_or_the_new_checkpoint() {
     for whole in [false, true] {
         for points in 0.. {
             let mut member = small_member(6);
@@ -405,7 +405,7 @@ fn a_process_that_dies_anywhere_while_it_writes_a_checkpoint_has_the_one_before_
     }
 }
 
-/// The first chunk of a run as a release with another format would have sealed it.
+/// Rewrites the first chunk of a run with another format version and a valid checksum.
 fn as_of_other_format(run: &mut [u8]) {
     let head = quorate_state::snapshot::CHUNK_HEADER_BYTES;
     let body = u32::from_le_bytes(run[10..14].try_into().expect("four bytes"));
@@ -416,7 +416,7 @@ fn as_of_other_format(run: &mut [u8]) {
 }
 
 #[test]
-fn runs_of_another_format_are_left_as_they_are_and_rotten_ones_are_not() {
+fn another_format_version_is_distinguished_from_corruption() {
     for other in 0..3 {
         let member = small_member(20);
         let chain = member.snapshots.newest().expect("a checkpoint");
@@ -427,14 +427,14 @@ fn runs_of_another_format_are_left_as_they_are_and_rotten_ones_are_not() {
         fs::write(&path, &bytes).expect("writable");
         let before = entries(&chain.dir);
         let root = member.dir.path().join("snap");
-        let error = Snapshots::open(root.clone()).map(drop).expect_err("it is not this program's to read");
+        let error = Snapshots::open(root.clone()).map(drop).expect_err("the format is unsupported");
         assert!(error.is::<load::OtherFormat>() && error.to_string().contains("run the release"), "{error:#}");
         assert_eq!(entries(&chain.dir), before);
-        // With the same byte changed by rot its checksum says so.
+        // If corruption changes the version byte, the checksum does not match.
         let mut rotten = sound;
         rotten[4] += 1;
         fs::write(&path, &rotten).expect("writable");
-        let found = Snapshots::open(root).expect("rot is no reason to stop here");
-        assert_eq!(found.loaded.is_some(), other > 0, "what comes before the rot is still good");
+        let found = Snapshots::open(root).expect("corruption does not fail the open");
+        assert_eq!(found.loaded.is_some(), other > 0, "runs before the corrupt one are loaded");
     }
 }
