@@ -1,7 +1,7 @@
-//! The leader's part in writes that are executed only once enough members hold them: it decides on each that waits, whoever brought it.
+//! The leader's decisions on pending writes, which are executed only after enough members have stored them.
 //!
-//! The decision is an entry of the log, and whoever brought the write hears of it by applying that entry: nothing is said before it
-//! is committed, as the next leader could decide otherwise.
+//! The leader decides every pending write, whichever member proposed it. The decision is a log entry, and the proposer learns the
+//! outcome by applying it. Nothing is reported before that entry is committed, because the next leader could decide differently.
 
 use std::sync::Arc;
 
@@ -17,12 +17,12 @@ use crate::member::Member;
 use crate::proposal::encode_proposal;
 use crate::requests::Request;
 
-/// A decision that the core did not take is made again after this long, or sooner if something changes.
+/// Maximum delay before retrying a decision that the Raft core rejected.
 const AGAIN_US: u64 = 50_000;
 
 impl Member {
-    /// Begins to watch the writes that came into the state since the last look. A new leader finds those of its predecessors, and gives
-    /// each its whole time again.
+    /// Starts tracking the pending writes applied since the last call. A new leader picks up those of its predecessors and
+    /// restarts their timeouts.
     pub(crate) fn watch_pending(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         if !self.is_serving_leader() {
             return;
@@ -39,7 +39,7 @@ impl Member {
         self.decide(now, dropped, out);
     }
 
-    /// None: it was brought before a backup was restored, or by a later release.
+    /// Returns `None` if the write predates a restore or its requirement comes from a later release.
     fn demand_of(&self, pending: &PendingWrite) -> Option<Arc<ReplicationDemand>> {
         let is_ours = pending.incarnation == self.settings.incarnation;
         ReplicationDemand::decode(&mut pending.demand.clone()).filter(|_| is_ours).map(Arc::new)
@@ -49,7 +49,7 @@ impl Member {
         self.watching.add(Awaiter::PendingWrite(index), Awaited { demand, index, until, due: until });
     }
 
-    /// Executes the writes that are held as demanded, and drops the others.
+    /// Proposes to execute the writes whose requirement is met, and to discard the others.
     pub(super) fn decide(&mut self, now: Time, writes: Vec<(Index, ReplicationReport)>, out: &mut Vec<MemberEffect>) {
         let overview = self.overview.clone();
         let mut batch = Vec::new();
@@ -75,7 +75,7 @@ impl Member {
         }
     }
 
-    /// The core did not take this decision.
+    /// Schedules a retry of a decision that the Raft core rejected.
     pub(crate) fn decide_again(&mut self, now: Time, index: Index) {
         let pending = self.overview.catalog().pending_writes(index).next().filter(|(found, _)| *found == index);
         if let Some(demand) =

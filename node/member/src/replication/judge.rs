@@ -1,7 +1,7 @@
-//! Whether a policy is met, and what a person is told about it.
+//! Evaluates a replication policy and builds the report for the client.
 //!
-//! The set is that of a *committed* configuration, on both halves while it is joint: a removal that only the leader knows of must
-//! not make a policy easier. Learners count for nothing.
+//! Policies are evaluated on the *committed* configuration, and on both halves of a joint one, so that an uncommitted removal
+//! cannot weaken a policy. Learners do not count.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,15 +13,15 @@ use quorate_state::Catalog;
 use super::policy::{DomainChoice, DomainName, ReplicationPolicy};
 use super::report::ReplicationReport;
 
-/// The setting that says where a member runs; the member's id in hexadecimal digits follows.
+/// Prefix of the setting that holds a member's failure domain. The member ID follows in hexadecimal.
 pub const FAILURE_DOMAIN: &str = "failure-domain/";
 
-/// Where each member runs, as policies name it.
+/// The failure domain of each member.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct FailureDomains(BTreeMap<MemberId, String>);
 
 impl FailureDomains {
-    /// Of a member without that setting: its name, and without a name its id.
+    /// A member without the setting uses its name as its domain, or its ID if it has no name.
     pub fn of(config: &Membership, catalog: &Catalog) -> FailureDomains {
         let domain = |(id, info): (&MemberId, &quorate_raft::types::MemberInfo)| {
             let set = catalog.setting(&format!("{FAILURE_DOMAIN}{id}"));
@@ -36,18 +36,18 @@ impl FailureDomains {
     }
 }
 
-/// What a leader knows of one voter with regard to one write.
+/// The leader's knowledge of one voter for one write.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaState {
     pub has_it: bool,
     /// See [`is_there`].
     pub is_there: bool,
-    /// How long after the leader appended the write it held it, if the leader still knows.
+    /// Time from the leader's append until the voter had the write, if still known.
     pub after_us: Option<u64>,
 }
 
-/// Whether a leader may count on a replica soon: it answers, and is not busy with a snapshot or in need of a successor.
-/// `is_early`: this leadership is so young that it may not have heard of everybody yet.
+/// Whether a replica is available: it responds, is not receiving a snapshot and has not lost log entries. If `is_early`, the
+/// leader was elected so recently that a replica is assumed to respond.
 pub fn is_there(peer: &PeerStatus, is_early: bool) -> bool {
     (peer.is_active || is_early) && !peer.is_snapshotting && !peer.is_reverted
 }
@@ -59,7 +59,8 @@ struct AskedReplica {
 }
 
 impl ReplicationPolicy {
-    /// `may_degrade`: replicas that nobody has heard of lately are not waited for. The majority of a commit stays.
+    /// Evaluates the policy for one write. With `may_degrade`, unavailable replicas are not required, but the commit still needs
+    /// a majority.
     pub fn judge(
         &self,
         config: &Membership,
@@ -77,13 +78,13 @@ impl ReplicationPolicy {
         let count = voters.voters.len();
         let (needed, mut asked) = match self {
             ReplicationPolicy::Majority => (majority(count), voters.each()),
-            // Whoever has joined and committed nothing yet knows no voters: then nobody is not enough.
+            // A joining member may know no voters yet. An empty set must not satisfy the policy.
             ReplicationPolicy::All => (count.max(1), voters.each()),
             ReplicationPolicy::First(choice) => (choice.count, first(choice, voters.domains(choice))),
             ReplicationPolicy::Any(choice) => (choice.count, voters.domains(choice)),
         };
         if asked.len() < needed {
-            // There are not so many domains.
+            // The policy requires more domains than exist, so report `*` as missing.
             asked.push(AskedReplica { name: DomainName::Others.to_string(), state: ReplicaState::default() });
         }
         let can_have = asked.iter().filter(|one| one.state.has_it || one.state.is_there).count();
@@ -102,7 +103,7 @@ impl ReplicationPolicy {
     }
 }
 
-/// Of those that are there, the first ones; if they are too few, the first of the others as well.
+/// Selects the first available replicas, and fills up with unavailable ones if there are too few.
 fn first(choice: &DomainChoice, replicas: Vec<AskedReplica>) -> Vec<AskedReplica> {
     let (there, away): (Vec<_>, Vec<_>) =
         replicas.into_iter().partition(|replica| replica.state.has_it || replica.state.is_there);
@@ -118,7 +119,7 @@ struct Voters<'a> {
 }
 
 impl Voters<'_> {
-    /// Each by its domain, and where that is not enough by its own name as well.
+    /// One replica per voter, named by its domain, plus its own name if the domain has several voters.
     fn each(&self) -> Vec<AskedReplica> {
         let domains: Vec<(MemberId, String)> = self.voters.iter().map(|id| (*id, self.domains.domain(*id))).collect();
         let name = |(id, domain): &(MemberId, String)| {
@@ -131,7 +132,7 @@ impl Voters<'_> {
         domains.iter().map(|one| AskedReplica { name: name(one), state: (self.state_of)(one.0) }).collect()
     }
 
-    /// What a choice names, in its order. A domain has what any voter in it has.
+    /// One replica per listed domain, in list order. A domain has the write if any of its voters has it.
     fn domains(&self, choice: &DomainChoice) -> Vec<AskedReplica> {
         let mut states = BTreeMap::<String, ReplicaState>::new();
         for id in self.voters {

@@ -1,5 +1,5 @@
-//! The words in which a person says who must hold a write before it is acknowledged: those of PostgreSQL's
-//! `synchronous_standby_names`, and two short ones.
+//! Parses replication policies, which specify the members that must store a write before it is acknowledged. The syntax is that
+//! of PostgreSQL's `synchronous_standby_names`, plus two shorthands.
 //!
 //! ```text
 //! MAJORITY                       what a commit needs anyway
@@ -8,27 +8,27 @@
 //! ANY 2 (zone-a, "zone b", *)    any two of this list
 //! ```
 //!
-//! Names are failure domains; `*` stands for every domain that is not named beside it.
+//! Names are failure domains. `*` stands for every domain that the list does not name.
 
 use std::fmt;
 
-/// Longest text of a policy.
+/// Maximum length of a policy's text.
 pub const POLICY_BYTES_MAX: usize = 4_096;
-/// Most names of one list, and most replicas one can ask for.
+/// Maximum number of names in a list, and of required replicas.
 const NAMES_MAX: usize = 64;
-/// What ends a name that has no quotes.
+/// Characters that end an unquoted name.
 const MARKS: &str = "(),\"*";
 
-/// Who must hold a write durably before it is acknowledged.
+/// The members that must store a write durably before it is acknowledged.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub enum ReplicationPolicy {
     /// A majority of the voters: what every committed write has.
     #[default]
     Majority,
     All,
-    /// So many of the list, those that stand first among the ones that are there.
+    /// The first N available domains of the list.
     First(DomainChoice),
-    /// So many of the list, whichever they are.
+    /// Any N domains of the list.
     Any(DomainChoice),
 }
 
@@ -48,7 +48,7 @@ impl ReplicationPolicy {
     }
 }
 
-/// How many of which failure domains.
+/// A required count and the failure domains to choose from.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct DomainChoice {
     pub(super) count: usize,
@@ -58,15 +58,15 @@ pub struct DomainChoice {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum DomainName {
     Named(String),
-    /// Every one that is not named.
+    /// `*`: every domain that the list does not name.
     Others,
 }
 
-/// Why a text is no policy.
+/// A syntax error in a policy.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("column {column}: {remedy}")]
 pub struct PolicyError {
-    /// Of the first character that does not fit, from 1 on.
+    /// The 1-based column of the error.
     pub column: usize,
     pub remedy: String,
 }
@@ -81,9 +81,9 @@ enum Lexeme {
 
 struct PolicyText<'a> {
     rest: std::iter::Peekable<std::str::Chars<'a>>,
-    /// Of the next character.
+    /// Column of the next character.
     column: usize,
-    /// Of the lexeme that was read last.
+    /// Column at which the last lexeme started.
     began: usize,
 }
 
@@ -105,7 +105,7 @@ impl std::str::FromStr for ReplicationPolicy {
             "ALL" => ReplicationPolicy::All,
             "FIRST" => ReplicationPolicy::First(text.choice(&word)?),
             "ANY" => ReplicationPolicy::Any(text.choice(&word)?),
-            // PostgreSQL takes a bare list, too. Here a misspelt word would become a domain that nobody is in.
+            // PostgreSQL also accepts a bare list. Here that would turn a misspelled keyword into a domain without members.
             _ => return Err(text.refused("begin with MAJORITY, ALL, FIRST or ANY; a list is written FIRST 1 (a, b)")),
         };
         match text.next()? {
@@ -154,7 +154,7 @@ impl PolicyText<'_> {
         }
     }
 
-    /// A quote within quotes is written twice.
+    /// Reads a quoted name. A doubled quote stands for a literal quote.
     fn quoted(&mut self) -> Result<Lexeme, PolicyError> {
         self.take();
         let mut name = String::new();
@@ -173,7 +173,7 @@ impl PolicyText<'_> {
         }
     }
 
-    /// `2 (a, b, *)`
+    /// Parses a count and a list, such as `2 (a, b, *)`.
     fn choice(&mut self, word: &str) -> Result<DomainChoice, PolicyError> {
         let number = self.next()?;
         let wrong_count = format!("give the number of replicas, from 1 to {NAMES_MAX}, as in {word} 2 (a, b)");
@@ -194,7 +194,7 @@ impl PolicyText<'_> {
         Ok(DomainChoice { count, domains })
     }
 
-    /// Behind the opening bracket, up to the closing one.
+    /// Parses the names after the opening parenthesis, through the closing one.
     fn domains(&mut self) -> Result<Vec<DomainName>, PolicyError> {
         let mut domains = Vec::new();
         loop {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_is_read_in_any_case_and_prints_itself_back() {
+    fn policies_parse_case_insensitively_and_round_trip() {
         for (text, printed) in [
             ("majority", "MAJORITY"),
             (" All ", "ALL"),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_shown_with_its_column_and_a_remedy() {
+    fn syntax_errors_report_a_column_and_a_remedy() {
         for (text, column, part) in [
             ("", 1, "MAJORITY, ALL, FIRST or ANY"),
             ("  most", 3, "MAJORITY, ALL, FIRST or ANY"),

@@ -1,7 +1,7 @@
-//! The leader's part: who waits until an entry is held as demanded, and who holds what since when.
+//! On the leader, tracks the requests that wait for an entry to be replicated, and each member's progress.
 //!
-//! Whoever asks repeats the question while it waits, so a leader forgets what is not repeated: nothing is left of members and clients that
-//! are gone, and a lost message costs no answer.
+//! A waiting member repeats its request, and the leader drops requests that are not repeated. Departed members and clients
+//! therefore leave no state behind, and a lost message only delays the response.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -14,43 +14,43 @@ use super::{ReplicationDemand, ReplicationReport};
 use crate::io::{MemberEffect, PeerMessage};
 use crate::member::Member;
 
-/// Whoever waits repeats the question this often.
+/// Interval at which a waiting member repeats its request.
 pub(super) const ASK_EVERY_US: u64 = 1_000_000;
-/// A question that was not repeated for so long is forgotten.
+/// A request is dropped if it is not repeated within this time.
 const FORGOTTEN_AFTER_US: u64 = 3 * ASK_EVERY_US;
-/// Questions at one time; more are not taken, and their callers hear that nobody could tell.
+/// Maximum number of waiting requests. Further ones are ignored, and their callers get an unknown result.
 const WAITING_MAX: usize = 200_000;
-/// Times that are remembered of appends, and of acknowledgements by each member.
+/// Number of timestamps kept for the leader's appends and for each member's acknowledgements.
 const TIMES_MAX: usize = 1_024;
 
-/// For whom a leader watches an entry.
+/// The party that waits for an entry to be replicated.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Awaiter {
-    /// A member, perhaps this one, asks for a client; `number` is its name for the question.
+    /// A member, possibly this one, waits on behalf of a client. `number` is that member's ID for the request.
     Client { member: MemberId, number: u64 },
-    /// The write that this entry brought will be executed or dropped.
+    /// The pending write at this index waits to be executed or discarded.
     PendingWrite(Index),
 }
 
-/// A question that waits.
+/// A waiting request.
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub(super) demand: Arc<ReplicationDemand>,
     pub(super) index: Index,
-    /// Then it is answered, whatever is true by then.
+    /// The deadline, at which the request is answered whether or not its requirement is met.
     pub(super) until: Time,
-    /// It is forgotten unless it is repeated; never later than `until`.
+    /// When the request is dropped unless it is repeated. Never later than `until`.
     pub(super) due: Time,
 }
 
-/// Times at which an index was reached that only rises.
+/// The times at which an increasing index reached its recent values.
 #[derive(Debug, Default)]
 struct Course(VecDeque<(Index, Time)>);
 
 impl Course {
     fn note(&mut self, now: Time, index: Index) {
         if self.0.back().is_some_and(|(last, _)| *last > index) {
-            // It began again from an earlier state.
+            // The member restarted from an earlier state.
             self.0.clear();
         }
         if self.0.len() >= TIMES_MAX {
@@ -63,7 +63,7 @@ impl Course {
         self.0.back().map_or(0, |(index, _)| *index)
     }
 
-    /// None: not yet, or so long ago that it is forgotten.
+    /// When `index` was reached. `None` if it has not been reached or its timestamp was evicted.
     fn reached(&self, index: Index) -> Option<Time> {
         let at = self.0.partition_point(|(reached, _)| *reached < index);
         let is_forgotten = at == 0 && self.0.len() >= TIMES_MAX;
@@ -72,24 +72,24 @@ impl Course {
 }
 
 /// # Invariants
-/// - Each question of `awaited` stands once in `by_demand` and once in `due`.
+/// - Each request in `awaited` appears once in `by_demand` and once in `due`.
 #[derive(Debug, Default)]
 pub(crate) struct Watching {
     awaited: BTreeMap<Awaiter, Awaited>,
-    /// If one of these is not met, none behind it is.
+    /// Requests by requirement, in index order. If one is not met, no later one is.
     by_demand: BTreeMap<Arc<ReplicationDemand>, BTreeSet<(Index, Awaiter)>>,
     due: BTreeSet<(Time, Awaiter)>,
-    /// Something has changed since the last look.
+    /// Whether anything changed since the requests were last evaluated.
     has_news: bool,
-    /// When this leadership began.
+    /// When this member became the leader.
     began: Time,
     appended: Course,
-    /// What each member holds durably, and what it said that it has applied.
+    /// Each member's durable index over time. `applied` is the same for its reported applied index.
     held: BTreeMap<MemberId, Course>,
     applied: BTreeMap<MemberId, Course>,
-    /// Up to where the others were asked to say that, and when.
+    /// The index up to which followers were last asked to report their applied index, and when.
     asked_upto: (Index, Time),
-    /// Pending writes up to here are watched, or were.
+    /// The index of the last pending write that has been picked up.
     pub(super) pending_seen: Index,
 }
 
@@ -98,7 +98,7 @@ impl Watching {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// A leadership begins or ends. Whoever waits asks again.
+    /// Resets the state when leadership starts or ends. Waiting members repeat their requests.
     pub(crate) fn begin(&mut self, now: Time) {
         *self = Watching { began: now, ..Watching::default() };
     }
@@ -107,12 +107,12 @@ impl Watching {
         self.has_news = true;
     }
 
-    /// This leader appended entries up to this one.
+    /// Records that this leader appended entries up to `last`.
     pub(crate) fn note_appended(&mut self, now: Time, last: Index) {
         self.appended.note(now, last);
     }
 
-    /// A member, perhaps this one, holds everything up to this entry durably.
+    /// Records that a member, possibly this one, has stored all entries up to `durable`.
     pub(crate) fn note_held(&mut self, now: Time, id: MemberId, durable: Index) {
         self.has_news = true;
         self.held.entry(id).or_default().note(now, durable);
@@ -123,7 +123,7 @@ impl Watching {
         self.applied.entry(id).or_default().note(now, applied);
     }
 
-    /// It may come back from an earlier state, and serves nothing meanwhile.
+    /// Discards a member's applied index, because it may restart from an earlier state and serves no reads meanwhile.
     pub(crate) fn forget_applied(&mut self, id: MemberId) {
         self.applied.remove(&id);
     }
@@ -147,24 +147,24 @@ impl Watching {
         }
     }
 
-    /// The last entry that replicas must have applied, not only hold.
+    /// The highest index that a request needs replicas to apply as well as store.
     fn last_to_apply(&self) -> Option<Index> {
         let questions = self.by_demand.iter().filter(|(demand, _)| demand.needs_applied);
         questions.filter_map(|(_, questions)| questions.last().map(|(index, _)| *index)).max()
     }
 }
 
-/// What one look at the others tells, for all questions of that moment.
+/// A snapshot of the peers' status, shared by all requests in one evaluation.
 struct Sight {
     config: Arc<Membership>,
     domains: FailureDomains,
     peers: Vec<PeerStatus>,
-    /// This leadership is so young that it may not have heard of everybody yet.
+    /// The leader was elected so recently that it may not have heard from every peer yet.
     is_early: bool,
 }
 
 impl Member {
-    /// Whoever leads answers once the entry is held as demanded, or when the time is over.
+    /// Registers a request on the leader. It is answered when its requirement is met or its deadline passes.
     pub(crate) fn on_replicas_asked(
         &mut self,
         now: Time,
@@ -179,7 +179,7 @@ impl Member {
         }
     }
 
-    /// Answers everybody who has waited for enough, or for long enough.
+    /// Answers the requests whose requirement is met or whose deadline has passed.
     pub(crate) fn answer_awaited(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let is_due = self.watching.due().is_some_and(|due| due <= now);
         let has_news = std::mem::take(&mut self.watching.has_news);
@@ -199,7 +199,7 @@ impl Member {
         self.ask_what_is_applied(now, out);
     }
 
-    /// None: that question is forgotten.
+    /// The requests that are finished. `None` marks one that was not repeated and is dropped without a response.
     fn answers(&self, now: Time) -> BTreeMap<Awaiter, Option<ReplicationReport>> {
         let sight = self.sight(now);
         let mut answers = BTreeMap::new();
@@ -246,7 +246,7 @@ impl Member {
         demand.policy.judge(&sight.config, &sight.domains, &state_of, demand.may_degrade)
     }
 
-    /// Followers say what they have applied only while somebody wants to know.
+    /// Asks followers for their applied index, which they report only on request.
     fn ask_what_is_applied(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let Some(upto) = self.watching.last_to_apply() else { return };
         let (before, asked) = self.watching.asked_upto;
@@ -260,7 +260,7 @@ impl Member {
         out.extend(others.map(|id| MemberEffect::Tell { to: *id, message: PeerMessage::AppliedAsked { upto } }));
     }
 
-    /// Says so at once, and whenever more is applied until that is reached.
+    /// Reports the applied index to the leader now, and after each change until it reaches `upto`.
     pub(crate) fn on_applied_asked(&mut self, leader: MemberId, upto: Index, out: &mut Vec<MemberEffect>) {
         self.applied_asked = Some((leader, upto));
         self.tell_applied(out);

@@ -4,7 +4,7 @@ use quorate_raft::types::MemberInfo;
 
 use super::*;
 
-/// A stream of numbers without order, the same in every run.
+/// A deterministic pseudorandom generator.
 struct Draws(u64);
 
 impl Draws {
@@ -20,7 +20,7 @@ impl Draws {
 
 const DOMAINS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// What was drawn: who runs where, who has the write, and who is there.
+/// A random scenario: each member's domain, whether it has the write, and whether it is available.
 struct Drawn {
     config: Membership,
     domains: Vec<(MemberId, &'static str)>,
@@ -69,9 +69,9 @@ impl Drawn {
     }
 }
 
-/// Each policy said again as plainly as possible.
+/// Compares each policy with a simple reference implementation.
 #[test]
-fn policies_hold_exactly_when_a_plain_model_says_so() {
+fn policies_match_the_reference_model() {
     let mut draws = Draws(7);
     let mut met = [0, 0];
     for _ in 0..20_000 {
@@ -83,7 +83,7 @@ fn policies_hold_exactly_when_a_plain_model_says_so() {
         let all = holds(&|half| half.is_subset(&drawn.has));
         let majority = holds(&|half| 2 * half.intersection(&drawn.has).count() > half.len());
         let any = holds(&|half| list.iter().filter(|domain| drawn.is_in(half, domain, &drawn.has)).count() >= number);
-        // The first ones that are there must have it, and so many must be there.
+        // Enough domains must be available, and the first of them must have the write.
         let first = holds(&|half| {
             let is_here =
                 |domain: &&&str| drawn.is_in(half, domain, &drawn.has) || drawn.is_in(half, domain, &drawn.there);
@@ -104,11 +104,14 @@ fn policies_hold_exactly_when_a_plain_model_says_so() {
                 drawn.config,
                 drawn.has
             );
-            assert!(report.left_out.is_empty(), "nobody is left out unless that is allowed");
+            assert!(report.left_out.is_empty(), "replicas are skipped only with may_degrade");
             met[usize::from(expected)] += 1;
             let degraded = drawn.judge(&policy, true);
             let may_be_less = policy != "MAJORITY" && !degraded.left_out.is_empty();
-            assert!(degraded.is_met() == expected || may_be_less, "{policy} is weaker without a word: {degraded:?}");
+            assert!(
+                degraded.is_met() == expected || may_be_less,
+                "{policy} was degraded without reporting it: {degraded:?}"
+            );
         }
     }
     assert!(met.iter().all(|count| *count > 10_000), "both happen: {met:?}");
@@ -126,32 +129,35 @@ fn three(has: &[u64], there: &[u64]) -> Drawn {
 }
 
 #[test]
-fn the_report_names_who_is_missing() {
+fn the_report_names_missing_replicas() {
     let one_down = three(&[1, 2], &[1, 2]);
     assert_eq!(one_down.judge("all", false).to_string(), "2/3 replicas acknowledged; missing: c");
     assert_eq!(one_down.judge("any 2 (b, c)", false).to_string(), "1/2 replicas acknowledged; missing: c");
     assert_eq!(one_down.judge("first 2 (b, x)", false).to_string(), "1/2 replicas acknowledged; missing: x");
     assert_eq!(one_down.judge("any 4 (*)", false).to_string(), "2/4 replicas acknowledged; missing: c, *");
     let takes_over = one_down.judge("first 2 (c, b, a)", false);
-    assert!(takes_over.is_met(), "c is not there, and a takes its place: {takes_over:?}");
-    assert!(!three(&[1, 2], &[1, 2, 3]).judge("first 2 (c, b, a)", false).is_met(), "c is there and has it not yet");
-}
-
-#[test]
-fn who_is_silent_is_left_out_only_where_that_is_allowed_and_it_is_said() {
-    let one_down = three(&[1, 2], &[1, 2]);
-    let degraded = one_down.judge("all", true);
-    assert_eq!((degraded.is_met(), degraded.left_out), (true, vec!["c".to_owned()]));
-    let slow = three(&[1], &[1, 2]).judge("all", true);
-    assert_eq!((slow.is_met(), slow.missing), (false, vec!["b".to_owned()]), "b is there and must have it");
+    assert!(takes_over.is_met(), "a replaces the unavailable c: {takes_over:?}");
     assert!(
-        three(&[1, 4], &[1, 4]).judge("any 1 (d)", true).left_out.contains(&"d".to_owned()),
-        "a learner has no say"
+        !three(&[1, 2], &[1, 2, 3]).judge("first 2 (c, b, a)", false).is_met(),
+        "c is available but lacks the write"
     );
 }
 
 #[test]
-fn members_of_one_domain_are_told_apart_where_each_counts() {
+fn a_degraded_policy_skips_and_reports_only_unavailable_replicas() {
+    let one_down = three(&[1, 2], &[1, 2]);
+    let degraded = one_down.judge("all", true);
+    assert_eq!((degraded.is_met(), degraded.left_out), (true, vec!["c".to_owned()]));
+    let slow = three(&[1], &[1, 2]).judge("all", true);
+    assert_eq!((slow.is_met(), slow.missing), (false, vec!["b".to_owned()]), "b is available, so it is required");
+    assert!(
+        three(&[1, 4], &[1, 4]).judge("any 1 (d)", true).left_out.contains(&"d".to_owned()),
+        "a learner does not count"
+    );
+}
+
+#[test]
+fn voters_in_the_same_domain_are_named_individually() {
     let mut drawn = three(&[1, 2], &[1, 2, 3]);
     drawn.domains = (1..=4).map(MemberId).zip(["a", "b", "b", "c"]).collect();
     assert_eq!(drawn.judge("all", false).missing, ["b/3"]);
@@ -161,7 +167,7 @@ fn members_of_one_domain_are_told_apart_where_each_counts() {
 
 /// A member that has joined, and was elected before it committed anything, knows a configuration without voters.
 #[test]
-fn nobody_is_not_enough_for_any_policy() {
+fn an_empty_configuration_meets_no_policy() {
     let nobody =
         Drawn { config: Membership::default(), domains: Vec::new(), has: BTreeSet::new(), there: BTreeSet::new() };
     for policy in ["MAJORITY", "ALL", "FIRST 1 (*)", "ANY 1 (*)"] {
