@@ -1,10 +1,9 @@
-//! How long to wait before a participant is asked again.
+//! Exponential backoff for requests to participants.
 
 const FIRST_MS: u64 = 1_000;
 const LONGEST_MS: u64 = 30_000;
 
-/// After so many tries that failed: a second, then twice as long each time, up to half a minute. `random` takes off up to a
-/// half, so that many who wait do not come together.
+/// The delay after `tries` failures: one second, doubling up to 30 seconds. `random` subtracts up to half of it as jitter.
 pub fn pause_ms(tries: u32, random: u64) -> u64 {
     let whole = FIRST_MS.saturating_mul(1_u64.checked_shl(tries).unwrap_or(u64::MAX)).min(LONGEST_MS);
     whole - random % (whole / 2)
@@ -15,7 +14,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_half_a_minute_and_differ() {
+    fn backoff_doubles_up_to_30_seconds_with_jitter() {
         assert_eq!(
             [0, 1, 2, 4, 5, 63, 64, u32::MAX].map(|tries| pause_ms(tries, 0)),
             [1_000, 2_000, 4_000, 16_000, 30_000, 30_000, 30_000, 30_000]

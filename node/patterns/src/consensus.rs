@@ -1,9 +1,9 @@
-//! The decision of a three-phase transaction: one consensus value, with the participants as acceptors.
+//! Decides a three-phase transaction with single-decree Paxos, using the participants as acceptors.
 //!
-//! The coordinator proposes *commit* under the lowest [`Ballot`] once everybody has voted yes. When it is gone, any participant takes
-//! over under a higher ballot: it collects promises from a majority, adopts the value that was accepted under the highest ballot
-//! among them, or abort if there is none, and has it accepted by a majority. As two majorities share a participant, no two
-//! ballots decide differently. Source: Lamport, "The part-time parliament"; Gray and Lamport, "Consensus on transaction commit".
+//! Once all participants have voted yes, the coordinator proposes *commit* with the lowest [`Ballot`]. If the coordinator fails,
+//! any participant can take over with a higher ballot. It collects promises from a majority, adopts the value accepted with the
+//! highest ballot (or abort if there is none), and has a majority accept it. Any two majorities intersect, so all ballots reach
+//! the same decision. Source: Lamport, "The part-time parliament"; Gray and Lamport, "Consensus on transaction commit".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,24 +12,24 @@ use crate::participant::{
     Addressed, ParticipantState, ParticipantTables, Participation, Unresolvable, abort, unresolvable,
 };
 
-/// Fewer participants have no majority that survives the loss of one.
+/// With fewer participants, the loss of one leaves no majority.
 pub const ACCEPTORS_MIN: usize = 3;
 
-/// Ordered by round. Each proposer has ballots of its own; the lowest of all is the coordinator's.
+/// A Paxos ballot, ordered by round and then by proposer. The coordinator uses the lowest ballot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Ballot {
     pub round: u64,
     pub proposer: u64,
 }
 
-/// What a prepared participant has promised to those who would decide.
+/// The Paxos acceptor state of a prepared participant.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Acceptor {
     /// All participants, this one included.
     pub acceptors: Vec<ClusterHistory>,
-    /// It takes nothing under a lower ballot.
+    /// Requests with a lower ballot are rejected.
     pub promised: Ballot,
-    /// The value it has accepted last: whether to commit.
+    /// The last accepted ballot and value. True means commit.
     pub accepted: Option<(Ballot, bool)>,
 }
 
@@ -39,13 +39,14 @@ pub enum AcceptorAnswer {
         accepted: Option<(Ballot, bool)>,
     },
     Accepted,
-    /// It has promised this higher ballot.
+    /// The acceptor has promised this higher ballot.
     Outbid(Ballot),
-    /// It knows the decision: whether to commit.
+    /// The acceptor already knows the decision. True means commit.
     Decided(bool),
 }
 
-/// Begins to take over: gives a ballot that this cluster has never used. None: there is nothing to take over, or no higher ballot.
+/// Starts a takeover and returns a ballot that this cluster has never used. Returns `None` if the transaction is not a prepared
+/// three-phase transaction of this history, or if the rounds are exhausted.
 pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Option<Ballot> {
     let known = tables.participation(message.id).filter(|known| known.state == ParticipantState::Prepared)?;
     // After a restore the next ballot may be one that the lost history already used for another value.
@@ -56,7 +57,7 @@ pub fn take_over<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Op
     Some(ballot)
 }
 
-/// Asks for the promise to take nothing under a lower ballot. Who has not voted yes never will: the decision is to abort.
+/// Paxos phase 1: promises to reject lower ballots. A participant that has not voted yes aborts the transaction instead.
 ///
 /// # Errors
 /// [`Unresolvable`]; nothing has changed.
@@ -71,7 +72,7 @@ pub fn promise<T: ParticipantTables>(
     })
 }
 
-/// Asks to accept a value: whether to commit.
+/// Paxos phase 2: accepts the decision to commit or abort.
 ///
 /// # Errors
 /// [`Unresolvable`]; nothing has changed.
@@ -107,7 +108,7 @@ fn answer<T: ParticipantTables>(
     match known.state {
         ParticipantState::Committed => Ok(AcceptorAnswer::Decided(true)),
         ParticipantState::Aborted | ParticipantState::Active => Ok(AcceptorAnswer::Decided(false)),
-        // What another history has promised may be forgotten here.
+        // After a restore, promises made in the earlier history may have been lost.
         ParticipantState::Prepared if known.history != message.to || message.to != message.own => {
             Err(unresolvable(message, known.history))
         }
@@ -123,20 +124,20 @@ fn answer<T: ParticipantTables>(
     }
 }
 
-/// What one who takes over has heard. It may be lost at any moment; the next one takes a higher ballot.
+/// The proposer's state during a takeover. It need not be durable, since the next takeover uses a higher ballot.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Takeover {
     pub ballot: Ballot,
     acceptors: usize,
     promises: BTreeMap<usize, Option<(Ballot, bool)>>,
     accepts: BTreeSet<usize>,
-    /// Proposed under this ballot: one value, chosen once.
+    /// The value proposed with this ballot. It is chosen only once.
     value: Option<bool>,
     decided: Option<bool>,
     is_outbid: bool,
 }
 
-/// What one who takes over does next, each with the places of those who have not answered.
+/// The proposer's next action. Requests list the positions of the participants that have not responded.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TakeoverMove {
     AskForPromises(Vec<usize>),
@@ -144,11 +145,11 @@ pub enum TakeoverMove {
         commits: bool,
         whom: Vec<usize>,
     },
-    /// Everybody is to be told.
+    /// Send the decision to all participants.
     Tell {
         commits: bool,
     },
-    /// Somebody has a higher ballot: wait, and take over again if nothing comes of it.
+    /// Another proposer has a higher ballot. Wait, and take over again if it reaches no decision.
     GiveWay,
 }
 
@@ -167,7 +168,7 @@ impl Takeover {
                     self.value = Some(highest.is_some_and(|(_, commits)| *commits));
                 }
             }
-            // Too late to make a difference.
+            // The value has already been chosen.
             AcceptorAnswer::Promised { .. } => {}
             AcceptorAnswer::Accepted => {
                 self.accepts.insert(at);

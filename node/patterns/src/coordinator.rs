@@ -1,7 +1,7 @@
-//! The coordinator: a record in the log of its cluster, and what its leader has to do next.
+//! The transaction coordinator: its replicated record, and the logic that chooses its next action.
 //!
-//! The record is all there is to a transaction. A leader adds a memory of who has answered ([`Attempt`]), which may be lost at any
-//! moment, and asks [`next`] what to do whenever the record, an answer or the time has changed.
+//! The record is the transaction's only durable state. The leader also tracks responses in an [`Attempt`], which may be lost at
+//! any time, and calls [`next`] after every change to the record, response or timeout.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,25 +10,25 @@ use bytes::Bytes;
 use crate::consensus::{AcceptorAnswer, is_majority};
 use crate::id::{ClusterHistory, TransactionId};
 
-/// Each state is an entry of the coordinating cluster's log.
+/// The coordinator's states. Each transition is an entry in the coordinating cluster's log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum TransactionState {
-    /// It has its id; no participant knows of it.
+    /// The transaction has an ID, but no participant has been contacted.
     Initiated = 1,
     /// Participants may have been asked to prepare.
     Preparing = 2,
-    /// Every participant has voted yes. With two phases this entry is the decision to commit; with three it decides nothing.
+    /// Every participant has voted yes. In two-phase commit this is the decision to commit; in three-phase commit it is not.
     Prepared = 3,
-    /// Participants are told to commit.
+    /// The commit is being sent to the participants.
     Committing = 4,
     /// Every participant has committed.
     Committed = 5,
-    /// It is decided that no participant commits.
+    /// The decision is to abort.
     Aborting = 6,
-    /// Every participant knows that.
+    /// Every participant has acknowledged the abort.
     Aborted = 7,
-    /// With three phases: participants are asked to accept the decision to commit.
+    /// Three-phase commit only: participants are asked to accept the decision to commit.
     PreCommitting = 8,
     /// A majority of them has accepted it durably: that is the decision.
     PreCommitted = 9,
@@ -61,34 +61,34 @@ impl TransactionState {
         }
     }
 
-    /// Whether nothing is left to do.
+    /// Whether this is a final state.
     pub fn is_over(self) -> bool {
         matches!(self, TransactionState::Committed | TransactionState::Aborted)
     }
 }
 
-/// How it is decided.
+/// The commit protocol.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 #[repr(u8)]
 pub enum Protocol {
-    /// By the coordinator alone.
+    /// The coordinator decides alone.
     #[default]
     TwoPhase = 2,
-    /// By a majority of the participants, who can go on without the coordinator.
+    /// A majority of the participants decides, and can do so without the coordinator.
     ThreePhase = 3,
 }
 
 /// One participant, as the coordinator knows it.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Enlisted {
-    /// As the coordinating cluster's settings call it.
+    /// The participant's name in the coordinating cluster's settings.
     pub name: String,
     pub history: ClusterHistory,
-    /// What it is to do; bytes that only the shells understand. Empty once the transaction is over.
+    /// Its encoded operations, which are opaque to this crate. Cleared when the transaction finishes.
     pub operations: Bytes,
-    /// What it has read: known from its vote on.
+    /// The results of its reads, recorded once all have voted yes.
     pub results: Bytes,
-    /// At which it has committed, by its own count. 0 until then.
+    /// The participant's own revision of the commit, or 0 until it is known.
     pub revision: i64,
     /// An administrator declared it destroyed, so the coordinator no longer waits for it.
     pub is_abandoned: bool,
@@ -99,35 +99,35 @@ pub struct Enlisted {
 pub struct TransactionRecord {
     pub state: TransactionState,
     pub protocol: Protocol,
-    /// The term in whose log it began: a leader of another term has not heard its votes.
+    /// The Raft term in which the transaction started. A leader of another term has not received its votes.
     pub term: u64,
-    /// By the clock of the member that was called.
+    /// The start time, by the clock of the member that received the request.
     pub began_ms: u64,
-    /// How long it may wait for locks that others hold.
+    /// Maximum time to wait for locks.
     pub lock_wait_ms: u64,
-    /// Given by the client, so that it can ask again.
+    /// The client's idempotency key, which makes retries safe.
     pub client_id: Option<u128>,
     pub participants: Vec<Enlisted>,
-    /// Of an abort.
+    /// The reason for an abort.
     pub why: String,
 }
 
 /// A step of the record, by compare-and-set on its state.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CoordinatorStep {
-    /// Participants will be asked.
+    /// Starts the voting phase.
     Prepare,
-    /// All voted yes, and have read this. With two phases this is the decision to commit.
+    /// Records that all voted yes, with their read results. In two-phase commit this is the decision to commit.
     Decide { results: Vec<Bytes> },
-    /// With three phases: participants will be asked to accept the decision to commit.
+    /// Three-phase commit only: starts asking the participants to accept the decision to commit.
     PreCommit,
-    /// They have decided: a majority has accepted to commit, or they have aborted without the coordinator.
+    /// Records the participants' decision: a majority accepted the commit, or they aborted without the coordinator.
     Learn { commits: bool },
-    /// Participants are being told.
+    /// Starts sending the commit to the participants.
     Commit,
-    /// All participants have done what was decided, at these revisions.
+    /// Records that all participants have applied the decision, at these revisions.
     Finish { revisions: Vec<i64> },
-    /// Only from before the decision.
+    /// Aborts the transaction. Valid only while votes are being collected.
     Abort { why: String },
     /// Records a decision that the protocol can no longer reach. See [`crate::resolution`].
     Impose { commits: bool, why: String },
@@ -136,7 +136,7 @@ pub enum CoordinatorStep {
 }
 
 impl TransactionRecord {
-    /// Whether it will be committed everywhere, or nowhere. None: it is not decided, as far as the record says.
+    /// The recorded decision: true to commit, false to abort, or `None` if there is none yet.
     pub fn decision(&self) -> Option<bool> {
         match self.state {
             TransactionState::Initiated | TransactionState::Preparing | TransactionState::PreCommitting => None,
@@ -152,7 +152,7 @@ impl TransactionRecord {
     }
 
     /// # Errors
-    /// The state it is in, if the step does not lead on from there; nothing has changed then.
+    /// Returns the current state, unchanged, if the step is not valid in it.
     pub fn take(&mut self, step: CoordinatorStep) -> Result<(), TransactionState> {
         use TransactionState::{
             Aborted, Aborting, Committed, Committing, Initiated, PreCommitted, PreCommitting, Prepared, Preparing,
@@ -207,11 +207,11 @@ impl TransactionRecord {
     }
 }
 
-/// What a participant is asked to do.
+/// A request from the coordinator to a participant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Question {
     Prepare,
-    /// With three phases: to accept the decision to commit, under the coordinator's ballot.
+    /// Three-phase commit only: accept the decision to commit, with the coordinator's ballot.
     Accept,
     Commit,
     Abort,
@@ -219,26 +219,26 @@ pub enum Question {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Vote {
-    /// With what it has read.
+    /// Contains the results of the participant's reads.
     Yes(Bytes),
-    /// With the reason.
+    /// Contains the reason.
     No(String),
 }
 
-/// What one leader has heard about a transaction. It is lost with the leader.
+/// The responses that the current leader has received for a transaction. They are lost on a leader change.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct Attempt {
-    /// This leader drives the transaction since it began.
+    /// Whether this leader has driven the transaction from its start.
     pub is_from_start: bool,
-    /// By the participant's place. The first vote counts.
+    /// Votes by participant position. Only each participant's first vote counts.
     pub votes: BTreeMap<usize, Vote>,
     /// Why the coordinator itself refuses.
     pub refusal: Option<String>,
-    /// Who has accepted the decision to commit.
+    /// The participants that have accepted the decision to commit.
     pub accepts: BTreeSet<usize>,
-    /// What the participants have decided without the coordinator.
+    /// A decision that the participants reached without the coordinator.
     pub learned: Option<bool>,
-    /// Who has done what was decided, at which revision.
+    /// The participants that have applied the decision, with their revisions.
     pub done: BTreeMap<usize, i64>,
 }
 
@@ -247,7 +247,7 @@ impl Attempt {
         self.votes.entry(participant).or_insert(vote);
     }
 
-    /// The coordinator itself cannot go on, for a reason like a participant's no.
+    /// Records the coordinator's own "no" vote.
     pub fn refuse(&mut self, why: String) {
         self.refusal = Some(why);
     }
@@ -256,20 +256,20 @@ impl Attempt {
         match answer {
             AcceptorAnswer::Accepted => drop(self.accepts.insert(participant)),
             AcceptorAnswer::Decided(commits) => self.learned = Some(commits),
-            // Somebody takes over. What comes of it is heard with one of the next answers.
+            // A participant is taking over. A later response will report its decision.
             AcceptorAnswer::Outbid(_) | AcceptorAnswer::Promised { .. } => {}
         }
     }
 }
 
-/// What a leader should do now: propose a step, and see to it that participants answer these questions.
+/// The leader's next actions: a step to propose, and the requests that still need a response.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NextMoves {
     pub step: Option<CoordinatorStep>,
     pub questions: Vec<(usize, Question)>,
 }
 
-/// Decides from the record as the log has it; `is_late` once votes have been waited for long enough.
+/// Chooses the next actions for the committed record. `is_late` is true once the voting deadline has passed.
 pub fn next(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> NextMoves {
     let step = |step| NextMoves { step: Some(step), questions: Vec::new() };
     match record.state {
@@ -337,20 +337,20 @@ fn finish(record: &TransactionRecord, attempt: &Attempt, question: Question) -> 
     NextMoves { step, questions }
 }
 
-/// What the coordinating cluster says to a participant in doubt.
+/// The coordinator's response to a participant in doubt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Fate {
     Commit,
     Abort,
     /// It is not decided yet: ask again.
     Undecided,
-    /// One of the two clusters has another history than the one that took part. A person decides.
+    /// One of the two clusters is no longer in the history that took part. An administrator must decide.
     Unknowable,
 }
 
-/// Answers from the record, read linearizably. A transaction without a record was aborted, as a record stays until every
-/// participant has answered the decision. `newest` is the highest number that this cluster can have given to one: ids beyond it are of a
-/// cluster that was founded anew under the same name, and has forgotten everything.
+/// Determines the outcome from a linearizable read of the record. A missing record means abort (presumed abort), because a record
+/// is kept until every participant has acknowledged the decision. `newest` is the highest number that this cluster can have
+/// issued. A higher number comes from an earlier cluster with the same identity, whose records are lost.
 pub fn fate_of(
     id: TransactionId,
     own: ClusterHistory,
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_leads_from_a_decision_to_the_other() {
+    fn no_step_reverses_a_decision() {
         let steps = [
             CoordinatorStep::Prepare,
             CoordinatorStep::Decide { results: vec![Bytes::new(); 2] },
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abort_names_who_refused_or_was_silent() {
+    fn an_abort_names_the_participant_that_refused_or_timed_out() {
         let record = record(Protocol::TwoPhase, TransactionState::Preparing);
         let mut attempt = Attempt { is_from_start: true, ..Attempt::default() };
         assert_eq!(next(&record, &attempt, false).questions, [(0, Question::Prepare), (1, Question::Prepare)]);

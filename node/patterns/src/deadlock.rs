@@ -1,25 +1,25 @@
-//! Who gives way when transactions wait for each other's locks.
+//! Detects and prevents deadlocks between transactions.
 //!
-//! A cluster knows for whom the transactions wait that it coordinates. If these alone form a cycle, it sees the whole cycle, and the
-//! youngest of them is the victim. A cycle that passes through another cluster's transactions is seen by nobody. There the order of
-//! age prevents it: a transaction may wait for an older one, and an older one that would have to wait *wounds* the younger. Source:
-//! Rosenkrantz, Stearns, Lewis, "System level concurrency control for distributed database systems".
+//! A cluster knows the waits of the transactions that it coordinates. If those form a cycle, it aborts the youngest. No cluster
+//! can see a cycle that includes another coordinator's transactions, so wound-wait prevents those: a transaction may wait for an
+//! older one, but an older one *wounds* (aborts) a younger one instead of waiting. Source: Rosenkrantz, Stearns, Lewis, "System
+//! level concurrency control for distributed database systems".
 //!
-//! A victim is aborted by a step of its record, so only before it is decided. After that it ends by itself and lets go of its locks.
+//! A victim can be aborted only before it is decided. A decided transaction finishes and releases its locks anyway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::TransactionId;
 
-/// Orders transactions, the oldest first. The clocks of several clusters are compared here; when they are wrong, another one gives
-/// way, and nothing else changes.
+/// Orders transactions, oldest first. It compares clocks of different clusters, but skew only affects which transaction is
+/// aborted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct TransactionAge {
     pub began_ms: u64,
     pub id: TransactionId,
 }
 
-/// For whom the transactions of one coordinating cluster wait.
+/// The wait-for graph of the transactions that one cluster coordinates.
 #[derive(Clone, Default, Debug)]
 pub struct WaitGraph(BTreeMap<TransactionAge, BTreeSet<TransactionAge>>);
 
@@ -37,12 +37,12 @@ impl WaitGraph {
         }
     }
 
-    /// It waits for nobody any more.
+    /// Removes all waits of `who`.
     pub fn end(&mut self, who: TransactionAge) {
         self.0.remove(&who);
     }
 
-    /// Who must give way so that `who` does not wait for ever.
+    /// The transaction to abort, if any, so that `who` cannot wait forever.
     pub fn victim(&self, who: TransactionAge) -> Option<Victim> {
         if let Some(cycle) = self.cycle_through(who) {
             let youngest = cycle.iter().max().expect("a cycle has members");
@@ -59,7 +59,7 @@ impl WaitGraph {
         self.0.get(&who).into_iter().flatten().copied()
     }
 
-    /// From `who` on, in the order of waiting.
+    /// A cycle that starts at `who`, in wait-for order.
     fn cycle_through(&self, who: TransactionAge) -> Option<Vec<TransactionAge>> {
         let mut came_from = BTreeMap::new();
         let mut open = vec![who];
@@ -82,7 +82,8 @@ impl WaitGraph {
         None
     }
 
-    /// Whether the holder is another cluster's, or waits for such a one: then there may be a cycle that is not seen here.
+    /// Whether `holder` has another coordinator or transitively waits for a transaction that has. If so, an invisible cycle may
+    /// exist.
     fn reaches_another_cluster(&self, who: TransactionAge, holder: TransactionAge) -> bool {
         let (mut seen, mut open) = (BTreeSet::new(), vec![holder]);
         while let Some(one) = open.pop() {
@@ -110,7 +111,7 @@ mod tests {
         TransactionAge { began_ms: number as u64, id: TransactionId { coordinator, number: number as u64 } }
     }
 
-    /// Whether someone can go on, then those who wait for it, and so on to the last.
+    /// Whether all transactions can finish in some order, which means that there is no deadlock.
     fn ends_by_itself(waits: &[usize; COUNT]) -> bool {
         let mut ended = 0;
         for _ in 0..COUNT {
@@ -119,9 +120,9 @@ mod tests {
         ended == (1 << COUNT) - 1
     }
 
-    /// Every way in which four transactions of two clusters can wait for each other.
+    /// Checks every wait-for graph of four transactions with two coordinators.
     #[test]
-    fn a_deadlock_has_a_victim_and_within_one_cluster_nobody_else_is_one() {
+    fn every_deadlock_has_a_victim_and_one_cluster_aborts_only_on_deadlock() {
         let (mut deadlocks, mut graphs) = (0, 0);
         for owners in 0..1 << COUNT {
             for all in 0_usize..1 << (COUNT * COUNT) {
@@ -129,7 +130,7 @@ mod tests {
                 if (0..COUNT).any(|who| waits[who] >> who & 1 == 1) {
                     continue;
                 }
-                // Each cluster knows what its own wait for.
+                // Each cluster knows only the waits of its own transactions.
                 let mut known = [WaitGraph::default(), WaitGraph::default()];
                 for who in 0..COUNT {
                     for holder in (0..COUNT).filter(|holder| waits[who] >> holder & 1 == 1) {
@@ -139,9 +140,9 @@ mod tests {
                 let victims: Vec<Victim> =
                     (0..COUNT).filter_map(|who| known[owners >> who & 1].victim(age(who, owners))).collect();
                 let is_deadlock = !ends_by_itself(&waits);
-                assert!(!is_deadlock || !victims.is_empty(), "{waits:?} of {owners:b} wait for ever");
+                assert!(!is_deadlock || !victims.is_empty(), "{waits:?} of {owners:b}: deadlock without a victim");
                 let is_one_cluster = owners == 0 || owners == (1 << COUNT) - 1;
-                assert!(is_deadlock || !is_one_cluster || victims.is_empty(), "{waits:?}: nobody had to give way");
+                assert!(is_deadlock || !is_one_cluster || victims.is_empty(), "{waits:?}: victim without a deadlock");
                 deadlocks += usize::from(is_deadlock);
                 graphs += 1;
             }

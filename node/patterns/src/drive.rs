@@ -1,7 +1,7 @@
-//! One open transaction at its coordinating cluster, as the leader drives it to its end.
+//! Drives one open transaction to completion on the coordinating cluster's leader.
 //!
-//! [`next`] says what the record needs. Here is patience: who is being asked, when to ask again, who waits for whose lock, and
-//! when votes come too late. All of it is lost with the leader; the next one begins anew from the record.
+//! [`next`] determines which requests the record needs. This module adds timing: requests in flight, retries, lock waits and the
+//! voting deadline. None of it is durable; a new leader starts again from the record.
 
 use std::collections::BTreeMap;
 
@@ -15,52 +15,52 @@ use crate::id::TransactionId;
 
 /// A participant that has not voted by then makes the transaction abort.
 pub const PREPARE_TIMEOUT_MS: u64 = 10_000;
-/// Between two looks whether a lock is free.
+/// Interval between prepare retries while a lock is held.
 const LOCK_POLL_MS: u64 = 50;
 
-/// What became of one question to one participant.
+/// The result of one request to a participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ParticipantWord {
     Voted(Vote),
-    /// Not a vote yet: this transaction comes first.
+    /// The participant has not voted, because it is waiting for this transaction's lock.
     Behind(TransactionAge),
     Acceptor(AcceptorAnswer),
-    /// It has done what was decided, at this revision.
+    /// The participant applied the decision at this revision.
     Done(i64),
-    /// No answer, or none that says anything.
+    /// No usable response.
     Silence,
 }
 
-/// A question that is to be sent now. Its answer goes to [`Drive::hear`].
+/// A request to send now. Pass its result to [`Drive::hear`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DueQuestion {
-    /// The participant's place in the record.
+    /// The participant's position in the record.
     pub at: usize,
     pub question: Question,
-    /// Of a prepare: whether the participant may let it wait for locks.
+    /// For a prepare: whether the participant may wait for locks.
     pub waits: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DriveMoves {
-    /// To be sent, even if the step is never taken.
+    /// Requests to send, whether or not the step is applied.
     pub asks: Vec<DueQuestion>,
-    /// To be proposed. The record tells whether it was taken.
+    /// A step to propose. The record shows whether it was applied.
     pub step: Option<CoordinatorStep>,
-    /// When to look again, whatever happens until then.
+    /// The latest time at which to call [`Drive::look`] again.
     pub wake_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct AskedParticipant {
     question: Question,
-    /// No answer yet.
+    /// A request is in flight.
     is_out: bool,
     failures: u32,
     again_ms: u64,
 }
 
-/// All times are of one clock that never goes back.
+/// The leader's in-memory state for one transaction. All times come from one monotonic clock.
 #[derive(Debug)]
 pub struct Drive {
     age: TransactionAge,
@@ -70,7 +70,7 @@ pub struct Drive {
 }
 
 impl Drive {
-    /// For a leader in `term` that has found this record.
+    /// Starts driving a record as the leader of `term`.
     pub fn new(id: TransactionId, record: &TransactionRecord, term: u64, now_ms: u64) -> Drive {
         let is_from_start = record.term == term && record.state == TransactionState::Initiated;
         Drive {
@@ -81,7 +81,7 @@ impl Drive {
         }
     }
 
-    /// What to do now, by the record as the log has it.
+    /// Returns the actions that are due for the committed record.
     pub fn look(&mut self, record: &TransactionRecord, now_ms: u64) -> DriveMoves {
         let deadline_ms = self.began_ms + PREPARE_TIMEOUT_MS;
         let NextMoves { step, questions } = next(record, &self.attempt, now_ms >= deadline_ms);
@@ -109,7 +109,8 @@ impl Drive {
         moves
     }
 
-    /// Takes a participant's answer. Gives who must be aborted so that nobody waits for ever. `random` spreads those who ask again.
+    /// Handles a participant's response. Returns a transaction to abort if that is needed to avoid a deadlock. `random` adds
+    /// retry jitter.
     pub fn hear(
         &mut self,
         DueQuestion { at, question, .. }: DueQuestion,
@@ -118,7 +119,7 @@ impl Drive {
         now_ms: u64,
         random: u64,
     ) -> Option<Victim> {
-        // What is not asked any more was answered by somebody else, or has no meaning now.
+        // Ignore responses to requests that are no longer outstanding.
         let asked = self.asked.get_mut(&at).filter(|asked| asked.question == question && asked.is_out)?;
         asked.is_out = false;
         waits.end(self.age);
@@ -130,7 +131,7 @@ impl Drive {
                 waits.wait(self.age, holder);
                 return waits.victim(self.age);
             }
-            // Somebody takes over. What comes of it is heard with one of the next answers.
+            // If outbid, a participant is taking over, and a later response will report its decision.
             ParticipantWord::Silence | ParticipantWord::Acceptor(AcceptorAnswer::Outbid(_)) => {
                 asked.again_ms = now_ms + pause_ms(asked.failures, random);
                 asked.failures += 1;
@@ -140,19 +141,19 @@ impl Drive {
         None
     }
 
-    /// A cluster has called: links that were dead may work again, so nobody is waited for any longer.
+    /// Resets all backoff after contact from another cluster, which suggests that failed links work again.
     pub fn hear_from_afar(&mut self) {
         for asked in self.asked.values_mut().filter(|asked| asked.failures > 0) {
             (asked.failures, asked.again_ms) = (0, 0);
         }
     }
 
-    /// The coordinator itself cannot go on, for a reason like a participant's no.
+    /// Records the coordinator's own "no" vote.
     pub fn refuse(&mut self, why: String) {
         self.attempt.refuse(why);
     }
 
-    /// It is over, or another leader drives it.
+    /// Removes the transaction's waits when it finishes or leadership is lost.
     pub fn end(&self, waits: &mut WaitGraph) {
         waits.end(self.age);
     }
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn each_participant_is_asked_once_until_it_answers_and_again_after_growing_pauses() {
+    fn each_participant_has_one_request_in_flight_and_retries_back_off() {
         let (mut drive, mut waits) = started();
         let preparing = record(TransactionState::Preparing);
         assert_eq!(asked(&drive.look(&preparing, 1_000)), [(0, true), (1, true)]);
@@ -203,7 +204,7 @@ mod tests {
         drive.hear(ask(1, Question::Prepare), ParticipantWord::Silence, &mut waits, 1_100, 0);
         let moves = drive.look(&preparing, 1_100);
         assert_eq!((asked(&moves), moves.wake_ms), (vec![], 2_100));
-        assert_eq!(asked(&drive.look(&preparing, 2_100)), [(1, false)], "it has waited long enough for locks");
+        assert_eq!(asked(&drive.look(&preparing, 2_100)), [(1, false)], "the lock wait time has elapsed");
         drive.hear(ask(1, Question::Prepare), ParticipantWord::Silence, &mut waits, 2_100, 0);
         assert_eq!(drive.look(&preparing, 2_100).wake_ms, 4_100);
         drive.hear_from_afar();
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_to_a_question_that_is_not_asked_any_more_counts_for_nothing() {
+    fn responses_to_obsolete_requests_are_ignored() {
         let (mut drive, mut waits) = started();
         drive.look(&record(TransactionState::Preparing), 1_000);
         drive.look(&record(TransactionState::Aborting), 1_000);
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn two_that_wait_for_each_other_are_noticed_and_whoever_ends_waits_for_nobody() {
+    fn a_mutual_wait_is_detected_and_cleared_when_one_transaction_ends() {
         let (mut drive, mut waits) = started();
         drive.look(&record(TransactionState::Preparing), 1_000);
         let younger = TransactionAge { began_ms: 5, id: TransactionId { number: 9, ..TransactionId::default() } };

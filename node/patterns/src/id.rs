@@ -1,17 +1,17 @@
-//! Names of what takes part, which no restore can make ambiguous.
+//! Identifiers of cluster histories and transactions. They stay unique across restores.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// One history of a cluster. A cluster that was restored or recovered goes on under a higher incarnation, as it may have
-/// forgotten what it had promised.
+/// One history of a cluster. A restore or recovery raises the incarnation, because the cluster may have lost its votes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ClusterHistory {
     pub cluster: u64,
     pub incarnation: u64,
 }
 
-/// Issued by the coordinating cluster and never used again: `number` follows from the index of the log entry that began the transaction.
+/// A unique ID issued by the coordinating cluster. `number` is derived from the index of the log entry that started the
+/// transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct TransactionId {
     pub coordinator: ClusterHistory,
@@ -30,7 +30,7 @@ impl fmt::Display for TransactionId {
     }
 }
 
-/// A text that names no transaction.
+/// A malformed transaction ID.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0:?} is no transaction id: it looks like 1f.1.812, as Execute and List give it")]
 pub struct BadTransactionId(String);
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_read_as_it_is_written() {
+    fn transaction_ids_round_trip_through_text() {
         let id = TransactionId { coordinator: ClusterHistory { cluster: 0x1f, incarnation: 2 }, number: 812 };
         assert_eq!(id.to_string(), "1f.2.812");
         assert_eq!("1f.2.812".parse(), Ok(id));

@@ -1,7 +1,7 @@
-//! The participant: what its cluster's log notes about transactions, and the locks that keep each promise.
+//! The participant's side of a transaction: its replicated state and its key locks.
 //!
-//! Every function here is called with an entry of the log. The tables are the caller's, so that they are replicated and written to
-//! checkpoints with everything else.
+//! The functions that change state run while a log entry is applied. The caller provides the tables, so that they are replicated
+//! and checkpointed with the rest of the state.
 
 use bytes::Bytes;
 
@@ -9,19 +9,19 @@ use crate::consensus::Acceptor;
 use crate::deadlock::TransactionAge;
 use crate::id::{ClusterHistory, TransactionId};
 
-/// Ended transactions that are remembered of each coordinator. Older ones are known by the number of the newest forgotten.
+/// Maximum number of finished transactions stored per coordinator. Older ones are covered by the highest evicted number.
 pub const TOMBSTONES_MAX: u64 = 512;
 
-/// Transactions that wait for locks at one time. Who comes later is refused.
+/// Maximum number of transactions that wait for locks. Further ones are rejected.
 pub const WAITING_MAX: usize = 256;
 
-/// A participant is also `ACTIVE` if it has noted nothing.
+/// A participant's state. A transaction without a record is also `ACTIVE`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum ParticipantState {
-    /// It waits for locks, and has promised nothing.
+    /// Waiting for locks; has not voted.
     Active = 4,
-    /// It has voted yes, and does what the coordinator decides, whenever that is.
+    /// Voted yes, and must apply the coordinator's decision whenever it arrives.
     Prepared = 1,
     Committed = 2,
     Aborted = 3,
@@ -38,42 +38,42 @@ impl ParticipantState {
     }
 }
 
-/// What is noted about one transaction. Only a prepared one has keys and operations; an ended one is a tombstone.
+/// A participant's record of one transaction. Once the transaction finishes, it becomes a tombstone without keys or operations.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Participation {
     pub state: ParticipantState,
     /// The history of this cluster that has voted.
     pub history: ClusterHistory,
-    /// Of the transaction, by the clock of its coordinator.
+    /// The transaction's start time, by the coordinator's clock.
     pub began_ms: u64,
-    /// All locked, or waited for.
+    /// The keys that it has locked or is waiting for.
     pub keys: Vec<Bytes>,
-    /// The intent: nobody reads it.
+    /// The encoded operations, which are invisible to reads until the commit.
     pub operations: Bytes,
-    /// By the clock of the member that was asked.
+    /// When the record was created, by the clock of the member that received the prepare.
     pub since_ms: u64,
-    /// Of the commit.
+    /// The revision of the commit.
     pub revision: i64,
-    /// With three phases, while it is prepared.
+    /// The Paxos state of a prepared three-phase transaction.
     pub acceptor: Option<Acceptor>,
 }
 
-/// What is noted about one coordinator: how many tombstones there are, and up to which number they are forgotten.
+/// Per-coordinator state: the number of tombstones, and the highest transaction number whose tombstone was evicted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct CoordinatorNote {
     pub forgotten: u64,
     pub tombstones: u64,
 }
 
-/// Who has locked what, and who waits for it.
+/// Read access to key locks and waiting transactions.
 pub trait LockTables {
     fn participation(&self, id: TransactionId) -> Option<Participation>;
-    /// All that are `ACTIVE`.
+    /// The transactions that are waiting for locks.
     fn waiting(&self) -> impl Iterator<Item = (TransactionId, Participation)>;
     fn lock_holder(&self, key: &[u8]) -> Option<TransactionId>;
 }
 
-/// Where everything is noted.
+/// Storage for the participant's state.
 pub trait ParticipantTables: LockTables {
     fn set_participation(&mut self, id: TransactionId, participation: Option<Participation>);
     /// The tombstone with the lowest number.
@@ -83,12 +83,12 @@ pub trait ParticipantTables: LockTables {
     fn set_lock(&mut self, key: &[u8], holder: Option<TransactionId>);
 }
 
-/// A message of the coordinator: about which transaction, and which history of which cluster it is meant for.
+/// The addressing of a coordinator's message: its transaction and the cluster history that it is meant for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Addressed {
     pub id: TransactionId,
     pub to: ClusterHistory,
-    /// The history that this cluster lives in.
+    /// This cluster's current history.
     pub own: ClusterHistory,
 }
 
@@ -103,19 +103,19 @@ impl Addressed {
 pub enum NoVote {
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Locked { key: Bytes, holder: TransactionAge },
-    /// Not a vote yet. Asked again, it gets the lock when its turn comes.
+    /// Not a vote yet. A retry gets the lock once the earlier transactions have released it.
     #[error("Cannot acquire lock for key: {}: transaction {} comes first", String::from_utf8_lossy(.key), .holder.id)]
     Waiting { key: Bytes, holder: TransactionAge },
     #[error("this cluster lives in history {own}, not in {to}: it was restored or recovered since it was asked first")]
     OtherHistory { to: ClusterHistory, own: ClusterHistory },
     #[error("this cluster has already ended the transaction")]
     Ended,
-    /// What the caller found: a compare that does not hold, a key with a lease, no room.
+    /// The caller's check failed, for example because of a failed compare, a leased key or a size limit.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Why a decision is not carried out. No program can put it right: a person decides.
+/// Why a decision cannot be applied. An administrator must resolve it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, thiserror::Error)]
 pub enum Unresolvable {
     #[error(
@@ -128,12 +128,12 @@ pub enum Unresolvable {
     Contradiction { id: TransactionId, state: Option<ParticipantState> },
 }
 
-/// Another history of this cluster took part.
+/// The error for a transaction in which another history of this cluster took part.
 pub(crate) fn unresolvable(message: Addressed, to: ClusterHistory) -> Unresolvable {
     Unresolvable::OtherHistory { id: message.id, to, own: message.own }
 }
 
-/// What is to be locked and kept.
+/// The keys to lock and the operations to store for a prepare.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteIntent<'a> {
     pub keys: &'a [Bytes],
@@ -142,14 +142,14 @@ pub struct WriteIntent<'a> {
     pub began_ms: u64,
     /// Whether to wait for locks that others hold.
     pub waits: bool,
-    /// With three phases: all participants.
+    /// All participants of a three-phase transaction. Empty for two-phase commit.
     pub acceptors: Vec<ClusterHistory>,
 }
 
-/// Promises to do what will be decided. Asked again, a prepared participant gives the same vote.
+/// Locks the keys and votes yes. Repeating it for a prepared transaction gives the same vote.
 ///
 /// # Errors
-/// The vote is no. `check` tells whether the operations can be carried out once the locks are held.
+/// The vote is no. `check` determines whether the operations can be applied once the locks are held.
 pub fn prepare<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
@@ -193,7 +193,7 @@ pub fn prepare<T: ParticipantTables>(
     Ok(())
 }
 
-/// The answer to a transaction that waits already and would go on waiting: asked again, it changes nothing, so nothing needs noting.
+/// Returns the response for a waiting transaction that is still blocked. Such a retry changes nothing, so it needs no log entry.
 pub fn still_waits<T: LockTables>(tables: &T, id: TransactionId) -> Option<NoVote> {
     let waiting = tables.participation(id).filter(|known| known.state == ParticipantState::Active)?;
     let age = TransactionAge { began_ms: waiting.began_ms, id };
@@ -201,7 +201,8 @@ pub fn still_waits<T: LockTables>(tables: &T, id: TransactionId) -> Option<NoVot
     Some(NoVote::Waiting { key, holder })
 }
 
-/// Who holds a lock on one of the keys, or waits for one since longer: nobody is overtaken by a younger transaction.
+/// Finds a transaction that holds one of the keys, or an older one that waits for it. Younger transactions never overtake older
+/// ones.
 fn who_comes_first<T: LockTables>(tables: &T, age: TransactionAge, keys: &[Bytes]) -> Option<(Bytes, TransactionAge)> {
     let held = keys.iter().find_map(|key| Some((key.clone(), tables.lock_holder(key)?)));
     if let Some((key, id)) = held {
@@ -249,8 +250,8 @@ fn stop_waiting<T: ParticipantTables>(tables: &mut T, id: TransactionId) {
     }
 }
 
-/// Carries out what was prepared, by `carry_out`, which gives the revision. Asked again, gives the same revision for as long as it
-/// is remembered, then 0.
+/// Commits a prepared transaction by calling `carry_out`, which returns the revision. A repeated commit returns the same
+/// revision, or 0 once the tombstone is evicted.
 ///
 /// # Errors
 /// [`Unresolvable`]; nothing has changed.
@@ -287,7 +288,7 @@ pub fn commit<T: ParticipantTables>(
     }
 }
 
-/// Lets go of what was prepared, or sees to it that it never will be.
+/// Releases a prepared transaction, or leaves a tombstone so that it can never be prepared.
 ///
 /// # Errors
 /// [`Unresolvable`]; nothing has changed.
@@ -321,7 +322,7 @@ pub fn abort<T: ParticipantTables>(tables: &mut T, message: Addressed) -> Result
     }
 }
 
-/// Leaves a tombstone, and forgets the oldest when there are too many.
+/// Stores a tombstone, and evicts the oldest if the coordinator has too many.
 fn bury<T: ParticipantTables>(tables: &mut T, id: TransactionId, ended: Participation) {
     let tombstone = Participation { keys: Vec::new(), operations: Bytes::new(), acceptor: None, ..ended };
     tables.set_participation(id, Some(tombstone));

@@ -1,10 +1,11 @@
-//! Every order in which messages, takeovers, victims and restores can meet, for one transaction over three participants.
+//! Model-checks one transaction with three participants over all interleavings of messages, takeovers, deadlock aborts and
+//! restores.
 //!
-//! Whatever was sent or proposed stays possible for ever: a message may arrive at any time, again and again, or never. So lost,
-//! delayed and doubled messages, partitions, and crashes of any number of leaders are all covered without a bound, and the search
-//! is complete. Only restores from a backup are counted, and with three phases the takeovers.
+//! A sent message or proposed step can take effect at any later time, repeatedly or never. This covers any amount of message
+//! loss, delay and duplication, partitions and leader crashes. Only restores and takeovers are bounded.
 //!
-//! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-patterns --test integration exhaustive -- --nocapture` goes on where this one stops.
+//! For a deeper search, run
+//! `QUORATE_SEARCH_STATES=10000000 cargo test -p quorate-patterns --test integration exhaustive -- --nocapture`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use crate::world::{Scope, search};
@@ -53,7 +54,7 @@ fn a_transaction_is_committed_everywhere_or_nowhere() {
                 assert!(reaches_both || !found.is_complete, "both decisions are reached: {found:?}");
                 assert!(
                     found.is_complete || scope.protocol == Protocol::ThreePhase,
-                    "two phases are searched to the end"
+                    "the two-phase search must be complete"
                 );
             }
             Err(broken) => panic!("{}: {}\n{}", scope.name, broken.why, broken.schedule.join("\n")),

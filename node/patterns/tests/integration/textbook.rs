@@ -1,5 +1,5 @@
-//! Why the third phase is not the textbook's. There a participant that hears nothing more decides by itself: it commits if it was told
-//! to pre-commit, and aborts if it was not. A partition that falls between the two makes them differ.
+//! Shows why the third phase uses consensus. In textbook three-phase commit, a participant that times out commits if it received
+//! the pre-commit and aborts otherwise. A partition between those two groups splits the outcome.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on should stop")]
 
 use crate::world::Cluster;
@@ -12,12 +12,13 @@ use quorate_patterns::{
 
 const PARTICIPANTS: usize = 3;
 
-/// Every choice of some of the participants.
+/// All subsets of the participants.
 fn choices() -> impl Iterator<Item = [bool; PARTICIPANTS]> {
     (0..1 << PARTICIPANTS).map(|set: u32| std::array::from_fn(|at| set >> at & 1 == 1))
 }
 
-/// All have voted yes. The coordinator reaches `reached` with its pre-commit, and is gone. Everybody's time runs out.
+/// Textbook outcome if all voted yes, the coordinator fails after sending the pre-commit to `reached`, and all participants time
+/// out.
 fn textbook(reached: [bool; PARTICIPANTS]) -> [ParticipantState; PARTICIPANTS] {
     reached
         .map(|is_pre_committed| if is_pre_committed { ParticipantState::Committed } else { ParticipantState::Aborted })
@@ -28,7 +29,7 @@ fn about(cluster: &Cluster) -> Addressed {
     Addressed { id, to: cluster.history, own: cluster.history }
 }
 
-/// One participant takes over, and hears only those in its half of the partition. Gives what it decides, if it can.
+/// Participant `by` takes over and can reach only its side of the partition. Returns its decision, if it reaches one.
 fn decide(clusters: &mut [Cluster], half: [bool; PARTICIPANTS], by: usize) -> Option<bool> {
     let message = about(&clusters[by]);
     let mut takeover = Takeover::new(take_over(&mut clusters[by], message)?, PARTICIPANTS);
@@ -54,7 +55,7 @@ fn decide(clusters: &mut [Cluster], half: [bool; PARTICIPANTS], by: usize) -> Op
     }
 }
 
-/// The same with the decision as a consensus value, under a partition into `half` and the others, which ends at last.
+/// The same scenario with consensus, under a partition between `half` and the rest that eventually heals.
 fn ours(reached: [bool; PARTICIPANTS], half: [bool; PARTICIPANTS]) -> Vec<ParticipantState> {
     let history = |at: usize| ClusterHistory { cluster: at as u64 + 1, incarnation: 1 };
     let mut clusters: Vec<Cluster> = (0..PARTICIPANTS).map(|at| Cluster::new(history(at))).collect();
@@ -92,7 +93,7 @@ fn ours(reached: [bool; PARTICIPANTS], half: [bool; PARTICIPANTS]) -> Vec<Partic
 }
 
 #[test]
-fn the_textbook_splits_where_a_consensus_value_does_not() {
+fn a_partition_splits_textbook_three_phase_commit_but_not_consensus() {
     let differ = |states: &[ParticipantState]| states.iter().any(|state| *state != states[0]);
     let splits = choices().filter(|reached| differ(&textbook(*reached))).count();
     assert_eq!(splits, 6, "the textbook is right only if the pre-commit reached all or none");

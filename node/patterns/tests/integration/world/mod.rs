@@ -1,4 +1,4 @@
-//! One transaction, its coordinating cluster and its participants, and all that can happen to them.
+//! A model of one transaction, its coordinator and its participants, and an exhaustive search over its states.
 
 use std::cell::RefCell;
 use std::collections::hash_map::DefaultHasher;
@@ -24,13 +24,13 @@ pub struct Scope {
     pub name: &'static str,
     pub protocol: Protocol,
     pub participants: usize,
-    /// By participants, each under a ballot of its own.
+    /// Maximum number of takeovers by participants.
     pub takeovers: usize,
     pub restores_of_participants: u8,
     pub restores_of_coordinator: u8,
     /// Whether a client without a transaction writes one of the keys.
     pub writes: bool,
-    /// Begins when all have voted yes.
+    /// Start the search after all participants have voted yes.
     pub has_voted: bool,
     pub states_max: usize,
 }
@@ -40,13 +40,13 @@ pub struct Scope {
 pub struct Found {
     pub states: usize,
     pub is_complete: bool,
-    /// States from which nothing more happens.
+    /// Number of terminal states.
     pub ends: usize,
     pub committed: usize,
     pub aborted: usize,
 }
 
-/// A schedule that breaks a promise.
+/// A schedule that violates an invariant.
 #[derive(Debug)]
 pub struct Broken {
     pub why: String,
@@ -60,7 +60,7 @@ enum Message {
     Done(usize, i64),
     /// The answer to a participant in doubt.
     Told(usize, Fate),
-    /// From one who takes over: a promise is wanted, or this value is to be accepted.
+    /// A takeover's request for a promise (`None`) or to accept a value.
     Ballot(usize, Ballot, Option<bool>),
     Answered(usize, Ballot, AcceptorAnswer),
 }
@@ -123,10 +123,10 @@ impl Cluster {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct World {
-    /// Of the coordinating cluster.
+    /// The coordinating cluster's incarnation.
     incarnation: u64,
     record: Option<Rc<TransactionRecord>>,
-    /// What the leader has heard that began the transaction, while votes count. It may go on though others lead.
+    /// The votes received by the leader that started the transaction. It may keep running after it is deposed.
     votes: BTreeMap<usize, Vote>,
     participants: Vec<Rc<Cluster>>,
     takeovers: Vec<Rc<Takeover>>,
@@ -135,7 +135,7 @@ struct World {
     messages: Set,
 }
 
-/// Of small numbers.
+/// A bit set of integers below 128.
 type Set = u128;
 
 #[derive(Clone, Copy, Debug)]
@@ -146,7 +146,7 @@ enum Act {
     TakeOverBy(u8),
     HearBallot(u8, u8),
     Forget,
-    /// A message arrives, and what the participant checks holds or not.
+    /// A message arrives. The flag is the result of the participant's check.
     Deliver(u8, bool),
     AskForFate(u8),
     /// A client without a transaction changes the key, if it may.
@@ -155,7 +155,7 @@ enum Act {
     RestoreCoordinator,
 }
 
-/// Values under small numbers, for sets in one word.
+/// Interns values as small integers, so that a set of them fits in one word.
 struct Names<T>(RefCell<Vec<T>>);
 
 impl<T: PartialEq + Clone> Names<T> {
@@ -186,7 +186,7 @@ struct Search<'a> {
     useful: RefCell<HashMap<(TransactionState, u8), bool>>,
 }
 
-/// With ten million states, two of them share one with a chance of a few in a million.
+/// With ten million states, the probability of a hash collision is a few in a million.
 fn fingerprint(world: &World) -> u64 {
     let mut hasher = DefaultHasher::new();
     world.hash(&mut hasher);
@@ -273,10 +273,10 @@ impl Search<'_> {
         root
     }
 
-    /// Every participant has promised, and the record says so.
+    /// Advances to the state in which every participant is prepared and the record shows it.
     fn vote(&self, world: &mut World) {
         for at in 0..self.scope.participants {
-            self.deliver(world, Message::Ask(at, Question::Prepare), true).expect("nothing was promised before");
+            self.deliver(world, Message::Ask(at, Question::Prepare), true).expect("the first prepare succeeds");
         }
         let record = world.record.as_mut().expect("it was begun");
         let results = vec![Bytes::from_static(&[0]); self.scope.participants];
@@ -290,7 +290,7 @@ impl Search<'_> {
         TransactionId { coordinator: ClusterHistory { cluster: 100, incarnation: 1 }, number: NUMBER }
     }
 
-    /// Everybody proposes and sends whatever they may, and time may run out at any moment.
+    /// Adds every step and message that any party could now produce, including after a timeout.
     #[allow(clippy::too_many_lines, reason = "one match, each arm of which is short")]
     fn drive(&self, world: &mut World) {
         for takeover in &mut world.takeovers {
@@ -326,12 +326,12 @@ impl Search<'_> {
         let Some(record) = world.record.clone() else { return };
         let is_open = record.state <= TransactionState::Preparing;
         if !is_open {
-            // Nobody counts votes any more.
+            // Votes no longer matter.
             world.votes.clear();
         }
         for is_from_start in [true, false] {
-            // The leader that began it goes on, and another one takes over. Answers that could be lost are heard: whatever follows from
-            // them stays possible and need not happen.
+            // Model both the original leader and a new one. Deliver responses eagerly: their consequences are optional, so this
+            // also covers their loss.
             let mut attempt = Attempt { is_from_start, votes: world.votes.clone(), ..Attempt::default() };
             for message in members(world.messages) {
                 match self.messages.get(message) {
@@ -348,7 +348,7 @@ impl Search<'_> {
                 }
             }
             if self.scope.protocol == Protocol::ThreePhase {
-                // Who has ended it says so whenever it is asked.
+                // A participant that has finished reports its outcome on every request.
                 for (at, one) in world.participants.iter().enumerate().filter(|(_, one)| one.has_ended()) {
                     let commits = one.state() == Some(ParticipantState::Committed);
                     attempt.hear_acceptor(at, AcceptorAnswer::Decided(commits));
@@ -357,7 +357,7 @@ impl Search<'_> {
             }
             for is_late in [false, true] {
                 let moves = next(&record, &attempt, is_late);
-                // Reasons make no difference.
+                // The abort reason does not affect the protocol.
                 let step = moves.step.map(|step| match step {
                     CoordinatorStep::Abort { .. } => CoordinatorStep::Abort { why: String::new() },
                     other => other,
@@ -378,7 +378,7 @@ impl Search<'_> {
         }
     }
 
-    /// Messages that change nothing any more, or only keep somebody from doing something: that they are lost is searched anyway.
+    /// Drops messages that have no effect or can only prevent actions. The search already covers their loss.
     fn forget_dead_messages(&self, world: &mut World) {
         let has_value = |ballot: Ballot| {
             let takeover = world.takeovers.iter().find(|takeover| takeover.ballot == ballot);
@@ -451,7 +451,7 @@ impl Search<'_> {
         let restored_participants = world.participants.iter().filter(|one| one.history.incarnation > 1).count();
         for at in 0..u8::try_from(world.participants.len()).expect("few") {
             acts.push(Act::AskForFate(at));
-            // They are alike: the first one stands for all that have not taken over.
+            // Participants are symmetric, so the first that has not taken over represents the rest.
             if world.takeovers.len() < self.scope.takeovers && usize::from(at) <= world.takeovers.len() {
                 acts.push(Act::TakeOverBy(at));
             }
@@ -468,7 +468,7 @@ impl Search<'_> {
         acts
     }
 
-    /// None: it changes nothing.
+    /// Returns the state after `act`, or `None` if it has no effect.
     fn after(&self, world: &World, act: Act) -> Result<Option<World>, String> {
         let mut next = world.clone();
         match act {
@@ -587,7 +587,7 @@ impl Search<'_> {
                 }
                 match committed {
                     Ok(revision) => Message::Done(at, revision),
-                    // A person is told. Nothing is sent.
+                    // This needs manual resolution, so no response is sent.
                     Err(_) => return Ok(()),
                 }
             }
@@ -611,14 +611,15 @@ impl Search<'_> {
             None => promise(cluster, addressed, ballot),
             Some(commits) => accept(cluster, addressed, ballot, commits),
         };
-        // Who hears that it is outbid does less than who never hears it.
+        // Omit these responses: an outbid proposer does a subset of what it would do otherwise, and decisions are delivered in
+        // `drive`.
         let is_news =
             |answer: &AcceptorAnswer| !matches!(answer, AcceptorAnswer::Outbid(_) | AcceptorAnswer::Decided(_));
         let answer = answered.ok().filter(is_news);
         world.messages |= answer.map_or(0, |answer| self.messages.bit(Message::Answered(at, ballot, answer)));
     }
 
-    // ---- what must hold --------------------------------------------------------------------------------------------
+    // ---- invariants ----
 
     fn check(&self, world: &World) -> Result<(), String> {
         let is = |state| move |one: &&Rc<Cluster>| one.state() == Some(state);
@@ -658,7 +659,7 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Without restores everything comes to an end by itself.
+    /// Liveness check: without restores, every transaction must finish.
     fn why_not_an_end(&self, world: &World) -> Result<(), String> {
         let is_restored = world.incarnation > 1 || world.participants.iter().any(|one| one.history.incarnation > 1);
         if is_restored || world.record.is_none() {
