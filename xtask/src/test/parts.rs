@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::baseline::{RELEASE_0_1, RELEASE_0_3};
 use crate::build::{BuildProfile, Programs};
 use crate::suite::{self, E2eArgs, PROGRAMS};
-use crate::{chores, clients, cmd, compatibility, kind, tools};
+use crate::{chores, clients, cmd, compatibility, guard_mutants, kind, linearizability, tools};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Tier {
@@ -94,7 +94,9 @@ pub static PARTS: &[TestPart] = {
         part("upgrade", Default, Processes, &[Build, History], |run| {
             compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)
         }),
-        part("clients", Default, Processes, &[Build, Servers, Go, Python], |run| clients::suite(&run.programs()?)),
+        part("clients", Default, Processes, &[Build, Servers, Go, Python], |run| {
+            clients::suite(&run.programs()?).and(linearizability::check_model())
+        }),
         part("integration", Fast, Processes, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
         part("install", Default, Lane::Kind, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_3, false)
@@ -112,6 +114,7 @@ pub static PARTS: &[TestPart] = {
         }),
         full("hosted", &[Kind, Go], |_| suite::hosted_suite(&optimized()?, &E2eArgs::on_kind(false))),
         full("monitoring", &[Build, Go], |run| suite::monitoring_suite(&run.programs()?)),
+        full("linearizability", &[Build, Go], |run| linearizability::suite(&run.programs()?)),
         full("planner-faults", &[Build], |_| {
             let mut tests = BuildProfile::Test.cargo("test")?;
             cmd::run(tests.args(["--test", "integration", "--", "enumeration::"]).env("ALL_FAULTS", "1"))
@@ -121,6 +124,7 @@ pub static PARTS: &[TestPart] = {
             cmd::run(&mut Command::new(BuildProfile::Release.build(&[], &["exhaustive"])?.example("exhaustive")))
         }),
         full("mutants", &[], |_| xtask(&["mutants"])),
+        full("guard-mutants", &[], |_| guard_mutants::run()),
         full("fuzz", &[], |_| xtask(&["fuzz", "--seconds", "60"])),
         full("chaos", &[Root], |_| xtask(&["chaos"])),
         full("conformance", &[Go], |_| xtask(&["conformance", "--fresh"])),
