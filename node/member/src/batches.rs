@@ -1,27 +1,28 @@
-//! When the writes that wait leave, into a leader's log or from a follower to its leader: at once, or together with others that are
-//! about to come.
+//! Decides when queued writes are proposed or forwarded: immediately, or together with writes that are about to arrive.
 //!
-//! A batch costs about the same however many writes are in it: one flush, one message to each member, one round of answers.
-//! Clients that were answered come back with their next write, so a member that waits for most of them needs far fewer
-//! batches. Whether there are such clients is known by how many writes were outstanding at once lately, waiting or sent.
-//! Fewer than [`CROWD_MIN`] are no crowd: a lone client, two that answer each other through a watch, and a lock that goes
-//! from hand to hand wait for nobody. A wait in vain ends the belief in all who have nothing outstanding.
+//! A batch costs one flush, one message per peer and one round of responses, whatever its size. Clients usually send
+//! their next write soon after a response, so waiting for most of them saves many batches. Their number is estimated
+//! from the recent peak of outstanding writes, the *concurrency*.
+//!
+//! Below [`CONCURRENCY_MIN`] nothing waits. That covers a single client, two clients that respond to each other through
+//! a watch, and a lock that passes from one holder to the next. If a wait times out, the estimate drops to the writes
+//! that are outstanding.
 
 use quorate_raft::types::Time;
 
-/// With fewer writes outstanding at once nobody waits for company.
-const CROWD_MIN: f64 = 4.0;
-/// A batch leaves when this part of the crowd waits.
-const CROWD_PART: f64 = 0.7;
-/// The memory of a crowd fades within this time.
-const FADES_WITHIN_US: f64 = 100_000.0;
+/// Below this concurrency, writes are sent immediately.
+const CONCURRENCY_MIN: f64 = 4.0;
+/// A batch is complete when it has this fraction of the concurrency.
+const CONCURRENCY_FRACTION: f64 = 0.7;
+/// The concurrency estimate decays to zero within this time.
+const DECAY_US: f64 = 100_000.0;
 
-/// How long and how large a batch may become.
+/// The limits on the size and delay of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchLimits {
-    /// A batch leaves when so many writes wait; 1 is no waiting.
+    /// A batch of this size is always complete. 1 disables waiting.
     pub requests_max: usize,
-    /// No write waits longer than this after the last batch.
+    /// The maximum delay, measured from the previous batch.
     pub delay_max_us: u64,
 }
 
@@ -31,12 +32,12 @@ impl Default for BatchLimits {
     }
 }
 
-/// How many writes were proposed together since the start, for people.
+/// A histogram of batch sizes, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BatchSizes {
     pub count: u64,
     pub sum: u64,
-    /// Batches of a size up to the bound at the same place of [`BATCH_SIZE_BUCKETS`], and above the one before.
+    /// The count of each bucket in [`BATCH_SIZE_BUCKETS`]. The counts are not cumulative.
     pub buckets: [u64; BATCH_SIZE_BUCKETS.len()],
 }
 
@@ -56,34 +57,38 @@ impl BatchSizes {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Batches {
     limits: BatchLimits,
-    /// The most writes that were outstanding at once, waiting or sent, less the more time has passed.
-    crowd: f64,
-    faded: Time,
-    /// When the last batch left.
+    /// The peak number of outstanding writes, queued or sent, which decays over time.
+    concurrency: f64,
+    decayed_at: Time,
+    /// When the last batch was sent.
     last: Time,
     pub(crate) sizes: BatchSizes,
 }
 
 impl Batches {
     pub(crate) fn new(limits: BatchLimits) -> Batches {
-        Batches { limits, crowd: 0.0, faded: Time(0), last: Time(0), sizes: BatchSizes::default() }
+        Batches { limits, concurrency: 0.0, decayed_at: Time(0), last: Time(0), sizes: BatchSizes::default() }
     }
 
-    /// A write has come; `outstanding` with it.
+    /// Records a new write. `outstanding` includes it.
     pub(crate) fn add(&mut self, now: Time, outstanding: usize) {
-        let kept = 1.0 - (now.since(self.faded) as f64 / FADES_WITHIN_US).min(1.0);
-        self.crowd = (self.crowd * kept).max(outstanding as f64);
-        self.faded = self.faded.max(now);
+        let kept = 1.0 - (now.since(self.decayed_at) as f64 / DECAY_US).min(1.0);
+        self.concurrency = (self.concurrency * kept).max(outstanding as f64);
+        self.decayed_at = self.decayed_at.max(now);
     }
 
-    /// When what waits is to leave.
+    /// When a batch of `waiting` writes is due.
     pub(crate) fn due(&self, waiting: usize) -> Time {
         if self.is_complete(waiting) { Time(0) } else { self.last.after(self.limits.delay_max_us) }
     }
 
-    /// How many writes must wait for a batch to leave before its time.
+    /// The size at which a batch is complete.
     fn enough(&self) -> usize {
-        let part = if self.crowd < CROWD_MIN { 1 } else { (CROWD_PART * self.crowd).ceil() as usize };
+        let part = if self.concurrency < CONCURRENCY_MIN {
+            1
+        } else {
+            (CONCURRENCY_FRACTION * self.concurrency).ceil() as usize
+        };
         part.clamp(1, self.limits.requests_max.max(1))
     }
 
@@ -91,18 +96,18 @@ impl Batches {
         waiting >= self.enough()
     }
 
-    /// How many more writes complete the batch in which `waiting` are, and when it leaves without them. None: it leaves with the
-    /// next one.
+    /// How many more writes would complete the batch, and when it is due without them. `None` if the next write would
+    /// send it.
     pub(crate) fn lacks(&self, now: Time, waiting: usize) -> Option<(usize, Time)> {
         let (lacking, due) = (self.enough().saturating_sub(waiting), self.last.after(self.limits.delay_max_us));
         (lacking > 1 && now < due).then_some((lacking, due))
     }
 
-    /// What waits leaves; `outstanding` with it.
+    /// Records that a batch is sent. `outstanding` includes its writes.
     pub(crate) fn send(&mut self, now: Time, waiting: usize, outstanding: usize) {
         if !self.is_complete(waiting) {
-            // Those who were waited for did not come.
-            self.crowd = outstanding as f64;
+            // The expected writes did not arrive.
+            self.concurrency = outstanding as f64;
         }
         self.last = now;
     }
@@ -114,20 +119,20 @@ mod tests {
 
     use super::*;
 
-    /// What a write takes from being proposed to its answer, and a client until it is back with the next one.
+    /// The commit latency, and the time from a response to the client's next write.
     const COMMIT_US: u64 = 1_500;
     const BACK_US: u64 = 200;
 
-    /// Clients around a leader. Each client is a function of the answers it sees: how many writes it sends after each.
+    /// Simulated clients of one leader.
     struct Clients {
         batches: Batches,
         now: u64,
-        /// Writes that arrive, and answers, by instant.
+        /// The number of arriving writes and of responses at each time.
         arrivals: BTreeMap<u64, usize>,
         answers: BTreeMap<u64, usize>,
         waiting: Vec<u64>,
         in_flight: usize,
-        /// How long each write waited to be proposed, and how many were proposed with it.
+        /// The delay and the batch size of each write.
         waited: Vec<(u64, usize)>,
     }
 
@@ -150,7 +155,7 @@ mod tests {
             *self.arrivals.entry(self.now + after_us).or_default() += writes;
         }
 
-        /// Until `until`; `next` says with how many writes, and how long after it, an answer is followed.
+        /// Runs until `until`. `next` receives the size of each completed batch and schedules the clients' next writes.
         fn run(&mut self, until: u64, next: &mut dyn FnMut(&mut Clients, usize)) {
             loop {
                 let due = (!self.waiting.is_empty()).then(|| self.batches.due(self.waiting.len()).0.max(self.now));
@@ -181,13 +186,13 @@ mod tests {
         }
     }
 
-    /// Each sends its next write soon after its answer, a little later than the one before.
+    /// Each client sends its next write soon after its response, slightly staggered.
     fn at_once(clients: &mut Clients, answered: usize) {
         (0..answered as u64).for_each(|client| clients.send(BACK_US + client * 10, 1));
     }
 
     #[test]
-    fn a_lone_client_never_waits() {
+    fn a_single_client_never_waits() {
         let mut clients = Clients::new();
         clients.send(0, 1);
         clients.run(3_000_000, &mut at_once);
@@ -196,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_proposed_together() {
+    fn concurrent_writes_are_batched() {
         let mut clients = Clients::new();
         (0..64).for_each(|client| clients.send(client * 20, 1));
         clients.run(2_000_000, &mut at_once);
@@ -205,9 +210,9 @@ mod tests {
         assert!(batched * 10 >= late.len() * 9, "{batched} of {} writes went with 40 and more", late.len());
     }
 
-    /// The answer to one comes through a watch to the other, whose write follows while the first still has one on its way.
+    /// Each client sees the other's write through a watch, and writes while the other still has a write in flight.
     #[test]
-    fn two_clients_that_answer_each_other_wait_for_nobody() {
+    fn two_alternating_clients_never_wait() {
         let mut clients = Clients::new();
         clients.send(0, 1);
         let mut turn = 0;
@@ -215,7 +220,7 @@ mod tests {
             turn += 1;
             if clients.arrivals.is_empty() && clients.answers.is_empty() {
                 clients.send(BACK_US, 1);
-                // Every third time the one that was answered writes something of its own as well.
+                // Every third time, a second write overlaps the first.
                 if turn % 3 == 0 {
                     clients.send(BACK_US + 300, 1);
                 }
@@ -225,9 +230,9 @@ mod tests {
         assert_eq!(clients.longest_wait(), 0);
     }
 
-    /// Fifty ask for a lock at once; then it goes from hand to hand: one gives it back, the next writes under it.
+    /// Fifty clients request a lock at once. After that, each holder releases it and the next one writes.
     #[test]
-    fn a_lock_that_is_handed_on_waits_once_at_most_for_the_crowd_that_is_gone() {
+    fn lock_handoffs_stop_waiting_soon_after_a_burst() {
         let mut clients = Clients::new();
         clients.send(0, 50);
         clients.run(1_020_000, &mut |_, _| {});

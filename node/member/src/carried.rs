@@ -1,4 +1,4 @@
-//! What clients carry from one call to another, as text: session tokens, fences and request ids.
+//! The text form of values that clients pass from one call to the next: session tokens, fences and request IDs.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,46 +7,47 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use quorate_raft::types::Index;
 use quorate_state::{Fence, RequestId};
 
-/// What has another meaning in a header, or none. Bytes above 127 are always escaped.
+/// Characters that are special or invalid in a header. Bytes above 127 are always escaped.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%').add(b',').add(b';');
 
-/// What is wrong with what a client brought, and what to do about it.
+/// Why a value from a client cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CarriedError {
     #[error("{0}: this is no session token: send back one that an answer carried, as it is")]
-    NoSessionToken(Misfit),
+    NoSessionToken(Malformed),
     #[error("the token is of cluster {token:x}, and this is cluster {own:x}: send it there, or leave it out")]
     OtherCluster { token: u64, own: u64 },
     #[error(
-        "history before restore: this is of incarnation {given}, and the cluster was restored since (incarnation {own}); read, or take \
-         the lock, anew"
+        "history before restore: this is of incarnation {given}, and the cluster was restored since (incarnation {own}); read again \
+         without the token, or acquire the lock again"
     )]
     BeforeRestore { given: u64, own: u64 },
     #[error("this is of incarnation {given}, and this member knows {own} only: ask another member")]
     NotRestoredYet { given: u64, own: u64 },
     #[error("{0}: this is no fence: send the one that the lock's answer carried, LOCK-KEY@INCARNATION.TOKEN")]
-    NoFence(Misfit),
+    NoFence(Malformed),
     #[error("{0}: this is no request id: use the id of a lease in hexadecimal digits, a dot, and a number from 1 on")]
-    NoRequestId(Misfit),
+    NoRequestId(Malformed),
 }
 
-/// A text that a client brought, and where it stops being what it should be.
+/// A malformed value and the column of its first error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{text:?}, column {column}")]
-pub struct Misfit {
+pub struct Malformed {
     text: String,
     column: usize,
 }
 
-/// Reads the parts of a text from left to right. Errors are columns, from 1 on: header values are ASCII.
+/// Parses a value from left to right. An error is a 1-based column, which is a byte offset because header values are
+/// ASCII.
 struct CarriedText<'a> {
     text: &'a str,
     at: usize,
 }
 
 impl<'a> CarriedText<'a> {
-    fn misfit(text: &str, column: usize) -> Misfit {
-        Misfit { text: text.to_owned(), column }
+    fn malformed(text: &str, column: usize) -> Malformed {
+        Malformed { text: text.to_owned(), column }
     }
 
     fn upto(&mut self, mark: char) -> Result<(usize, &'a str), usize> {
@@ -60,7 +61,7 @@ impl<'a> CarriedText<'a> {
     }
 }
 
-/// Digits only: signs would make two texts of one number.
+/// Accepts no sign, so that each number has one spelling.
 fn number((at, digits): (usize, &str), radix: u32) -> Result<u64, usize> {
     match digits.find(|letter: char| !letter.is_digit(radix)) {
         Some(wrong) => Err(at + wrong + 1),
@@ -68,7 +69,7 @@ fn number((at, digits): (usize, &str), radix: u32) -> Result<u64, usize> {
     }
 }
 
-/// The bytes that [`percent_encode`] wrote.
+/// Reverses [`percent_encode`].
 fn unescaped((at, text): (usize, &str)) -> Result<Vec<u8>, usize> {
     let is_escape =
         |from: usize| text.as_bytes().get(from + 1..from + 3).is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
@@ -78,7 +79,7 @@ fn unescaped((at, text): (usize, &str)) -> Result<Vec<u8>, usize> {
     }
 }
 
-/// Whether something of this incarnation counts in the cluster's present one.
+/// Requires `given` to be the current incarnation.
 fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     match given.cmp(&own) {
         std::cmp::Ordering::Less => Err(CarriedError::BeforeRestore { given, own }),
@@ -87,7 +88,7 @@ fn check_incarnation(given: u64, own: u64) -> Result<(), CarriedError> {
     }
 }
 
-/// What a client has seen: one cluster's history up to an entry. It means the same to every member, and to whomever it is handed on.
+/// What a client has seen: a cluster's history up to a log index. It is valid on every member and for any client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SessionToken {
     pub cluster_id: u64,
@@ -111,7 +112,7 @@ impl FromStr for SessionToken {
             let incarnation = number(parts.upto('.')?, 10)?;
             Ok(SessionToken { cluster_id, incarnation, index: number(parts.rest(), 10)? })
         };
-        read().map_err(|column| CarriedError::NoSessionToken(CarriedText::misfit(text, column)))
+        read().map_err(|column| CarriedError::NoSessionToken(CarriedText::malformed(text, column)))
     }
 }
 
@@ -123,10 +124,10 @@ impl SessionToken {
         if sent.cluster_id == self.cluster_id && is_ahead { sent } else { self }
     }
 
-    /// The entry that it names in the history of this cluster.
+    /// The token's log index.
     ///
     /// # Errors
-    /// It is of another history: no waiting would bring that here.
+    /// If the token is from another cluster or incarnation.
     pub fn index_in(&self, cluster_id: u64, incarnation: u64) -> Result<Index, CarriedError> {
         if self.cluster_id != cluster_id {
             return Err(CarriedError::OtherCluster { token: self.cluster_id, own: cluster_id });
@@ -145,7 +146,7 @@ pub fn fence_text(fence: &Fence, incarnation: u64) -> String {
 /// It is no fence, or one of another incarnation.
 pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedError> {
     let read = || {
-        // The key may hold the mark itself.
+        // The key can contain `@` too.
         let key_end = text.rfind('@').ok_or(text.len() + 1)?;
         let mut parts = CarriedText { text, at: key_end + 1 };
         let lock_key = unescaped((0, &text[..key_end]))?.into();
@@ -153,14 +154,14 @@ pub fn parse_fence(text: &str, own_incarnation: u64) -> Result<Fence, CarriedErr
         let token = i64::try_from(number(parts.rest(), 10)?).map_err(|_| parts.at + 1)?;
         Ok((incarnation, Fence { lock_key, token }))
     };
-    let (incarnation, fence) = read().map_err(|column| CarriedError::NoFence(CarriedText::misfit(text, column)))?;
+    let (incarnation, fence) = read().map_err(|column| CarriedError::NoFence(CarriedText::malformed(text, column)))?;
     check_incarnation(incarnation, own_incarnation).map(|()| fence)
 }
 
-/// `SESSION.NUMBER`: the session is the id of a lease, in hexadecimal digits as etcdctl prints it.
+/// Parses `SESSION.NUMBER`. The session is a lease ID in hexadecimal, as etcdctl prints it.
 ///
 /// # Errors
-/// It is no request id.
+/// If the text is malformed.
 pub fn parse_request_id(text: &str) -> Result<RequestId, CarriedError> {
     let read = || {
         let mut parts = CarriedText { text, at: 0 };
@@ -168,7 +169,7 @@ pub fn parse_request_id(text: &str) -> Result<RequestId, CarriedError> {
         let number = Some(number(parts.rest(), 10)?).filter(|number| *number > 0).ok_or(parts.at + 1)?;
         Ok(RequestId { session, number })
     };
-    read().map_err(|column| CarriedError::NoRequestId(CarriedText::misfit(text, column)))
+    read().map_err(|column| CarriedError::NoRequestId(CarriedText::malformed(text, column)))
 }
 
 #[cfg(test)]
@@ -176,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_token_counts_in_its_own_history_only() {
+    fn a_session_token_is_valid_only_in_its_cluster_and_incarnation() {
         let token: SessionToken = "1f.2.812".parse().unwrap();
         assert_eq!(token, SessionToken { cluster_id: 0x1f, incarnation: 2, index: 812 });
         assert_eq!(token.to_string(), "1f.2.812");
@@ -185,7 +186,7 @@ mod tests {
         assert!(refused(0x20, 2).contains("is of cluster 1f, and this is cluster 20"));
         assert!(refused(0x1f, 3).starts_with("history before restore"));
         assert!(refused(0x1f, 1).contains("ask another member"));
-        let misfits = [
+        let cases = [
             ("", 1),
             ("1f", 3),
             ("1f.2", 5),
@@ -195,14 +196,14 @@ mod tests {
             ("1f.2.3.4", 7),
             ("1f.+2.3", 4),
         ];
-        for (text, column) in misfits {
-            let misfit = CarriedError::NoSessionToken(CarriedText::misfit(text, column));
-            assert_eq!(text.parse::<SessionToken>(), Err(misfit), "{text}");
+        for (text, column) in cases {
+            let malformed = CarriedError::NoSessionToken(CarriedText::malformed(text, column));
+            assert_eq!(text.parse::<SessionToken>(), Err(malformed), "{text}");
         }
     }
 
     #[test]
-    fn a_fence_holds_any_key() {
+    fn a_fence_round_trips_with_any_key() {
         for key in [&b"l/1f"[..], b"a@b/%41,\"; \x00\xff\xc3\xa4/1", b"/", b""] {
             let fence = Fence { lock_key: key.to_vec().into(), token: 7 };
             let text = fence_text(&fence, 2);
@@ -214,7 +215,11 @@ mod tests {
         for (text, column) in
             [("", 1), ("l/1f", 5), ("l/1f@7", 7), ("l/1f@.7", 6), ("l/1f@1.x", 8), ("l/%zz@1.7", 3), ("l@1.+7", 5)]
         {
-            assert_eq!(parse_fence(text, 1), Err(CarriedError::NoFence(CarriedText::misfit(text, column))), "{text}");
+            assert_eq!(
+                parse_fence(text, 1),
+                Err(CarriedError::NoFence(CarriedText::malformed(text, column))),
+                "{text}"
+            );
         }
     }
 
@@ -227,7 +232,7 @@ mod tests {
         {
             assert_eq!(
                 parse_request_id(text),
-                Err(CarriedError::NoRequestId(CarriedText::misfit(text, column))),
+                Err(CarriedError::NoRequestId(CarriedText::malformed(text, column))),
                 "{text}"
             );
         }

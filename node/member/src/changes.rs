@@ -1,4 +1,4 @@
-//! Changes of the membership and transfers of leadership: any member takes a change and asks the leader.
+//! Membership changes and leadership transfers. Any member accepts a change and forwards it to the leader.
 
 use quorate_raft::io::{self as core, Change, RequestOutcome};
 use quorate_raft::types::{ConfigId, MemberId, Time, Token};
@@ -25,7 +25,7 @@ impl Member {
         }
     }
 
-    /// `from`: the member that asks, and its number for the change.
+    /// `from` is the forwarding member and its token for the change.
     pub(crate) fn on_forwarded_change(
         &mut self,
         now: Time,
@@ -39,7 +39,7 @@ impl Member {
         self.step_core(now, core::Input::Change { token, expect, change }, out);
     }
 
-    /// What this member's core, or the leader, says of a change.
+    /// Handles the result of a change, from the local core or from the leader.
     pub(crate) fn on_change_answer(&mut self, token: Token, answer: ChangeAnswer, out: &mut Vec<MemberEffect>) {
         if !matches!(self.requests.get(&token), Some(Request::Change { .. })) {
             return;

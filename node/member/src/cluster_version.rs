@@ -1,8 +1,9 @@
-//! Which version all members understand, and when the cluster agrees on it.
+//! Raises the cluster version to the highest version that all members support.
 //!
-//! Each member tells its version when it connects, and counts as known only as long as that connection lives: one that comes
-//! back as an older build is soon known as that. The leader proposes the lowest version of all members once it knows them all,
-//! those included that are about to join. What follows from the agreement is told in [`quorate_state::cluster_version`].
+//! Each member announces its version when it connects. The announcement is valid only while that connection is open, so
+//! a member that returns as an older build is noticed. The leader proposes the lowest version once it knows those of
+//! all members, including ones that have not joined yet. [`quorate_state::ClusterVersion`] describes what the version
+//! gates.
 //!
 //! A new cluster does not wait for an initial member that has never started: see [`PeerVersions::for_new_cluster`].
 
@@ -19,16 +20,15 @@ pub const FIRST_RELEASE: ClusterVersion = ClusterVersion::new(0, 1);
 /// How long the leader of a new cluster waits for the remaining initial members before it chooses a version without them.
 pub const INITIAL_MEMBERS_WAIT_US: u64 = 1_000_000;
 
-/// Versions of the members that are connected, as they told them.
+/// The versions that connected members have announced.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PeerVersions {
-    /// By member and number of the connection. For a moment there may be several of one member, and they may end in any
-    /// order.
+    /// By member and connection number. A member can briefly have several connections, which can close in any order.
     versions: BTreeMap<(MemberId, u64), ClusterVersion>,
     connections: u64,
 }
 
-/// One connection over which a member told its version.
+/// Identifies the connection on which a version was announced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VersionSource(MemberId, u64);
 
@@ -43,12 +43,12 @@ impl PeerVersions {
         self.versions.remove(&(member, connection));
     }
 
-    /// The lowest that any connection of this member told.
+    /// The lowest version among this member's open connections.
     pub fn of(&self, member: MemberId) -> Option<ClusterVersion> {
         self.versions.range((member, 0)..=(member, u64::MAX)).map(|(_, version)| *version).min()
     }
 
-    /// The lowest version of these members. None: one of them has not told its own.
+    /// The lowest version of these members, or `None` if one of them is unknown.
     pub fn lowest<'a>(&self, own: MemberId, members: impl IntoIterator<Item = &'a MemberId>) -> Option<ClusterVersion> {
         let others = members.into_iter().filter(|member| **member != own).map(|member| self.of(*member));
         others.chain([Some(ClusterVersion::SPOKEN)]).min().flatten()
@@ -71,7 +71,7 @@ impl Member {
         self.overview.cluster_version() < FIRST_RELEASE && self.is_serving_leader()
     }
 
-    /// Proposes what all members understand, if that is more than the cluster has agreed on.
+    /// Proposes the version that all members support, if it is higher than the cluster version.
     pub(crate) fn agree_on_version(&mut self, now: Time, versions: &PeerVersions, out: &mut Vec<MemberEffect>) {
         if !self.is_serving_leader() || self.node().status().is_change_in_flight {
             return;
@@ -98,7 +98,7 @@ mod tests {
     const ALL: [MemberId; 3] = [MemberId(1), MemberId(2), MemberId(3)];
 
     #[test]
-    fn one_older_or_unknown_member_holds_all_back() {
+    fn one_older_or_unknown_member_limits_the_version() {
         let mut versions = PeerVersions::default();
         assert_eq!(versions.lowest(OWN, [&OWN]), Some(ClusterVersion::SPOKEN));
         versions.connected(MemberId(2), ClusterVersion::new(9, 0));
@@ -121,9 +121,9 @@ mod tests {
         assert_eq!(versions.for_new_cluster(OWN, &config), Some(ClusterVersion::SPOKEN));
     }
 
-    /// A dial that was given up can be welcomed after the one that took its place.
+    /// An abandoned connection attempt can be accepted after the one that replaced it.
     #[test]
-    fn the_end_of_one_connection_does_not_undo_another_whichever_came_first() {
+    fn closing_one_connection_keeps_the_version_of_another() {
         for ends_first in [0, 1] {
             let mut versions = PeerVersions::default();
             let both = [ClusterVersion::SPOKEN, OLD].map(|version| versions.connected(MemberId(2), version));

@@ -1,8 +1,8 @@
-//! What may grow. The leader alone can stop the log and the state, so it must know of every member that lacks room.
+//! Stops the data from growing when members run out of space.
 //!
-//! A follower cannot refuse what a leader sends. Members therefore report to their leader whether a disk or the memory is
-//! nearly full, and whether their state has reached its quota, and the leader takes nothing that grows while too few have
-//! room. What makes room, votes and the leader's own entries go on.
+//! A follower cannot refuse entries, so only the leader can stop growth. Each member reports to the leader whether its
+//! disk or memory is nearly full and whether its state has reached its quota. While too few members have space, the
+//! leader refuses commands that add data. Deletions, compactions, votes and the leader's own entries continue.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,36 +16,36 @@ use crate::member::Member;
 use crate::proposal::decode_proposal;
 use crate::quota::Quota;
 
-/// A report counts for this long: ten times as long as until the next one.
+/// A report expires after ten reporting intervals.
 pub const DISK_SPACE_REPORT_VALID_US: u64 = 10 * DISK_SPACE_REPORT_EVERY_US;
 /// How often each member reports.
 pub const DISK_SPACE_REPORT_EVERY_US: u64 = 1_000_000;
 
-/// The last report of each member, with when it came: whether it lacks room.
+/// The time of each member's last report, and whether it was low on space.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DiskSpaceReports {
     reports: BTreeMap<MemberId, (Time, bool)>,
 }
 
 impl DiskSpaceReports {
-    /// A member reports, or this one does. Reports that are too old are forgotten.
+    /// Records a report from any member, including this one, and drops expired reports.
     pub fn note(&mut self, now: Time, who: MemberId, is_low: bool) {
         self.reports.insert(who, (now, is_low));
         self.reports.retain(|_, (at, _)| now.since(*at) < DISK_SPACE_REPORT_VALID_US);
     }
 
-    /// Whether this member reported that it lacks room.
+    /// Whether `id` has reported that it is low on space.
     pub fn is_low(&self, id: MemberId) -> bool {
         self.reports.get(&id).is_some_and(|(_, is_low)| *is_low)
     }
 
-    /// Whether any member of the configuration lacks room.
+    /// Whether any member of the configuration is low on space.
     pub fn is_any_low(&self, config: &Membership) -> bool {
         config.members.keys().any(|id| self.is_low(*id))
     }
 
-    /// Whether `leader` must refuse what grows: its own volume is nearly full, or those of so many voters that no majority
-    /// is left without. A member that reported nothing counts as having room.
+    /// Whether the leader itself is low on space, or no majority of the voters has space. A member without a report
+    /// counts as having space.
     pub fn must_refuse_growth(&self, leader: MemberId, config: &Membership) -> bool {
         let is_low = |id: &MemberId| self.is_low(*id);
         let lacks = |voters: &BTreeSet<MemberId>| {
@@ -56,46 +56,46 @@ impl DiskSpaceReports {
     }
 }
 
-/// What a member measures of its own machine.
+/// A member's measurements of its own resources.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OwnSpace {
     pub is_disk_low: bool,
     pub is_memory_low: bool,
-    /// Largest state.
+    /// The maximum size of the state.
     pub quota_bytes: u64,
 }
 
 impl Default for OwnSpace {
-    /// Room without end.
+    /// Unlimited space.
     fn default() -> OwnSpace {
         OwnSpace { is_disk_low: false, is_memory_low: false, quota_bytes: u64::MAX }
     }
 }
 
-/// What may grow, for those who tell people.
+/// The current limits on growth, for the status and alarms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GrowthLimits {
-    /// This member leads, and too many disks are nearly full.
+    /// This member is the leader, and too many disks are nearly full.
     pub is_disk_short: bool,
-    /// Nothing may grow by what this member knows.
+    /// This member refuses growth, based on its own information.
     pub is_full: bool,
-    /// Nothing may grow by the word of the leader.
+    /// The leader has reported that it refuses growth.
     pub is_leader_full: bool,
 }
 
-/// Everything a member knows about room, its own and that of others.
+/// What a member knows about its own space and that of others.
 #[derive(Debug)]
 pub(crate) struct Space {
     own: OwnSpace,
-    /// Whose disk or memory is nearly full.
+    /// Which members are low on disk or memory.
     low: DiskSpaceReports,
-    /// Whose state has reached its quota.
+    /// Which members have reached their quota.
     full: DiskSpaceReports,
     pub(crate) quota: Quota,
-    /// This member was full when it looked last.
+    /// Whether this member was full at the last check.
     was_full: bool,
-    /// This member, as the leader, told others last that nothing may grow.
-    has_told_full: bool,
+    /// Whether this leader's last report said that it refuses growth.
+    has_reported_full: bool,
     limits: GrowthLimits,
     pub(crate) report_due: Time,
 }
@@ -108,7 +108,7 @@ impl Space {
             full: DiskSpaceReports::default(),
             quota: Quota::new(own.quota_bytes),
             was_full: false,
-            has_told_full: false,
+            has_reported_full: false,
             limits: GrowthLimits::default(),
             report_due: Time(0),
         }
@@ -124,8 +124,8 @@ impl Space {
 }
 
 impl Member {
-    /// Whether a command may be proposed or forwarded. Decided before it gets an index, so what is refused has certainly not
-    /// been executed. What a leader takes counts against the quota from now on.
+    /// Whether a command may be proposed or forwarded. This runs before it gets an index, so a refused command never
+    /// takes effect. On the leader, an admitted command is charged to the quota.
     pub(crate) fn has_room_for(&mut self, token: Token, payload: &Bytes) -> bool {
         let Some(growth) = growth(&self.state, payload) else { return true };
         let is_leader = self.node().is_leader();
@@ -140,7 +140,7 @@ impl Member {
         fits
     }
 
-    /// This member leads from now on: what its log holds and nobody has applied yet will grow the state, whoever took it.
+    /// Charges a new leader's quota with the unapplied entries in its log, whichever leader appended them.
     pub(crate) fn inherit_growth(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let node = self.node();
         let unapplied = (self.overview.applied_index() + 1..).map_while(|index| node.entry_at(index));
@@ -151,7 +151,8 @@ impl Member {
             })
             .collect();
         self.space.quota.inherit(coming);
-        // Only former leaders have reported anything, and of the whole cluster. The others report to a new leader at once.
+        // The existing reports came from former leaders and describe the whole cluster. Followers report to a new
+        // leader immediately.
         self.space.full = DiskSpaceReports::default();
         self.report_space(now, out);
     }
@@ -175,7 +176,7 @@ impl Member {
         self.update_limits(out);
     }
 
-    /// Others hear at once when this member becomes full, or has room again.
+    /// Reports immediately if this member has become full or has space again.
     pub(crate) fn note_fullness(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         let is_full = self.space.is_full();
@@ -184,13 +185,13 @@ impl Member {
         }
     }
 
-    /// A follower reports to its leader, which alone can stop what grows. The leader tells its followers whether it does, so that
-    /// any member can say so.
+    /// A follower reports its space to the leader. The leader reports whether it refuses growth, so that every member
+    /// can show that.
     pub(crate) fn report_space(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.space.report_due = now.after(DISK_SPACE_REPORT_EVERY_US);
         let (own, is_low) = (self.node().id(), self.space.is_low());
         self.space.low.note(now, own, is_low);
-        // Its own fullness stands in the quota; noting forgets what others reported long ago.
+        // `quota` tracks this member's own state. This call only expires the reports of others.
         self.space.full.note(now, own, false);
         self.space.quota.see(self.overview.applied_index(), self.overview.size_bytes());
         self.update_limits(out);
@@ -202,13 +203,13 @@ impl Member {
             return self.node().leader().into_iter().for_each(|leader| tell(leader, is_full));
         }
         let is_full = self.space.limits.is_full;
-        if std::mem::replace(&mut self.space.has_told_full, is_full) || is_full {
+        if std::mem::replace(&mut self.space.has_reported_full, is_full) || is_full {
             self.config.members.keys().filter(|id| **id != own).for_each(|id| tell(*id, is_full));
         }
     }
 
-    /// Disks that are nearly full stop growth when the leader's is among them or too many are. A state at its quota stops it on any
-    /// member: it would grow for ever there.
+    /// Low disk space stops growth if it affects the leader or too many voters. A reached quota stops growth whichever
+    /// member it is on, because that member's state would otherwise grow without bound.
     fn update_limits(&mut self, out: &mut Vec<MemberEffect>) {
         let (own, is_leader) = (self.node().id(), self.node().is_leader());
         let is_disk_short = is_leader && self.space.low.must_refuse_growth(own, &self.config);
@@ -226,8 +227,7 @@ impl Member {
     }
 }
 
-/// Most bytes by which a command makes the state larger. None: it makes it no larger, or it is no command, which the machine
-/// refuses.
+/// An upper bound on how much a command adds to the state. `None` if it adds nothing or is malformed.
 fn growth(state: &StateReader, payload: &Bytes) -> Option<u64> {
     let command = decode_proposal(payload.clone())?.command;
     command.grows().then(|| command.growth(&|key| state.value_bytes(key)))
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn growth_ends_when_no_majority_has_room_or_the_leader_has_none() {
+    fn growth_stops_if_the_leader_or_a_majority_lacks_space() {
         let ids = |numbers: &[u64]| numbers.iter().map(|id| MemberId(*id)).collect();
         let config = Membership { voters: ids(&[1, 2, 3]), ..Membership::default() };
         assert!(!reported(&[]).must_refuse_growth(MemberId(1), &config));

@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_shows_however_often_it_was_started() {
+    fn a_copy_is_detected_after_many_starts() {
         let original = Lineage::of([boot(2, 20), boot(1, 10)]);
         let seen = Some(boot(3, 30));
         assert_eq!(check_identity(seen, boot(3, 30), &original), Ok(()));
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_not_held_against_a_member() {
+    fn a_missing_record_does_not_reject_a_member() {
         assert_eq!(check_identity(None, boot(9, 1), &Lineage::default()), Ok(()));
         let with_a_gap = Lineage::of([boot(2, 20), boot(1, 10)]);
         assert_eq!(check_identity(Some(boot(3, 30)), boot(5, 50), &with_a_gap), Ok(()), "the slot of 3 was damaged");

@@ -1,15 +1,15 @@
-//! Inputs and effects: the interface of a member. The node's driver and the simulator keep the same contract.
+//! The inputs and effects of a member. The node's driver and the simulator both follow this contract:
 //!
-//! - Inputs are fed one at a time with the current time; effects are carried out in the order they were given.
-//! - `Tick` is due at [`crate::Member::deadline`], after everything that had arrived by then.
-//! - Writes go to the log in order. When all up to a number are durable, the shell feeds `Written`.
-//! - A message with `after` leaves only when that write is durable: nothing is promised before.
-//! - Committed entries are applied in order. The state is published first, then the shell feeds `Applied` with the tokens of the writes
-//!   that it answers next.
-//! - Each request of a client ends once: a write when it is applied or with [`MemberEffect::Fail`], a read with
-//!   [`MemberEffect::ReadAt`] or [`MemberEffect::Fail`], a change and a transfer with their own effect or [`MemberEffect::Fail`]. Who waits for
-//!   replicas gets [`MemberEffect::Replicated`].
-//! - Snapshots go as `quorate_raft::io` says.
+//! - Inputs are passed one at a time with the current time. Effects are carried out in order.
+//! - `Tick` is due at [`crate::Member::deadline`], after all inputs that have arrived by then.
+//! - Writes go to the log in order. When all writes up to a number are durable, the shell passes `Written`.
+//! - A message with `after` is sent only once that write is durable.
+//! - Committed entries are applied in order. The shell publishes the new state, passes `Applied` with the tokens of the
+//!   applied writes, and then responds to those writes.
+//! - Each client request ends exactly once. It can end with [`MemberEffect::Fail`]. Otherwise a write ends when it is
+//!   applied, a read with [`MemberEffect::ReadAt`], a wait for replicas with [`MemberEffect::Replicated`], and a change
+//!   or transfer with its own effect.
+//! - Snapshots follow the contract of `quorate_raft::io`.
 
 use std::sync::Arc;
 
@@ -24,13 +24,14 @@ use crate::consistency::ReadLevel;
 use crate::disk_space::{GrowthLimits, OwnSpace};
 use crate::replication::{ReplicationDemand, ReplicationReport};
 
-/// Everything that can happen to a member.
+/// An event that the shell passes to the member.
 #[derive(Debug)]
 pub enum MemberInput {
     Tick,
 
-    // From clients of this member. Tokens are below [`crate::OWN_TOKENS`], rise, and are used by one run only.
-    /// A command behind its request header (see [`crate::encode_proposal`]).
+    // From this member's clients. Their tokens are below [`crate::OWN_TOKENS`], increase, and are not reused after a
+    // restart.
+    /// `payload` comes from [`crate::encode_proposal`].
     Write {
         token: Token,
         payload: Bytes,
@@ -39,7 +40,7 @@ pub enum MemberInput {
         token: Token,
         level: ReadLevel,
     },
-    /// A change of the membership. Any member takes it and asks the leader.
+    /// A membership change. Any member accepts it and forwards it to the leader.
     Change {
         token: Token,
         expect: Option<ConfigId>,
@@ -49,21 +50,21 @@ pub enum MemberInput {
         token: Token,
         to: MemberId,
     },
-    /// A client waits until this entry, which is applied here, is held as it demands; at most for so long.
+    /// Waits for up to `within_us` until the entry at `index`, which is applied here, is replicated as demanded.
     AwaitReplicas {
         token: Token,
         index: Index,
         demand: Arc<ReplicationDemand>,
         within_us: u64,
     },
-    /// A client waits until its write is executed or dropped; at most for so long. This comes before that write itself, `kept`, which
-    /// carries the token along. If that one fails, there is no other answer.
+    /// Waits for up to `within_us` until a pending write is executed or dropped. This input comes before the write
+    /// `kept`, which contains `token`. If that write fails, `token` gets no separate response.
     AwaitDecision {
         token: Token,
         kept: Token,
         within_us: u64,
     },
-    /// Nobody waits for the answer to this write, or for its replicas, any more.
+    /// The caller no longer waits for this write or for its replicas.
     GiveUp {
         token: Token,
     },
@@ -88,7 +89,7 @@ pub enum MemberInput {
     /// The versions of the members that are connected.
     Versions(PeerVersions),
 
-    // From this machine.
+    // From this member's own threads.
     Written {
         upto: WriteSeq,
     },
@@ -111,20 +112,21 @@ pub enum MemberInput {
         term: Term,
         meta: SnapshotMeta,
     },
-    /// The state is now that of the snapshot which [`MemberEffect::Install`] named.
+    /// The snapshot of [`MemberEffect::Install`] has replaced the state.
     Installed {
         overview: Arc<Overview>,
     },
-    /// What was measured of disk, memory and quota has changed.
+    /// The measured disk space, memory or quota has changed.
     Space(OwnSpace),
 
-    /// This process shall end: leadership is handed over first, then clients are sent away. Said twice, it ends at once.
+    /// Starts a graceful shutdown, which transfers leadership and then disconnects clients. A second `Stop` ends the
+    /// member immediately.
     Stop,
     /// The last client's connection is closed.
     ClientsGone,
 }
 
-/// What the shell is asked to do.
+/// An action that the shell must carry out.
 #[derive(Debug)]
 pub enum MemberEffect {
     Write {
@@ -136,7 +138,8 @@ pub enum MemberEffect {
         msg: Msg,
         after: Option<WriteSeq>,
     },
-    /// A `Forward` that did not leave this process is fed back as refused with `NotLeading`; others may be lost.
+    /// If the shell cannot send a `Forward`, it passes back a `NotLeading` refusal. Other messages can be lost
+    /// silently.
     Tell {
         to: MemberId,
         message: PeerMessage,
@@ -151,7 +154,7 @@ pub enum MemberEffect {
     Install {
         meta: SnapshotMeta,
     },
-    /// The read may be answered from any view that has applied this index.
+    /// Any state that has applied this index can serve the read.
     ReadAt {
         token: Token,
         index: Index,
@@ -164,7 +167,8 @@ pub enum MemberEffect {
     Transferred {
         token: Token,
     },
-    /// Who holds the entry that [`MemberInput::AwaitReplicas`] named. None: it is committed, and nobody could tell.
+    /// The result of [`MemberInput::AwaitReplicas`]. `None` means that the entry is committed, but no leader reported
+    /// its replicas in time.
     Replicated {
         token: Token,
         report: Option<ReplicationReport>,
@@ -174,25 +178,25 @@ pub enum MemberEffect {
         error: CallError,
     },
 
-    /// What may grow has changed.
+    /// The limits on growth have changed.
     Limits(GrowthLimits),
     Event(RaftEvent),
-    /// Clients are told to go to other members.
+    /// Tell clients to move to other members.
     SendClientsAway,
-    /// Nothing is left to do: the process may end.
+    /// The shutdown is complete, and the process can exit.
     End,
 }
 
-/// What members say to each other besides the messages of the core. Each is sent once and may be lost with its connection.
+/// Messages between members, other than Raft's. Each is sent once and can be lost if its connection breaks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PeerMessage {
-    /// A client's write, for the leader of this term and of no other.
+    /// A client's write. Only the leader of `term` may accept it.
     Forward {
         number: u64,
         term: Term,
         payload: Bytes,
     },
-    /// That write was not taken, and never will be in this term.
+    /// The forwarded write was refused and will never be executed in this term.
     ForwardRefused {
         number: u64,
         term: Term,
@@ -212,7 +216,8 @@ pub enum PeerMessage {
         number: u64,
         answer: ChangeAnswer,
     },
-    /// Until this entry is held as demanded, or for so long. Whoever leads answers; the question is repeated meanwhile.
+    /// Asks the leader to report when this entry is replicated as demanded, or after `within_us`. The request is
+    /// repeated until it is answered.
     ReplicasAsked {
         number: u64,
         index: Index,
@@ -223,7 +228,7 @@ pub enum PeerMessage {
         number: u64,
         report: ReplicationReport,
     },
-    /// The leader wants to hear what is applied, until this is.
+    /// Asks a member to report its applied index until that reaches `upto`.
     AppliedAsked {
         upto: Index,
     },
@@ -232,10 +237,10 @@ pub enum PeerMessage {
     },
 }
 
-/// Why a forwarded write was not taken. It has certainly not been executed.
+/// Why a forwarded write was refused. It has not been executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ForwardRefusal {
-    /// Not by this member, not in this term, or not now: somebody else may take it.
+    /// The receiver is not the leader of that term or cannot accept writes now. The write can be retried.
     NotLeading,
     NoSpace,
     Overloaded,
@@ -253,7 +258,8 @@ impl ForwardRefusal {
         }
     }
 
-    /// What a member of this version understands. Before 0.1 there were two reasons.
+    /// Converts this to a reason that the peer's version understands. Builds before 0.1 knew only `NotLeading` and
+    /// `NoSpace`.
     #[must_use]
     pub fn for_version(self, version: Option<ClusterVersion>) -> ForwardRefusal {
         let is_known = version.is_some_and(|version| version >= ClusterVersion::new(0, 1));
@@ -261,7 +267,7 @@ impl ForwardRefusal {
     }
 }
 
-/// How a forwarded change ended.
+/// The result of a forwarded membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChangeAnswer {
     Done(ConfigId),
@@ -269,7 +275,7 @@ pub enum ChangeAnswer {
     Unknown,
 }
 
-/// Why a call was not answered with a result.
+/// Why a call failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
     #[error("no leader is known")]
@@ -280,22 +286,22 @@ pub enum CallError {
     Unknown,
     #[error("no answer within the time limit; the outcome is unknown")]
     Timeout,
-    /// A read must see an entry that did not come in time.
+    /// The entry that a read must see was not applied in time.
     #[error("timed out waiting for index {wanted} (applied {applied})")]
     Behind { wanted: Index, applied: Index },
     #[error("this member is stopping")]
     Stopped,
     #[error("the request of {bytes} bytes is larger than the limit of {limit_bytes}")]
     TooLarge { bytes: usize, limit_bytes: usize },
-    #[error("the quota, the memory or the volume is used up: delete keys and compact, or raise what is short")]
+    #[error("the quota, memory or volume is exhausted: delete keys and compact, or raise that limit")]
     NoSpace,
     #[error("too many requests are waiting")]
     TooManyRequests,
-    #[error("it cannot be noted in the data directory, and nothing was changed: {0}")]
+    #[error("cannot record the change in the data directory, so nothing was changed: {0}")]
     NotNoted(String),
     #[error("refused: {0:?}")]
     Refused(Refusal),
-    #[error("the transfer of leadership did not finish in time; the old leader goes on")]
+    #[error("the leadership transfer timed out; the leader is unchanged")]
     TransferAborted,
 }
 

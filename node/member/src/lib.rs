@@ -1,14 +1,13 @@
-//! One member besides consensus: what becomes of requests, who may let the state grow, what all members understand, how a
-//! member ends.
+//! A member's decisions outside consensus: request handling, quota, cluster version, leases and shutdown.
 //!
-//! A [`Member`] stands between the consensus core (`quorate_raft::Node`, which it owns) and a shell that has threads, disks and
-//! sockets. It is fed [`MemberInput`]s with the time and gives [`MemberEffect`]s, and nothing else: the node's driver and the simulator run the
-//! same code. [`io`] states the contract.
+//! A [`Member`] owns the consensus core (`quorate_raft::Node`) and sits between it and a *shell* that has threads,
+//! disks and sockets. It receives [`MemberInput`]s with the current time and returns [`MemberEffect`]s, so the node's
+//! driver and the simulator run the same code. [`io`] states the contract.
 //!
-//! # The way of a write
+//! # The life of a write
 //!
-//! Any member takes a write, gives it a token, and answers it when the command is applied **on that member**. In between its
-//! [`WriteState`] says where it is:
+//! Any member accepts a write, and responds when the command has been applied **on that member**. Until then, its
+//! [`WriteState`] tracks it:
 //!
 //! ```text
 //!            ┌───────────── refused: it is in no log ──────────────┐
@@ -17,52 +16,53 @@
 //!   │ ▲        └─ leadership lost ─► InDoubt{term} ─┐              │
 //!   │ └── an entry of a later term is applied ──────┤              │
 //!   ├────► Forwarded{term} ─────────────────────────┴──────────────┤        another member leads
-//!   └────► WaitingForLeader ◄──────────────────────────────────────┘        nobody leads, or the leader is busy
+//!   └────► WaitingForLeader ◄──────────────────────────────────────┘        no leader, or the leader is busy
 //! ```
 //!
-//! A write must not be executed twice, and "not executed" must be true. Four rules see to that:
+//! A write must never be executed twice, or be reported as not executed if it was. Four rules ensure this:
 //!
-//! 1. **A forward names the term it is meant for, and a leader takes it in that term only.** So what is sent in a term is in an
-//!    entry of that term or in none, however late the message arrives.
-//! 2. **A write in doubt is settled by an entry of a later term.** Terms never fall along the log. When an entry of term 8 is
-//!    applied, every entry of term 7 that will ever be committed is applied before it, and has answered its write. What was sent
-//!    in term 7 and still waits was not executed, and never will be: it is sent again. An entry of term 7 itself says nothing.
-//! 3. **A refusal counts for the attempt it answers.** It carries the term of that attempt. By the time it arrives the write may
-//!    have been sent again in a later term, and may be in the log of that one.
-//! 4. **A snapshot closes what it may contain.** It replaces entries that this member never saw, so a write that was sent in the
-//!    snapshot's last term or before has an unknown outcome, and its caller is told so.
+//! 1. **A forwarded write names a term, and only that term's leader accepts it.** However late the message arrives, the
+//!    write is in an entry of that term or in no entry.
+//! 2. **An entry of a later term resolves a write in doubt.** Terms never decrease along the log. Once an entry of term
+//!    8 is applied, every entry of term 7 that will ever commit has been applied, and its write has been answered. A
+//!    write from term 7 that is still waiting will never be executed, so it is sent again.
+//! 3. **A refusal applies only to the attempt in its term.** By the time it arrives, the write may have been sent again
+//!    in a later term and may be in the log.
+//! 4. **A snapshot makes earlier outcomes unknown.** It replaces entries that this member never saw. A write that was
+//!    sent in or before the snapshot's last term therefore fails with an unknown outcome.
 //!
-//! # What can go wrong, and why it does not
+//! # Edge cases
 //!
-//! - *Leadership is lost twice while a forward is under way.* It was meant for term 7; now term 9 leads. The first entry of term 8
-//!   or 9 that is applied settles it. The old message is refused by every later leader (rule 1), and those refusals are ignored
-//!   (rule 3).
-//! - *A refusal overtakes other news.* It can overtake the commit of other entries, but not that of its own write: a leader refuses
-//!   before it gives an index, or not at all.
-//! - *A caller gives up between the forward and its refusal.* It is told that the outcome is unknown, the write is forgotten, and
-//!   the refusal finds nothing. It is never sent again.
-//! - *A leader restarts within its term.* It comes back as a follower of that term and leads again only in a later one. Forwards
-//!   to its old process are lost or refused; a later term settles them. What it had appended may still commit, and is then applied
-//!   and answered here before any entry of a later term.
-//! - *A snapshot arrives between a forward and its commit.* The write was sent in a term at or above the snapshot's last one. If it is
-//!   above, its entry lies behind the snapshot and will be applied here as ever; else rule 4 applies.
+//! - *The leader changes twice while a forward is in flight.* The write was for term 7, and the term is now 9. The
+//!   first applied entry of term 8 or 9 resolves it. Later leaders refuse the old message (rule 1), and those refusals
+//!   are ignored (rule 3).
+//! - *A refusal overtakes other messages.* It can overtake the commit of other entries, but never that of its own
+//!   write, because a leader refuses a write only before assigning it an index.
+//! - *The caller gives up before the refusal arrives.* The outcome is reported as unknown and the write is forgotten,
+//!   so it is not sent again.
+//! - *The leader restarts within its term.* It returns as a follower and can lead only in a later term. Forwards to its
+//!   old process are lost or refused, and a later term resolves them. Entries that it had appended may still commit,
+//!   and are applied before any entry of a later term.
+//! - *A snapshot arrives between a forward and its commit.* If the write's term is after the snapshot's last term, its
+//!   entry follows the snapshot and is applied as usual. Otherwise rule 4 applies.
 //!
-//! # The other rooms
+//! # Other modules
 //!
-//! - `reads`, [`Consistency`]: how fresh a read must be, and from which state it may be answered.
-//! - [`SessionToken`] and its like: what clients carry from one call to another.
-//! - `batches`: when writes that wait leave, so that many share one flush, one message and one wake-up.
-//! - [`disk_space`] and `quota`: what may grow. Decided before a command gets an index, so a refusal is certain.
-//! - [`cluster_version`]: what all members understand, so that a release can add to the log.
-//! - [`Lessor`]: when leases expire.
-//! - [`replication`]: writes that are acknowledged only once more than a majority holds them.
-//! - [`monitoring`]: how far replicas are behind, for those who watch.
-//! - `changes`, `stopping`: changes of the membership, transfers of leadership, and how a member ends.
-//! - [`check_identity`]: which process may speak for a member.
+//! - `reads` and [`Consistency`] decide how fresh a read must be and which state can serve it.
+//! - [`SessionToken`], fences and request IDs are values that clients pass from one call to the next.
+//! - `batches` groups writes, so that they share a flush, a message and a wake-up.
+//! - [`disk_space`] and `quota` refuse growth. They decide before a command gets an index, so a refused write never
+//!   takes effect.
+//! - [`cluster_version`] finds the version that all members support, which gates new kinds of entries.
+//! - [`Lessor`] decides when leases expire.
+//! - [`replication`] delays the acknowledgement of writes that need more than a majority.
+//! - [`monitoring`] measures replica lag and the election rate.
+//! - `changes` handles membership changes and leadership transfers, and `stopping` handles graceful shutdown.
+//! - [`check_identity`] and `sealed` detect members that run on a copied or older data directory.
 //!
-//! A rule that only a leader can keep belongs here as well: [`Member::is_serving_leader`] says that this
-//! member leads and has applied its own term's first entry, the time is an argument, a command of its own holds in its term only
-//! ([`Request::OwnCommand`]), and a question to the leader is one more [`PeerMessage`].
+//! New leader-only logic belongs in this crate too. Check [`Member::is_serving_leader`], take the time as an argument,
+//! propose with [`Request::OwnCommand`], which is valid only in its term, and add a [`PeerMessage`] for any request to
+//! the leader.
 
 mod batches;
 mod carried;

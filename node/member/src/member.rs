@@ -1,4 +1,4 @@
-//! A member's state, and which room each input goes to.
+//! A member's state and the dispatch of its inputs.
 
 use std::sync::Arc;
 
@@ -15,18 +15,18 @@ use crate::replication::{ReplicaQuestions, Watching};
 use crate::requests::{OpenRequests, Request, Retry};
 use crate::stopping::Stopping;
 
-/// Tokens from here on are the member's own; those of clients are below.
+/// The first token that the member uses for its own requests. Clients' tokens are below it.
 pub const OWN_TOKENS: u64 = 1 << 62;
-/// Requests that wait for too long are looked for this often, while there are any.
+/// How often waiting requests are checked for timeouts.
 const EXPIRE_EVERY_US: u64 = 100_000;
 
-/// What a member is told once at start.
+/// Settings that are fixed at startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemberSettings {
     pub incarnation: u64,
-    /// Lower bound of the election timeout.
+    /// The minimum election timeout.
     pub election_us: u64,
-    /// At or above [`OWN_TOKENS`], and far from those of other runs: an entry of an earlier run may still be applied.
+    /// At least [`OWN_TOKENS`], and far from the tokens of earlier runs, whose entries may still be applied.
     pub first_token: u64,
     pub patience: Patience,
     pub batches: BatchLimits,
@@ -36,7 +36,7 @@ pub struct MemberSettings {
 }
 
 impl MemberSettings {
-    /// Of a member with this election timeout (its lower bound) and room without end.
+    /// The defaults for this minimum election timeout, with unlimited space.
     pub fn of(election_us: u64) -> MemberSettings {
         MemberSettings {
             incarnation: 1,
@@ -56,11 +56,12 @@ impl Default for MemberSettings {
     }
 }
 
-/// How long requests of clients wait for an answer.
+/// The timeouts of client requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Patience {
     pub whole_us: u64,
-    /// While nobody leads. Many clients give up after five seconds, and would never learn why.
+    /// The timeout while there is no leader. It is shorter, because many clients give up after five seconds and would
+    /// never see the reason.
     pub leaderless_us: u64,
 }
 
@@ -71,37 +72,37 @@ impl Patience {
     }
 }
 
-/// When it is worth looking at what clients ask. Until then nothing would be done about it, and each look has its price.
+/// When the shell should next wake up for client requests. Waking earlier would cost CPU time without advancing them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NextLook {
-    /// Once so many writes have come.
+    /// Wake once this many writes have arrived.
     pub writes: usize,
-    /// With the next read: none that came now would have to wait for others.
+    /// Wake for the next read. False if a read would only wait for an outstanding confirmation.
     pub reads: bool,
-    /// And then in any case.
+    /// Wake at this time regardless.
     pub due: Option<Time>,
 }
 
 impl NextLook {
-    /// At everything when it comes.
+    /// Wake for every request.
     pub const AT_ONCE: NextLook = NextLook { writes: 1, reads: true, due: None };
 }
 
-/// One member: the consensus core, and everything else that is decided about requests, room, versions and its own end.
+/// The consensus core together with the member's requests, space limits, cluster version and shutdown.
 #[derive(Debug)]
 pub struct Member {
     node: Node,
     pub(crate) settings: MemberSettings,
-    /// The newest applied state this member was told of.
+    /// The newest applied state that the shell has reported.
     pub(crate) overview: Arc<Overview>,
-    /// Asked only for how long a value is that a put keeps.
+    /// Used only to look up the length of a value that a put leaves unchanged.
     pub(crate) state: StateReader,
     /// The newest configuration in the log.
     pub(crate) config: Arc<Membership>,
-    /// The newest one that is committed.
+    /// The newest committed configuration.
     pub(crate) committed_config: Arc<Membership>,
     pub(crate) requests: OpenRequests,
-    /// Writes that go out with the next batch, in order.
+    /// The writes of the next batch, in order.
     pub(crate) queue: Vec<Token>,
     pub(crate) retry: Retry,
     pub(crate) reads: Reads,
@@ -109,11 +110,11 @@ pub struct Member {
     pub(crate) space: Space,
     pub(crate) stopping: Stopping,
     pub(crate) asking: ReplicaQuestions,
-    /// As the leader.
+    /// The leader's tracking of replicas.
     pub(crate) watching: Watching,
-    /// Which leader wants to hear what is applied here, until what is.
+    /// The leader that asked for this member's applied index, and the index up to which it wants reports.
     pub(crate) applied_asked: Option<(MemberId, Index)>,
-    /// The term in which this member serves as the leader.
+    /// The last term in which this member became a ready leader.
     serving: Option<Term>,
     pub(crate) serving_since: Time,
     tokens: u64,
@@ -148,7 +149,7 @@ impl Member {
         }
     }
 
-    /// Feeds one input at `now` and collects what to do, in order.
+    /// Handles one input and appends its effects to `out`.
     pub fn step(&mut self, now: Time, input: MemberInput, out: &mut Vec<MemberEffect>) {
         match input {
             MemberInput::Tick => self.tick(now, out),
@@ -194,7 +195,7 @@ impl Member {
         self.answer_awaited(now, out);
     }
 
-    /// When the next [`MemberInput::Tick`] is due. Feed what arrived before it first.
+    /// When the next [`MemberInput::Tick`] is due. Pass the inputs that have arrived by then first.
     pub fn deadline(&self) -> Time {
         let mut due = self.node.deadline().min(self.space.report_due);
         if !self.requests.is_empty() {
@@ -204,8 +205,9 @@ impl Member {
         others.into_iter().flatten().fold(due, Time::min)
     }
 
-    /// What clients ask may wait unseen where nothing would be done about it: writes until their batch is complete, and reads while
-    /// a question about the newest index is under way. Its answer sets off the next question, so they are to be fed before it.
+    /// Client requests can stay queued in the shell while they could not advance: writes until their batch is full, and
+    /// reads while a read index request is outstanding. The response to that request triggers the next one, so pass
+    /// queued reads before the response.
     pub fn next_look(&self, now: Time) -> NextLook {
         let (writes, due) = self.batches.lacks(now, self.queue.len()).map_or((1, None), |(n, due)| (n, Some(due)));
         NextLook { writes, reads: !self.node.is_confirming_reads(), due }
@@ -224,7 +226,7 @@ impl Member {
         }
         self.retry_waiting(now, out);
         self.send_batch(now, out);
-        // Silence is news, too.
+        // The passing of time can make a replica count as unreachable.
         self.watching.note_news();
         if self.end_due().is_some_and(|due| now >= due) {
             out.push(MemberEffect::End);
@@ -251,7 +253,7 @@ impl Member {
         }
     }
 
-    /// The state has moved on, entry by entry.
+    /// Handles newly applied entries.
     fn on_applied(&mut self, now: Time, overview: Arc<Overview>, answered: &[Token], out: &mut Vec<MemberEffect>) {
         let (index, term) = (overview.applied_index(), overview.applied_term());
         let is_later_term = term > self.overview.applied_term();
@@ -263,7 +265,7 @@ impl Member {
         if is_later_term {
             self.settle_in_doubt(now, term);
         }
-        self.answer_those_ahead(out);
+        self.release_applied_reads(out);
         self.step_core(now, core::Input::Applied { index }, out);
         self.note_fullness(now, out);
         self.tell_applied(out);
@@ -273,18 +275,18 @@ impl Member {
         }
     }
 
-    /// The state was replaced by that of a snapshot.
+    /// Handles an installed snapshot.
     fn on_installed(&mut self, now: Time, overview: Arc<Overview>, out: &mut Vec<MemberEffect>) {
         let index = overview.applied_index();
         self.overview = overview;
         self.close_by_snapshot(out);
-        self.answer_those_ahead(out);
+        self.release_applied_reads(out);
         self.close_decisions(out);
         self.step_core(now, core::Input::Installed { index }, out);
         self.note_fullness(now, out);
     }
 
-    // The core.
+    // The consensus core.
 
     pub(crate) fn step_core(&mut self, now: Time, input: core::Input, out: &mut Vec<MemberEffect>) {
         let mut effects = Vec::new();
@@ -330,36 +332,36 @@ impl Member {
             RaftEvent::ConfigActive { config, .. } => self.config = Arc::new(config.clone()),
             RaftEvent::ConfigCommitted { config, .. } => self.committed_config = Arc::new(config.clone()),
             RaftEvent::SteppedDown { .. } => {
-                // Its log may be truncated: then what it holds never grows the state.
+                // Its uncommitted entries may be truncated, so they no longer count against the quota.
                 self.space.quota.inherit([]);
                 self.watching.begin(now);
             }
             _ => {}
         }
-        // Whatever has changed, those who wait for a leader may be luckier now.
+        // Any event may mean that requests waiting for a leader can now proceed.
         self.retry.hurry(now);
         out.push(MemberEffect::Event(event));
     }
 
-    /// What this leader holds itself counts like what the others hold.
+    /// The leader's own durable copy counts like a follower's.
     fn note_own_copy(&mut self, now: Time) {
         if self.node.is_leader() {
             self.watching.note_held(now, self.node.id(), self.node.durable_index());
         }
     }
 
-    // What it tells about itself.
+    // Status.
 
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// The newest configuration in the log: the one that counts.
+    /// The active configuration, which is the newest in the log.
     pub fn config(&self) -> &Membership {
         &self.config
     }
 
-    /// It leads, and its own term's first entry is committed and applied.
+    /// Whether this member is the leader and has applied the first entry of its term.
     pub fn is_serving_leader(&self) -> bool {
         self.node.is_leader() && self.serving == Some(self.node.term())
     }
@@ -368,7 +370,7 @@ impl Member {
         self.batches.sizes
     }
 
-    /// Every request that has not ended, with its state.
+    /// All open requests.
     pub fn requests(&self) -> impl Iterator<Item = (&Token, &Request)> {
         self.requests.iter()
     }

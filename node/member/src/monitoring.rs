@@ -1,6 +1,4 @@
-//! What those who watch a cluster are told: how far replicas are behind, and how often there are elections.
-//!
-//! Looked at now and then, from what the core says of itself. Nothing here decides anything.
+//! Metrics on replica lag and elections. They are sampled from the core's status and affect no decision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,35 +7,35 @@ use quorate_raft::{PeerStatus, Status};
 
 const SECOND_US: u64 = 1_000_000;
 
-/// Lags that are told of, with the severity of each.
+/// The lag thresholds that raise alerts, by severity.
 pub const LAG_LIMITS_US: [(&str, u64); 2] = [("warning", 5 * SECOND_US), ("critical", 60 * SECOND_US)];
-/// Instants that are remembered of the leader's log. Beyond that one is forgotten whose neighbours are near, for its age: so every age is
-/// known to a few hundredths, however long the longest is.
+/// The maximum number of samples of the leader's log. Beyond it, the sample whose neighbors are closest relative to its
+/// age is dropped. Every lag is then accurate to a few percent, however long it is.
 const INSTANTS_MAX: usize = 512;
-/// Between two new ones.
+/// The minimum time between samples.
 const APART_US: u64 = 100_000;
 
-/// How a replica follows its leader.
+/// The lag of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ReplicaLag {
-    /// Age of the oldest entry that it lacks; 0 if it lacks none.
+    /// The age of the oldest entry that the replica lacks, or 0 if it has all.
     pub behind_us: u64,
-    /// How often that rose above each of [`LAG_LIMITS_US`] in this leadership.
+    /// How often the lag has exceeded each of [`LAG_LIMITS_US`] in this term.
     pub alerts: [u64; LAG_LIMITS_US.len()],
 }
 
-/// How old is what each replica lacks? Known to leaders alone; a new leader counts from when it began.
+/// Measures replica lag on the leader. A new leader measures from the start of its term.
 #[derive(Debug, Default)]
 pub struct ReplicaLags {
     term: Term,
-    /// Where the log ended, and when that was first seen. Both rise.
+    /// Samples of the last log index and when it was first seen, both ascending.
     ends: VecDeque<(Index, Time)>,
-    /// Everybody else, as long as this member leads.
+    /// The peers, while this member is the leader.
     replicas: BTreeMap<MemberId, ReplicaLag>,
 }
 
 impl ReplicaLags {
-    /// Only a leader has anything in `progress`.
+    /// `status.progress` is empty unless this member is the leader.
     pub fn look(&mut self, now: Time, status: &Status) {
         self.look_at(now, (status.term, status.last_index), &status.progress);
     }
@@ -72,7 +70,7 @@ impl ReplicaLags {
         if self.ends.len() > INSTANTS_MAX {
             let at = |at: usize| self.ends[at].1;
             let gap = |one: &usize| at(one + 1).since(at(one - 1)).saturating_mul(1_000) / now.since(at(*one)).max(1);
-            // The first one stays: it says how far behind the last replica is.
+            // The first sample is kept, because it gives the lag of the slowest replica.
             let least = (1..self.ends.len() - 1).min_by_key(gap);
             least.map(|one| self.ends.remove(one));
         }
@@ -83,14 +81,14 @@ impl ReplicaLags {
 const STORM_ELECTIONS: usize = 5;
 const STORM_US: u64 = 60 * SECOND_US;
 
-/// Elections, also those that nobody won: terms that began.
+/// Counts new terms, including those without a winner.
 #[derive(Debug, Default)]
 pub struct Elections {
     term: Option<Term>,
     count: u64,
-    /// One that goes on is counted again and again.
+    /// A continuing storm is counted repeatedly.
     storm_count: u64,
-    /// Those of the last minute that belong to no storm yet.
+    /// The elections of the last minute that are not part of a counted storm.
     lately: VecDeque<Time>,
 }
 
@@ -110,7 +108,7 @@ impl Elections {
     }
 }
 
-/// What is told.
+/// The values that are exported as metrics.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Monitored {
     pub elections: u64,

@@ -1,4 +1,4 @@
-//! Who asked for a command: the first bytes of each entry that carries one.
+//! The header of every command entry, which identifies the request that proposed it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::types::{MemberId, Token};
@@ -7,7 +7,7 @@ use quorate_state::Command;
 /// The member and its token, little-endian.
 const HEADER_BYTES: usize = 16;
 
-/// A command on its way through the log, with the member that asked for it and that member's token.
+/// A command, with the member that proposed it and that member's token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Proposal {
     pub origin: MemberId,
@@ -24,7 +24,7 @@ pub fn encode_proposal(origin: MemberId, token: Token, command: &Command) -> Byt
     payload.freeze()
 }
 
-/// Reads an entry's payload. None: no member that works right has written it.
+/// Decodes an entry's payload. `None` means that it is malformed, which no correct member produces.
 pub fn decode_proposal(mut payload: Bytes) -> Option<Proposal> {
     if payload.len() < HEADER_BYTES {
         return None;

@@ -1,8 +1,8 @@
-//! Whether the state may still grow. Pure; the driver asks before a command gets an index.
+//! Enforces the quota before a command gets an index.
 //!
-//! A leader knows the size of its state, and what it has taken since and not applied yet. It takes what grows only if all of
-//! that together fits the quota. So the quota holds at every moment, whatever comes at once and whatever a compaction has
-//! still to give back, and on every member: where logs are equal, sizes are.
+//! The leader admits a command only if it fits together with the current state and all admitted commands that are not
+//! applied yet. The quota therefore holds at every moment, whatever the concurrency and however much a compaction has
+//! yet to free. It holds on every member, because equal logs give equal sizes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,13 +14,15 @@ use quorate_raft::types::{Index, Token};
 #[derive(Debug)]
 pub struct Quota {
     limit: u64,
-    /// Of the state at the last index seen.
+    /// The size of the state at the last index seen.
     size: u64,
     taken: BTreeMap<Token, u64>,
-    /// In order of index. What a leader has found in its log is there, too: it will commit as long as it leads.
+    /// Ordered by index. It includes the entries that a new leader found in its log, which will commit if it stays the
+    /// leader.
     committed: VecDeque<(Index, u64)>,
     coming: u64,
-    /// Room that was missing last. Until there is that much nothing grows, as under etcd's alarm.
+    /// The space that a refused command needed. Nothing is admitted until that much is free, as under etcd's NOSPACE
+    /// alarm.
     missing: u64,
 }
 
@@ -33,7 +35,7 @@ impl Quota {
         self.limit = limit;
     }
 
-    /// The state has this size at `index`.
+    /// Records the size of the state at `index`.
     pub fn see(&mut self, index: Index, size: u64) {
         self.size = size;
         while let Some((_, growth)) = self.committed.pop_front_if(|(at, _)| *at <= index) {
@@ -48,23 +50,23 @@ impl Quota {
         self.size.saturating_add(self.coming).saturating_add(growth) <= self.limit
     }
 
-    /// Something was refused, and there is no room for it yet; or a leader with a larger quota has let the state grow beyond
-    /// this one.
+    /// True if a refused command still does not fit, or if a leader with a larger quota has grown the state beyond this
+    /// one.
     pub fn is_exceeded(&self) -> bool {
         self.missing > 0 || self.size > self.limit
     }
 
-    /// Whether a command that grows the state by at most `growth` fits beside all that is under way.
+    /// Whether a command that adds at most `growth` fits, counting all commands in flight.
     pub fn admits(&mut self, growth: u64) -> bool {
         let fits = !self.is_exceeded() && self.has_room_for(growth);
         if !fits {
-            // What is larger than the quota would stand in everybody's way for ever.
+            // Without this cap, a command larger than the quota would block all others forever.
             self.missing = self.missing.max(growth.min(self.limit / 2));
         }
         fits
     }
 
-    /// A command that fits is proposed: it counts from now on.
+    /// Charges a proposed command to the quota.
     pub fn count(&mut self, token: Token, growth: u64) {
         self.coming += growth;
         if let Some(before) = self.taken.insert(token, growth) {
@@ -72,7 +74,7 @@ impl Quota {
         }
     }
 
-    /// What the log holds beyond the size seen, when this member begins to lead. Nothing when it ends.
+    /// Sets the growth of the unapplied entries when this member becomes the leader. Pass none when it steps down.
     pub fn inherit(&mut self, unapplied: impl IntoIterator<Item = (Index, u64)>) {
         let of = |committed: &VecDeque<(Index, u64)>| committed.iter().map(|(_, growth)| growth).sum::<u64>();
         self.coming -= of(&self.committed);
@@ -80,12 +82,12 @@ impl Quota {
         self.coming += of(&self.committed);
     }
 
-    /// The core's word on something proposed.
+    /// Records the outcome of a proposal.
     pub fn resolve(&mut self, token: Token, outcome: &RequestOutcome) {
         let Some(growth) = self.taken.remove(&token) else { return };
         match outcome {
             RequestOutcome::Committed { index, .. } => self.committed.push_back((*index, growth)),
-            // Not in the log of this leader any more, or not by its doing.
+            // This leader is no longer responsible for the command.
             RequestOutcome::Refused(_)
             | RequestOutcome::Unknown
             | RequestOutcome::Transferred
@@ -115,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_under_way_counts_until_it_is_applied() {
+    fn proposals_count_until_they_are_applied() {
         let mut quota = Quota::new(100);
         quota.see(1, 50);
         assert!(quota.take(Token(1), 30));
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_counts_what_it_has_inherited_until_that_is_applied_or_it_leads_no_more() {
+    fn inherited_entries_count_until_applied_or_the_leader_steps_down() {
         let mut quota = Quota::new(100);
         quota.see(1, 50);
         assert!(quota.take(Token(1), 5));
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_refusal_nothing_grows_until_there_is_room_for_what_was_refused() {
+    fn growth_stays_refused_until_the_refused_command_would_fit() {
         let mut quota = Quota::new(100);
         quota.see(1, 70);
         assert!(!quota.take(Token(1), 40));
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_nobody_asks_knows_that_its_state_is_too_large() {
+    fn an_oversized_state_is_detected_without_a_proposal() {
         let mut quota = Quota::new(100);
         quota.see(1, 100);
         assert!(!quota.is_exceeded());
@@ -167,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn what_can_never_fit_does_not_stop_the_others_for_ever() {
+    fn a_command_larger_than_the_quota_does_not_block_others() {
         let mut quota = Quota::new(100);
         assert!(!quota.take(Token(1), 1_000));
         quota.see(1, 10);
         assert!(quota.take(Token(2), 10));
     }
 
-    /// Whatever comes, commits, fails and is applied in whatever order, the state never exceeds the quota.
+    /// The state never exceeds the quota, in any order of proposals, commits and compactions.
     #[test]
     fn the_quota_holds_at_every_moment() {
         let mut random = 7_u64;
@@ -203,7 +205,7 @@ mod tests {
                     if let Some(growth) = log.pop_front() {
                         (applied, size) = (applied + 1, size + growth);
                     } else if next(9) == 0 {
-                        // A compaction gives back.
+                        // A compaction frees space.
                         size /= 2;
                     }
                     quota.see(applied, size);

@@ -1,8 +1,8 @@
-//! Reads on their way: from which state each may be answered, and when this member has it.
+//! Decides which index each read must see, and waits until it is applied.
 //!
-//! Every question about the newest index that a leader has answered also tells how old this member's own knowledge is: everything that
-//! was acknowledged before the question was **asked** lies at or below the index it brought. (Counted from the answer, it would be
-//! younger than it is by the time both were on their way.) Reads that accept some age are answered from that as long as it lasts.
+//! A read index also bounds this member's staleness: every write that was acknowledged before the index was
+//! **requested** is at or below it. Measuring from the response instead would understate the age by the round trip.
+//! Bounded-staleness reads reuse the last read index for as long as it is recent enough.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +14,17 @@ use crate::io::{CallError, MemberEffect};
 use crate::member::Member;
 use crate::requests::Request;
 
-/// Reads that wait for entries at one time: a session token may name any index.
+/// The maximum number of reads that wait for an entry. A session token can name any index.
 const AHEAD_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Reads {
     confirmed: Option<Confirmed>,
-    /// Those that wait until an entry is applied here.
+    /// Reads that wait until an index is applied here.
     ahead: BTreeSet<(Index, Token)>,
 }
 
-/// Everything that was acknowledged before `asked` lies at or below `index`.
+/// Every write that was acknowledged before `asked` is at or below `index`.
 #[derive(Clone, Copy, Debug)]
 struct Confirmed {
     asked: Time,
@@ -39,7 +39,7 @@ impl Member {
             ReadLevel::Within { age_us, from } => {
                 match self.reads.confirmed.filter(|known| now.since(known.asked) <= age_us) {
                     Some(known) => self.await_entry(now, token, known.index.max(from), out),
-                    // Whoever asks while a question is under way shares the next one: the core sends one for all of them.
+                    // The core combines concurrent reads into one request.
                     None => self.ask_for_index(now, token, ReadMode::Index, out),
                 }
             }
@@ -70,8 +70,8 @@ impl Member {
         self.requests.insert(token, Request::ReadFrom { since: now, index });
     }
 
-    /// More is applied here.
-    pub(crate) fn answer_those_ahead(&mut self, out: &mut Vec<MemberEffect>) {
+    /// Releases the reads whose index is now applied.
+    pub(crate) fn release_applied_reads(&mut self, out: &mut Vec<MemberEffect>) {
         let applied = self.overview.applied_index();
         while let Some((index, token)) = self.reads.ahead.first().copied().filter(|(index, _)| *index <= applied) {
             self.reads.ahead.pop_first();
@@ -80,7 +80,7 @@ impl Member {
         }
     }
 
-    /// Its caller does not wait any more.
+    /// Forgets a read whose caller has given up.
     pub(crate) fn forget_read_ahead(&mut self, index: Index, token: Token) {
         self.reads.ahead.remove(&(index, token));
     }

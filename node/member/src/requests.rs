@@ -1,5 +1,5 @@
-//! The way of each request, from its client to its one end. [`WriteState`] says where a write is; the crate's chapter says why it
-//! is never executed twice and never called "not executed" when it was.
+//! Tracks each request until it ends. The crate documentation explains why a write is never executed twice, and never
+//! reported as not executed if it was.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -14,24 +14,24 @@ use crate::io::{CallError, ForwardRefusal, MemberEffect, PeerMessage};
 use crate::member::{Member, OWN_TOKENS};
 use crate::proposal::encode_proposal;
 
-/// Requests that found no leader are tried again after this long, and later each time they find none: a forwarded write takes its
-/// whole payload along.
+/// The first and the longest delay before retrying a request that found no leader. The delay grows because each forward
+/// carries the whole payload.
 const RETRY_US: (u64, u64) = (20_000, 320_000);
 
 /// How long a read waits for an entry that its client has seen elsewhere.
 const ENTRY_WITHIN_US: u64 = 5_000_000;
 
-/// A request that has not ended.
+/// An open request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
-    /// Of a client of this member, like the next four.
+    /// This and the next four variants come from this member's clients.
     Write(Write),
-    /// Is it waiting for a leader, or under way?
+    /// `is_waiting` is true between attempts, while the read waits for a leader.
     Read {
         since: Time,
         is_waiting: bool,
     },
-    /// It waits until the entry at `index` is applied here.
+    /// A read that waits until the entry at `index` is applied here.
     ReadFrom {
         since: Time,
         index: Index,
@@ -53,40 +53,40 @@ pub enum Request {
         origin: MemberId,
         number: u64,
     },
-    /// A command of this leader's own. It holds in the term that decided it, so it is never proposed again by itself.
+    /// A command that the leader issued itself. It is valid only in its term, so it is never retried automatically.
     OwnCommand(Command),
-    /// This member stops, and hands leadership over first.
+    /// The leadership transfer of a graceful shutdown.
     HandOver,
 }
 
-/// A write of a client of this member.
+/// A write from one of this member's clients.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Write {
     pub payload: Bytes,
     pub since: Time,
-    /// False: nobody waits for the answer, and only the core still knows of it.
+    /// False if the caller has given up while the core still tracks the write.
     pub has_caller: bool,
     pub state: WriteState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WriteState {
-    /// It leaves with the next batch.
+    /// It is part of the next batch.
     Queued,
-    /// Nobody would take it; it is tried again.
+    /// No leader accepted it, and it will be retried.
     WaitingForLeader,
-    /// This member led `term` and gave it to its own core.
+    /// This member proposed it as the leader of `term`.
     Proposed { term: Term },
     /// It is committed, and answered as soon as it is applied here.
     Committed { term: Term },
-    /// It was sent to the leader of `term`, and nothing came back.
+    /// It was forwarded to the leader of `term`, which has not refused it.
     Forwarded { term: Term },
     /// This member lost the leadership of `term` before it was committed.
     InDoubt { term: Term },
 }
 
 impl WriteState {
-    /// The term of the entry that may hold it. None: it is in no log.
+    /// The term of the entry that may contain the write, or `None` if it is in no log.
     pub fn sent_in(self) -> Option<Term> {
         match self {
             WriteState::Queued | WriteState::WaitingForLeader => None,
@@ -97,7 +97,7 @@ impl WriteState {
         }
     }
 
-    /// Only a later entry, a snapshot or a refusal can tell what becomes of it.
+    /// Whether the outcome depends on a later entry, a snapshot or a refusal.
     fn is_open(self) -> bool {
         matches!(self, WriteState::Forwarded { .. } | WriteState::InDoubt { .. })
     }
@@ -143,10 +143,10 @@ impl Request {
     }
 }
 
-/// Every request that has not ended.
+/// All open requests.
 ///
 /// # Invariants
-/// - `writes` counts those that want an entry in the log and are of a client, here or elsewhere.
+/// - `writes` is the number of client writes, including those that other members forwarded.
 #[derive(Default, Debug)]
 pub(crate) struct OpenRequests {
     by_token: BTreeMap<Token, Request>,
@@ -174,7 +174,7 @@ impl OpenRequests {
         removed
     }
 
-    /// To note where it is now: it stays the request it is.
+    /// The caller may update the request's state, but must not change its variant.
     fn get_mut(&mut self, token: &Token) -> Option<&mut Request> {
         self.by_token.get_mut(token)
     }
@@ -184,17 +184,17 @@ impl OpenRequests {
     }
 }
 
-/// When requests that found no leader are tried again.
+/// The backoff of requests that found no leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Retry {
     pub(crate) due: Option<Time>,
-    /// How long they waited for their last try, and when that was.
+    /// The last delay. `tried` is the time of the last attempt.
     pause_us: u64,
     tried: Time,
 }
 
 impl Retry {
-    /// Whoever finds no leader again right after a try waits twice as long for the next.
+    /// Schedules a retry. The delay doubles if the previous attempt has only just failed.
     fn plan(&mut self, now: Time) {
         if self.due.is_none() {
             let is_again = now.since(self.tried) < self.pause_us;
@@ -203,13 +203,13 @@ impl Retry {
         }
     }
 
-    /// Something has changed: they may be luckier now.
+    /// Retries immediately and resets the backoff.
     pub(crate) fn hurry(&mut self, now: Time) {
         self.due = self.due.map(|_| now);
         self.pause_us = 0;
     }
 
-    /// They are tried now, if that is due.
+    /// Starts an attempt if one is due, and returns whether it was.
     fn begin(&mut self, now: Time) -> bool {
         let is_due = self.due.take_if(|due| now >= *due).is_some();
         if is_due {
@@ -220,7 +220,7 @@ impl Retry {
 }
 
 impl Member {
-    // What clients ask.
+    // Client requests.
 
     pub(crate) fn on_write(&mut self, now: Time, token: Token, payload: Bytes, out: &mut Vec<MemberEffect>) {
         if self.stopping.is_draining() {
@@ -231,7 +231,8 @@ impl Member {
         self.enqueue(now, token);
     }
 
-    /// Nobody waits for the answer any more. What the core holds is forgotten when the core is done with it.
+    /// Forgets a request whose caller has given up. A write that the core still tracks is forgotten when the core
+    /// resolves it.
     pub(crate) fn give_up(&mut self, token: Token) {
         self.asking.remove(token);
         self.asking.remove_kept(token);
@@ -248,7 +249,7 @@ impl Member {
         }
     }
 
-    /// Ends requests that have waited for too long, with what is certain about them.
+    /// Fails the requests that have timed out. The error says whether they may still take effect.
     pub(crate) fn expire(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         let least_us = self.settings.patience.leaderless_us;
         let of_clients = self.requests.range(..Token(OWN_TOKENS));
@@ -261,7 +262,7 @@ impl Member {
         }
     }
 
-    /// Called for requests that have waited at least as long as anybody waits without a leader.
+    /// Called only for requests that have waited for at least `leaderless_us`.
     fn why_expired(&self, now: Time, request: &Request) -> Option<CallError> {
         let waited_us = now.since(request.since()?);
         let is_over = waited_us >= self.settings.patience.whole_us;
@@ -277,7 +278,7 @@ impl Member {
         }
     }
 
-    /// The process ends: everybody who waits is told what is certain.
+    /// Fails all open requests because the process is exiting.
     pub fn end(&mut self, out: &mut Vec<MemberEffect>) {
         self.asking.end(out);
         for (token, request) in std::mem::take(&mut self.requests).by_token {
@@ -299,7 +300,7 @@ impl Member {
         self.batches.add(now, self.requests.writes());
     }
 
-    /// When the writes that wait leave, into the log or to the leader: each batch costs about the same either way.
+    /// When the queued writes are proposed or forwarded. A batch costs about the same in both cases.
     pub(crate) fn batch_due(&self) -> Option<Time> {
         (!self.queue.is_empty()).then(|| self.batches.due(self.queue.len()))
     }
@@ -317,14 +318,14 @@ impl Member {
         }
     }
 
-    /// Everything as one input of the core, and so one write of the log and one message to each member.
+    /// Proposes the batch as one input, which becomes one log write and one message per peer.
     fn propose(&mut self, now: Time, queue: Vec<Token>, out: &mut Vec<MemberEffect>) {
         let term = self.node().term();
         let mut batch = Vec::with_capacity(queue.len());
         for token in queue {
             let payload = match self.requests.get(&token) {
                 Some(Request::Write(write)) => write.payload.clone(),
-                // Only in the very term its member meant: that one counts on it to know when the outcome is settled.
+                // The origin relies on the write being in the term that it named, in order to resolve its outcome.
                 Some(Request::ForwardedWrite { term: meant, .. }) if *meant != term => {
                     self.refuse_forward(token, ForwardRefusal::NotLeading, out);
                     continue;
@@ -356,7 +357,7 @@ impl Member {
         }
     }
 
-    /// A command that the leader itself decided on.
+    /// Proposes a command that the leader issued itself, unless an equal one is in flight.
     pub(crate) fn propose_own(&mut self, now: Time, command: &Command, out: &mut Vec<MemberEffect>) {
         let own = Request::OwnCommand(command.clone());
         if self.requests.values().any(|request| *request == own) {
@@ -370,7 +371,8 @@ impl Member {
 
     // Forwards.
 
-    /// A follower sends a write to the leader it knows. What others sent here is refused: they look for the leader.
+    /// Forwards a client's write to the leader. A write that was forwarded here is refused, so that its origin finds
+    /// the leader itself.
     fn forward(&mut self, now: Time, token: Token, out: &mut Vec<MemberEffect>) {
         let payload = match self.requests.get(&token) {
             Some(Request::Write(write)) => write.payload.clone(),
@@ -392,7 +394,7 @@ impl Member {
         }
     }
 
-    /// Another member's write. `attempt`: its token there, and the term it is meant for.
+    /// Queues a forwarded write. `attempt` is its token at the origin and the term that it is for.
     pub(crate) fn on_forward(&mut self, now: Time, origin: MemberId, attempt: (u64, Term), payload: Bytes) {
         let (token, (number, term)) = (self.next_token(), attempt);
         self.requests.insert(token, Request::ForwardedWrite { origin, number, term, payload });
@@ -405,8 +407,7 @@ impl Member {
         }
     }
 
-    /// The leader of a term did not take a write, so that attempt was certainly not executed. A refusal of an earlier attempt says
-    /// nothing about the present one.
+    /// A refusal proves that the attempt in `term` was not executed. It proves nothing about a later attempt.
     pub(crate) fn on_forward_refused(
         &mut self,
         now: Time,
@@ -437,7 +438,7 @@ impl Member {
             Some(Request::Write(_)) => self.on_write_outcome(now, token, outcome, out),
             Some(Request::ForwardedWrite { .. }) => match outcome {
                 RequestOutcome::Refused(refusal) => self.refuse_forward(token, ForwardRefusal::of(&refusal), out),
-                // Its member sees it applied, or settles it when a later term begins.
+                // The origin either applies the write or resolves it in a later term.
                 _ => drop(self.requests.remove(&token)),
             },
             Some(Request::Read { .. }) => self.on_read_outcome(now, token, outcome, out),
@@ -466,7 +467,7 @@ impl Member {
                 self.requests.remove(&token);
                 undecided.into_iter().for_each(|index| self.decide_again(now, index));
             }
-            // The core knows nothing of it.
+            // These requests never reach the core.
             Some(Request::ReadFrom { .. }) | None => {}
         }
     }
@@ -491,7 +492,7 @@ impl Member {
 
     fn on_read_outcome(&mut self, now: Time, token: Token, outcome: RequestOutcome, out: &mut Vec<MemberEffect>) {
         match outcome {
-            // A read changes nothing: it is simply asked again.
+            // A read has no effect, so it can always be retried.
             RequestOutcome::Refused(Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Transferring { .. })
             | RequestOutcome::Unknown => self.wait_for_leader(now, token),
             RequestOutcome::Refused(refusal) => self.fail(token, refusal.into(), out),
@@ -505,7 +506,7 @@ impl Member {
         out.push(MemberEffect::Fail { token, error });
     }
 
-    /// It is in no log, and nobody takes it now.
+    /// Schedules the retry of a request that is in no log.
     fn wait_for_leader(&mut self, now: Time, token: Token) {
         match self.requests.get_mut(&token) {
             Some(Request::Write(write)) => write.state = WriteState::WaitingForLeader,
@@ -538,14 +539,14 @@ impl Member {
 
     // Writes in doubt.
 
-    /// An entry of `term` is applied here, and with it everything older that will ever be committed. What was sent in an earlier
-    /// term and was not answered by now was certainly not executed, and is sent again.
+    /// Called when an entry of `term` is applied, so every earlier entry that will ever commit has been applied. Writes
+    /// from earlier terms that are still open were not executed, and are sent again.
     pub(crate) fn settle_in_doubt(&mut self, now: Time, term: Term) {
         let settled = self.writes_that(|state| state.is_open() && state.sent_in().is_some_and(|sent| sent < term));
         self.send_again(now, &settled);
     }
 
-    /// The state was replaced by a snapshot's. What was sent in its last term or before may be within it: nobody can tell any more.
+    /// A snapshot may contain the writes that were sent in or before its last term, so their outcome is unknown.
     pub(crate) fn close_by_snapshot(&mut self, out: &mut Vec<MemberEffect>) {
         let last_term = self.overview.applied_term();
         let closed = self.writes_that(|state| state.sent_in().is_some_and(|sent| sent <= last_term));

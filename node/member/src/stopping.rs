@@ -1,4 +1,4 @@
-//! How a member ends that is told to stop: it hands leadership over, sends its clients away, and answers what is under way.
+//! Graceful shutdown: the member transfers leadership, disconnects its clients, and finishes their open requests.
 
 use quorate_raft::io as core;
 use quorate_raft::types::{MemberId, Time};
@@ -7,21 +7,22 @@ use crate::io::MemberEffect;
 use crate::member::Member;
 use crate::requests::Request;
 
-/// Clients have this long to get their answers and go. Watches do not end by themselves, so this is how long it takes to stop
-/// under them.
+/// How long clients have to receive their responses and disconnect. Watches never end on their own, so a member with
+/// watchers takes this long to stop.
 const DRAIN_US: u64 = 500_000;
-/// A transfer of leadership may take this long on top of an election timeout before a stopping member gives up on it.
+/// How much longer than the election timeout a stopping member waits for its leadership transfer.
 const HAND_OVER_US: u64 = 500_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Stopping {
-    /// The member was told to stop, and ends then at the latest.
+    /// The deadline of the shutdown, once it has begun.
     pub(crate) due: Option<Time>,
     pub(crate) are_clients_gone: bool,
 }
 
 impl Stopping {
-    /// No request comes any more. A removed member has no clients either, and ends only when it is told to.
+    /// Whether the member is shutting down and no more requests can arrive. A removed member has no clients either, but
+    /// keeps running until it is stopped.
     pub(crate) fn is_draining(self) -> bool {
         self.are_clients_gone && self.due.is_some()
     }
@@ -46,14 +47,14 @@ impl Member {
         able.max_by_key(|peer| (peer.matched, peer.id)).map(|peer| peer.id)
     }
 
-    /// What clients send until they have heard it is served as ever: a client does not repeat a write that was refused by a
-    /// member that ends.
+    /// Requests are still served until clients have disconnected, because a client would not retry a write that a
+    /// stopping member refused.
     pub(crate) fn send_clients_away(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
         self.stopping.due = Some(now.after(DRAIN_US));
         out.push(MemberEffect::SendClientsAway);
     }
 
-    /// When this member ends: at once when nobody waits for an answer any more.
+    /// When the member exits, which is immediately once no caller is waiting.
     pub(crate) fn end_due(&self) -> Option<Time> {
         let is_waited_for = self.requests.values().any(Request::has_caller) || !self.asking.is_empty();
         let is_done = self.stopping.is_draining() && !is_waited_for;

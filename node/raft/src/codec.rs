@@ -1,9 +1,9 @@
-//! Bytes of messages, entries and configurations.
+//! The binary encoding of messages, entries and configurations.
 //!
-//! Little-endian, fixed width, no alignment. Encodings are canonical: equal values give equal bytes, and a decoder
-//! accepts nothing else (sets ascend strictly, flags are 0 or 1). Decoders trust nothing: every length and count is
-//! checked against a limit and against the bytes left before anything is allocated. Payloads are slices of the input
-//! buffer, not copies. Checksums and framing belong to the log and the transport.
+//! Integers are little-endian, fixed-width and unaligned. The encoding is canonical: equal values have equal bytes, and
+//! the decoders accept no other form, so sets must ascend strictly and flags must be 0 or 1. Every length and count is
+//! checked against a limit and against the remaining input before anything is allocated. Decoded payloads share the
+//! input buffer. The log and the transport add checksums and framing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,13 +27,13 @@ pub const MEMBER_URLS_MAX: usize = 16;
 /// Longest URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
 
-/// A member with log and state. The sets of the configuration say whether it votes or learns; other kinds, such as
-/// one that votes and holds no state, get other numbers.
+/// The only kind of member so far: a voter or learner with a log and state. The tag leaves room for others, such as a
+/// witness.
 const MEMBER_FULL: u8 = 0;
 /// term, index, kind.
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1;
 
-/// Why bytes were not a value. The connection or the record they came from is not to be trusted further.
+/// A decoding error. The rest of the connection or record must be discarded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WireError {
     #[error("{field}: {wanted} bytes needed, {left} left")]
@@ -52,7 +52,7 @@ pub enum WireError {
 
 type Result<T> = std::result::Result<T, WireError>;
 
-// ---- primitives ------------------------------------------------------------------------------------------------
+// Primitives.
 
 fn need(buf: &Bytes, wanted: usize, field: &'static str) -> Result<()> {
     let left = buf.remaining();
@@ -77,7 +77,8 @@ fn get_bool(buf: &mut Bytes, field: &'static str) -> Result<bool> {
     }
 }
 
-/// A count of items that take at least `item_bytes` each, so a lie cannot make the caller allocate more than it holds.
+/// Reads a count of items of at least `item_bytes` each, and checks that the input can hold them. This bounds the
+/// caller's allocation.
 fn get_count(buf: &mut Bytes, limit: usize, item_bytes: usize, field: &'static str) -> Result<usize> {
     need(buf, 4, field)?;
     let got = buf.get_u32_le() as usize;
@@ -104,7 +105,7 @@ fn put_string(buf: &mut BytesMut, text: &str) {
 
 fn get_member(buf: &mut Bytes, field: &'static str) -> Result<MemberId> {
     match get_u64(buf, field)? {
-        0 => Err(WireError::Config { rule: "member id 0 means nobody" }),
+        0 => Err(WireError::Config { rule: "member ID 0 is reserved" }),
         id => Ok(MemberId(id)),
     }
 }
@@ -129,7 +130,7 @@ fn put_ids(buf: &mut BytesMut, ids: &BTreeSet<MemberId>) {
     }
 }
 
-// ---- configuration, positions ----------------------------------------------------------------------------------
+// Configurations and positions.
 
 fn get_urls(buf: &mut Bytes, field: &'static str) -> Result<Vec<String>> {
     let count = get_count(buf, MEMBER_URLS_MAX, 4, field)?;
@@ -186,7 +187,7 @@ pub fn decode_config(buf: &mut Bytes) -> Result<Membership> {
     Ok(config)
 }
 
-/// The invariants of [`Membership`], as the sentence that is broken.
+/// Checks the invariants of [`Membership`], and returns the first that is violated.
 pub(crate) fn check_config(config: &Membership) -> std::result::Result<(), &'static str> {
     if config.voters.is_empty() && (!config.voters_outgoing.is_empty() || !config.members.is_empty()) {
         return Err("a configuration with members must have voters");
@@ -196,7 +197,7 @@ pub(crate) fn check_config(config: &Membership) -> std::result::Result<(), &'sta
     }
     let named = &(&config.voters | &config.voters_outgoing) | &config.learners;
     if !named.iter().eq(config.members.keys()) {
-        return Err("every voter and learner, and nobody else, must be among the members");
+        return Err("the members must be exactly the voters and learners");
     }
     if config.members.keys().any(|id| config.removed.contains(id)) {
         return Err("a removed id must not be a member again");
@@ -204,7 +205,7 @@ pub(crate) fn check_config(config: &Membership) -> std::result::Result<(), &'sta
     Ok(())
 }
 
-/// Whether an address record fits the limits of this module; else (bytes, limit) of the first field that does not.
+/// Checks the limits of this module. The error has the size and the limit of the first field that is too large.
 pub(crate) fn check_info(info: &MemberInfo) -> std::result::Result<(), (usize, usize)> {
     if info.name.len() > MEMBER_NAME_BYTES_MAX {
         return Err((info.name.len(), MEMBER_NAME_BYTES_MAX));
@@ -257,9 +258,9 @@ pub fn decode_hard_state(buf: &mut Bytes) -> Result<HardState> {
     Ok(HardState { term, vote: (vote != 0).then_some(MemberId(vote)) })
 }
 
-// ---- entries ---------------------------------------------------------------------------------------------------
+// Entries.
 
-/// Bytes [`encode_entry`] appends for a command of `data_bytes`. Configurations are rare and not counted here.
+/// The encoded size of an entry with a command of `data_bytes`.
 pub fn entry_encoded_len(data_bytes: usize) -> usize {
     ENTRY_HEADER_BYTES + 4 + data_bytes
 }
@@ -317,7 +318,7 @@ fn get_entries(buf: &mut Bytes) -> Result<Vec<Entry>> {
     Ok(entries)
 }
 
-// ---- messages --------------------------------------------------------------------------------------------------
+// Messages.
 
 const TAG_PRE_VOTE: u8 = 1;
 const TAG_PRE_VOTE_REPLY: u8 = 2;
@@ -343,7 +344,7 @@ fn put_head(buf: &mut BytesMut, tag: u8, words: &[u64]) {
     }
 }
 
-/// Appends one message. A frame may hold several, one behind the other.
+/// Appends one message. A frame can contain several.
 pub fn encode(msg: &Msg, buf: &mut BytesMut) {
     match msg {
         Msg::PreVote { term, last } => put_head(buf, TAG_PRE_VOTE, &[*term, last.term, last.index]),

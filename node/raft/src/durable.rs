@@ -1,7 +1,7 @@
-//! Which writes are on disk, and how much of the log that makes durable.
+//! Tracks which writes have completed, and how far that makes the log durable.
 //!
-//! Writes form one FIFO with strictly rising numbers; a completion is a watermark over those numbers, so one from before
-//! a truncation says nothing about entries appended after it.
+//! Writes complete in the order of their sequence numbers. Completions refer to those numbers and not to log indexes,
+//! so a write from before a truncation never counts for the entries that replaced it.
 
 use std::collections::VecDeque;
 
@@ -11,19 +11,19 @@ use crate::types::{Index, WriteSeq};
 pub(crate) struct Durable {
     issued: WriteSeq,
     written: WriteSeq,
-    /// Number of the last write of term and vote.
+    /// The last write of the term and vote.
     hard: WriteSeq,
     index: Index,
-    /// Appends not durable yet. Numbers and indexes never decrease.
+    /// Appends that are not durable yet. Their sequence numbers and indexes never decrease.
     pending: VecDeque<Pending>,
-    /// Bytes of the entries in all of them, truncated or not: what waits in memory for the disk.
+    /// The size of all pending appends, including truncated entries, which still occupy memory.
     pending_bytes: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Pending {
     seq: WriteSeq,
-    /// Last index it makes durable.
+    /// The log is durable up to this index when the write completes.
     last: Index,
     bytes: usize,
 }
@@ -78,7 +78,7 @@ impl Durable {
         self.next()
     }
 
-    /// Nothing written so far makes more than this durable.
+    /// Limits the effect of all writes so far to index `to`.
     fn cap(&mut self, to: Index) {
         self.index = self.index.min(to);
         for pending in &mut self.pending {
@@ -86,13 +86,13 @@ impl Durable {
         }
     }
 
-    /// The log begins anew behind a snapshot at `index`.
+    /// Replaces the log with a snapshot at `index`.
     pub(crate) fn replace(&mut self, index: Index) -> WriteSeq {
         self.cap(0);
         self.append(index, 0)
     }
 
-    /// All writes up to `upto` are on disk. Returns whether that was news.
+    /// Records that all writes up to `upto` are durable. Returns false if that was already known.
     pub(crate) fn written(&mut self, upto: WriteSeq) -> bool {
         assert!(upto <= self.issued, "only what was issued can be written");
         if upto <= self.written {
@@ -107,7 +107,7 @@ impl Durable {
         true
     }
 
-    /// For exhaustive search: counts writes from the last one on disk. Returns by how much numbers went down.
+    /// For exhaustive search: renumbers writes from the last durable one, and returns the amount subtracted.
     pub(crate) fn rebase(&mut self) -> u64 {
         let base = self.written.0;
         self.issued.0 -= base;
@@ -124,7 +124,7 @@ impl Durable {
         self.written == self.issued
     }
 
-    /// What a message that promises the log up to `index` must wait for: that part of the log, and the term.
+    /// The write that an acknowledgement of `index` must wait for. It covers both those entries and the term.
     pub(crate) fn promise(&self, index: Index) -> Option<WriteSeq> {
         let log = if index <= self.index {
             WriteSeq(0)
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_completion_from_before_a_truncation_does_not_count_for_what_came_after() {
+    fn a_write_from_before_a_truncation_does_not_count_for_later_entries() {
         let mut durable = Durable::recovered(3);
         let old = durable.append(6, 30);
         durable.truncate(4);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_truncated_still_waits_for_the_disk() {
+    fn truncated_entries_count_as_pending_until_flushed() {
         let mut durable = Durable::recovered(3);
         let old = durable.append(6, 30);
         durable.truncate(4);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_waits_for_the_term_too() {
+    fn an_acknowledgement_also_waits_for_the_term() {
         let mut durable = Durable::recovered(9);
         let hard = durable.hard_state();
         assert_eq!(durable.promise(9), Some(hard));

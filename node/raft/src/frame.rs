@@ -1,14 +1,13 @@
-//! The envelope of what members send each other: length, checksum, body. Little-endian.
+//! The framing of peer messages: a little-endian length and checksum, followed by the body.
 //!
-//! Pure, so that the transport and the simulator check the same bytes with the same code. What a body means is the
-//! business of [`crate::codec`] and of the transport.
+//! The transport and the simulator share this code. [`crate::codec`] and the transport define the bodies.
 
 use bytes::{BufMut, BytesMut};
 
 /// Length and checksum.
 pub const HEADER_BYTES: usize = 8;
 
-/// Why bytes of a peer were not a frame. The connection they came over is closed.
+/// An invalid frame. Its connection is closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
     #[error("a frame of {bytes} bytes is above the limit of {limit}")]
@@ -17,7 +16,7 @@ pub enum FrameError {
     Checksum,
 }
 
-/// Leaves room for the header; the body follows, then [`seal`] with the number this gives.
+/// Reserves the header and returns its offset. Write the body next, and then pass the offset to [`seal`].
 pub fn begin(out: &mut BytesMut) -> usize {
     let start = out.len();
     out.put_u64_le(0);
@@ -36,20 +35,18 @@ pub fn seal(out: &mut BytesMut, start: usize) {
     out[start + 4..body].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Length of the body, from the header and before anything is allocated.
+/// Reads the length of the body from the header, so that it can be checked before allocating.
 ///
 /// # Errors
-/// `TooLarge` above `limit`.
+/// `TooLarge` if it exceeds `limit`.
 pub fn body_bytes(header: [u8; HEADER_BYTES], limit: usize) -> Result<usize, FrameError> {
     let [a, b, c, d, ..] = header;
     let bytes = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if bytes > limit { Err(FrameError::TooLarge { bytes, limit }) } else { Ok(bytes) }
 }
 
-/// Whether the body is the one the header was written for.
-///
 /// # Errors
-/// `Checksum` when it is not.
+/// `Checksum` if the body does not match the header.
 pub fn check(header: [u8; HEADER_BYTES], body: &[u8]) -> Result<(), FrameError> {
     let [.., a, b, c, d] = header;
     if crc32c::crc32c(body) == u32::from_le_bytes([a, b, c, d]) { Ok(()) } else { Err(FrameError::Checksum) }

@@ -1,57 +1,59 @@
-//! Inputs and effects: the whole interface of the core.
+//! The inputs and effects of the core.
 //!
-//! The contract, obeyed by the driver and by the simulator alike:
-//! - inputs are fed one at a time with the current time; effects are carried out in the order they were given;
-//! - `Effect::Write`s go to the log in order; when all writes up to a number are durable the shell feeds `Input::Written`;
-//! - `Effect::Send` with `after: Some(seq)` leaves this process only once write `seq` is durable (this is the only
-//!   place where persist-before-promise is stated); `after: None` may leave at once;
-//! - `Effect::Commit` entries may be applied at once; the shell feeds `Input::Applied` as the machine passes them. They
-//!   may be ahead of the local disk: a checkpoint reaches no further than [`crate::Node::durable_index`];
-//! - right after [`crate::Node::restart`], before anything else, the shell feeds `Input::Persisted` with the position
-//!   of the loaded checkpoint if it is beyond the snapshot mark; `Effect::Commit` then starts behind it;
-//! - messages that have arrived are fed before a `Tick` of the same instant;
-//! - appends to a peer keep their order. The shell reports a lost one with `Dropped` or `PeerGone` as soon as it
-//!   knows; other messages may overtake appends and may be lost without a report;
-//! - a snapshot: `SnapshotReady` → `Effect::Install` → (it replaces the checkpoint durably) → `Installed` → `Write(SnapshotMark)`. A
-//!   crash before the mark leaves a checkpoint at a position that the log does not hold; the shell then restarts
-//!   the core with that position as the mark and without entries. A `Persisted`
-//!   of that state that overtakes `Installed` is ignored;
-//! - every `Effect::SendSnapshot` is answered with one `Input::SnapshotSent`, whatever became of it.
+//! The driver and the simulator both follow this contract:
+//! - Inputs are passed one at a time with the current time. Effects are carried out in order.
+//! - `Effect::Write`s go to the log in order. When all writes up to a number are durable, the shell passes
+//!   `Input::Written`.
+//! - An `Effect::Send` with `after: Some(seq)` is sent only once write `seq` is durable. Nothing else expresses that
+//!   votes and acknowledgements wait for the disk. With `after: None` it can be sent immediately.
+//! - The entries of `Effect::Commit` can be applied immediately, and the shell reports progress with `Input::Applied`.
+//!   They can be ahead of the local disk, so a checkpoint must not go beyond [`crate::Node::durable_index`].
+//! - If the loaded checkpoint is beyond the snapshot mark, the first input after [`crate::Node::restart`] is
+//!   `Input::Persisted` with its position. `Effect::Commit` then continues from there.
+//! - Messages that have arrived are passed before a `Tick` of the same instant.
+//! - Appends to a peer stay in order, and the shell reports a loss with `Dropped` or `PeerGone` as soon as it knows.
+//!   Other messages can overtake appends and can be lost silently.
+//! - A snapshot is installed in this order: `SnapshotReady`, `Effect::Install`, durable replacement of the checkpoint,
+//!   `Installed`, `Write(SnapshotMark)`. A crash before the mark leaves a checkpoint at a position that is not in the
+//!   log. The shell then restarts the core with that position as the mark and no entries. A `Persisted` for the
+//!   snapshot that overtakes `Installed` is ignored.
+//! - Every `Effect::SendSnapshot` is followed by one `Input::SnapshotSent`, whether or not it succeeded.
 
 use bytes::Bytes;
 
 use crate::types::{ConfigId, Entry, Index, MemberId, Membership, Record, SnapshotMeta, Term, Token, WriteSeq};
 use crate::wire::Msg;
 
-/// How a read wants to be made linearizable.
+/// How a read is made linearizable.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum ReadMode {
-    /// One heartbeat round confirms leadership (batched with every read that waits).
+    /// A heartbeat round, shared with other waiting reads, confirms leadership.
     Index,
-    /// Under a leader lease where leases are on; otherwise the same as `Index`.
+    /// Uses the leader's lease if lease reads are enabled, and otherwise behaves like `Index`.
     Lease,
 }
 
-/// Everything that can happen to a member.
+/// An event that the shell passes to the core.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// Time passed; due at [`crate::Node::deadline`] at the latest.
+    /// Must be passed no later than [`crate::Node::deadline`].
     Tick,
     Msg {
         from: MemberId,
         msg: Msg,
     },
-    /// Commands to append, in order. Each token is resolved on its own. Only a leader accepts (others resolve
-    /// `Outcome::Refused(Refusal::NotLeader{..})`; the shell forwards).
+    /// Commands to append, in order. Each token is resolved separately. A member that is not the leader refuses them
+    /// with `Refusal::NotLeader`, and the shell forwards them.
     Propose {
         batch: Vec<(Token, Bytes)>,
     },
-    /// A linearizable read; on a follower the core asks the leader for an index. Ends in `Effect::ReadAt` or `Effect::Resolve`.
+    /// A linearizable read, which ends in `Effect::ReadAt` or `Effect::Resolve`. A follower asks the leader for the
+    /// index.
     Read {
         token: Token,
         mode: ReadMode,
     },
-    /// A membership change under compare-and-set. `expect: None` compares with the current committed one (stock etcd calls).
+    /// A membership change. If `expect` is given, it must be the committed configuration. etcd's API gives none.
     Change {
         token: Token,
         expect: Option<ConfigId>,
@@ -65,40 +67,40 @@ pub enum Input {
     Written {
         upto: WriteSeq,
     },
-    /// The log failed: the core stops promising anything, forever.
+    /// Writing the log failed. The core permanently stops voting and acknowledging.
     WriteFailed,
-    /// A flush is older than the `stall` limit.
+    /// A flush has taken longer than `Settings::stall_us`.
     DiskStalled,
-    /// The replication connection to or from this peer broke (a hint, never proof of death). What was under way on it may
-    /// be lost.
+    /// The replication connection to or from this peer broke, and messages on it may be lost. This does not prove that
+    /// the peer is down.
     PeerGone {
         peer: MemberId,
     },
-    /// The shell dropped an append instead of sending it: too much was queued for this peer, or there was no connection.
+    /// The shell dropped an append, because the peer's queue was full or there was no connection.
     Dropped {
         to: MemberId,
     },
-    /// The machine has applied everything up to this index.
+    /// The state machine has applied all entries up to this index.
     Applied {
         index: Index,
     },
-    /// A checkpoint holds everything up to this position durably: the log may be cut up to here.
+    /// A durable checkpoint covers this position, so the log can be compacted up to it.
     Persisted {
         meta: SnapshotMeta,
     },
-    /// A snapshot that `Effect::SendSnapshot` asked for arrived at (`ok`) or failed to reach the peer. `index` is the snapshot's index.
+    /// The result of `Effect::SendSnapshot`. `index` is the snapshot's index, and `ok` is whether the peer received it.
     SnapshotSent {
         to: MemberId,
         index: Index,
         ok: bool,
     },
-    /// A snapshot from the leader `from` (in `term`) has been received completely, verified and staged by the shell.
+    /// The shell has received, verified and staged a snapshot from the leader of `term`.
     SnapshotReady {
         from: MemberId,
         term: Term,
         meta: SnapshotMeta,
     },
-    /// The snapshot that `Effect::Install` named is the member's checkpoint now, durably.
+    /// The snapshot of `Effect::Install` has durably replaced the checkpoint.
     Installed {
         index: Index,
     },
@@ -111,48 +113,51 @@ pub enum Change {
         id: MemberId,
         info: crate::types::MemberInfo,
     },
-    /// Refused while the learner's durable match is more than `lag_max` entries behind or its last answer is stale.
+    /// Refused if the learner is more than `lag_max` entries behind the commit index or has not responded recently.
     Promote {
         id: MemberId,
         lag_max: u64,
     },
-    /// A voter becomes a learner.
+    /// Turns a voter into a learner.
     Demote {
         id: MemberId,
     },
-    /// Removes a voter or learner. A leader that is to go itself starts a transfer first and refuses with
-    /// `Refusal::Transferring` (ask the new leader); without anybody to transfer to it appends the change and steps down
-    /// once that is committed. The same holds for `Demote` and for `Swap` of the leader.
+    /// Removes a voter or learner.
+    ///
+    /// If this removes the leader, it starts a transfer and refuses with `Refusal::Transferring`, and the caller asks
+    /// the new leader. If there is no target for a transfer, the leader appends the change and steps down once it is
+    /// committed. `Demote` and `Swap` of the leader work the same way.
     Remove {
         id: MemberId,
     },
-    /// One joint change: `new` (a caught-up learner) in, `old` (a voter) out; the joint state is left automatically.
+    /// Replaces the voter `old` with the caught-up learner `new`, through a joint configuration that is left
+    /// automatically.
     Swap {
         new: MemberId,
         old: MemberId,
         lag_max: u64,
     },
-    /// New addresses or name of a member; voting sets unchanged.
+    /// Changes a member's name or addresses.
     UpdateInfo {
         id: MemberId,
         info: crate::types::MemberInfo,
     },
 }
 
-/// Why a request was refused before it was given an index: it has certainly not been executed.
+/// Why a request was refused. A refused request never takes effect.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Refusal {
     NotLeader {
         leader: Option<MemberId>,
     },
-    /// This leader has not applied its own term's no-op yet (changes only; reads wait).
+    /// The leader has not applied the no-op of its term yet. This refuses changes; reads wait instead.
     NotReady,
     /// Uncommitted bytes are over budget.
     Overloaded {
         uncommitted_bytes: usize,
         limit_bytes: usize,
     },
-    /// As many reads wait for an index as may.
+    /// Too many reads are waiting for a read index.
     TooManyReads {
         limit: usize,
     },
@@ -173,7 +178,7 @@ pub enum Refusal {
     UnknownMember {
         id: MemberId,
     },
-    /// The id is (or was once) a member already.
+    /// The ID belongs to a current or former member.
     AlreadyMember {
         id: MemberId,
     },
@@ -188,7 +193,7 @@ pub enum Refusal {
         behind: u64,
         lag_max: u64,
     },
-    /// The member's last answer is older than an election timeout (or it never answered).
+    /// The member has not responded within the election timeout, or has not acknowledged the barrier of its promotion.
     MemberSilent {
         id: MemberId,
     },
@@ -204,23 +209,22 @@ pub enum Refusal {
     Stopped,
 }
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RequestOutcome {
-    /// A proposal: committed at this position (the machine's answer follows when it is applied). A change: active and
-    /// committed as this configuration.
+    /// The proposal or configuration is committed at this position. A proposal's result follows when it is applied.
     Committed { term: Term, index: Index },
     /// Leadership moved to the target.
     Transferred,
-    /// The transfer did not happen within one election timeout; held proposals were released.
+    /// The transfer did not finish within the election timeout. Held proposals were released.
     TransferAborted,
-    /// Certainly not executed.
+    /// The request did not and will not take effect.
     Refused(Refusal),
-    /// Leadership was lost before the outcome was known: it may or may not take effect.
+    /// Leadership was lost, and the request may or may not take effect.
     Unknown,
 }
 
-/// What the shell is asked to do.
+/// An action that the shell must carry out.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
     Write {
@@ -232,11 +236,11 @@ pub enum Effect {
         msg: Msg,
         after: Option<WriteSeq>,
     },
-    /// Entries newly committed, contiguous behind the last `Commit`. May be applied at once.
+    /// Newly committed entries, which follow those of the previous `Commit` without a gap.
     Commit {
         entries: Vec<Entry>,
     },
-    /// The read may be answered by any view with applied ≥ `index`.
+    /// Any state that has applied `index` can serve the read.
     ReadAt {
         token: Token,
         index: Index,
@@ -245,25 +249,24 @@ pub enum Effect {
         token: Token,
         outcome: RequestOutcome,
     },
-    /// Durable match of a follower moved (acknowledgement policies, status).
+    /// A peer's durable match index advanced. Replication policies and the status use this.
     Acked {
         peer: MemberId,
         durable: Index,
     },
-    /// Stream a snapshot to a peer that is behind the kept log; answer with `Input::SnapshotSent`.
+    /// Send a snapshot to a peer that needs compacted entries, and report the result with `Input::SnapshotSent`.
     SendSnapshot {
         to: MemberId,
         term: Term,
     },
-    /// Make the staged snapshot the member's state and checkpoint, and answer with `Input::Installed`; the
-    /// `Write(SnapshotMark)` follows that.
+    /// Replace the state and the checkpoint with the staged snapshot, and then pass `Input::Installed`.
     Install {
         meta: SnapshotMeta,
     },
     Event(RaftEvent),
 }
 
-/// Changes that logs and metrics report.
+/// State changes, for logs, metrics and the shell's own bookkeeping.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum RaftEvent {
     BecameFollower {
@@ -279,8 +282,8 @@ pub enum RaftEvent {
     BecameLeader {
         term: Term,
     },
-    /// The leader's own no-op is committed and applied: it serves. `since_last_leader_contact_us`: failover time as this
-    /// member saw it, from the last word of the old leader.
+    /// The leader's no-op is committed and applied. `since_last_leader_contact_us` is the failover time, measured from
+    /// this member's last contact with the previous leader.
     LeaderReady {
         term: Term,
         noop_index: Index,
@@ -306,14 +309,14 @@ pub enum RaftEvent {
         term: Term,
         why: StepDown,
     },
-    /// A leader reports that this member acknowledged entries up to `held`, but its log ends earlier: its disk was lost or
-    /// exchanged. It promises nothing any more, and must not after a restart either: it is replaced under another id.
+    /// This member acknowledged entries up to `held`, but its log ends earlier, so its disk was lost or replaced. It
+    /// has stopped and must stay stopped after a restart. It has to be replaced under a new ID.
     Reverted {
         held: Index,
         last_index: Index,
     },
-    /// `peer` said that its log is durable up to `held` and now ends at `last_index`: its disk was lost or exchanged. It
-    /// counts for nothing and must be replaced under another id.
+    /// `peer` acknowledged entries up to `held`, but its log now ends at `last_index`. It no longer counts toward any
+    /// quorum and has to be replaced under a new ID.
     LogReverted {
         peer: MemberId,
         held: Index,
@@ -321,13 +324,13 @@ pub enum RaftEvent {
     },
 }
 
-/// Why a leader stopped leading by itself.
+/// Why a leader stepped down.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum StepDown {
     QuorumLost,
     DiskStalled,
     DiskFailed,
-    /// Its own log lacks what it once promised.
+    /// Its own log has lost acknowledged entries.
     LogReverted,
     HigherTerm,
     Removed,

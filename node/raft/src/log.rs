@@ -1,6 +1,6 @@
-//! The log as the core holds it: entries behind the last cut, in memory.
+//! The in-memory log, from the last compaction onward.
 //!
-//! Says nothing about durability; [`crate::durable`] does. Must not decide what is committed.
+//! [`crate::durable`] tracks durability, and [`crate::node`] decides what is committed.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::types::{Entry, Index, LogPosition, Term};
 /// - terms never decrease
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Log {
-    /// The last entry that was dropped, or `LogPosition::ZERO`.
+    /// The last compacted entry, or `LogPosition::ZERO`.
     base: LogPosition,
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -43,17 +43,17 @@ impl Log {
         LogPosition { term: self.last_term(), index: self.last_index() }
     }
 
-    /// Bytes of all entries held.
+    /// The total size of the entries.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// What so many entries have on average.
+    /// The size of this many entries of average size.
     pub(crate) fn average_bytes(&self, entries: u64) -> u64 {
         entries.saturating_mul(self.bytes as u64) / (self.entries.len() as u64).max(1)
     }
 
-    /// The term at an index that is held or is the cut itself.
+    /// The term of an entry or of the base.
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -66,7 +66,7 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The term and index of an entry that is held or is the cut itself.
+    /// The position of an entry or of the base.
     pub(crate) fn position_at(&self, index: Index) -> Option<LogPosition> {
         self.term_at(index).map(|term| LogPosition { term, index })
     }
@@ -75,8 +75,8 @@ impl Log {
         self.term_at(position.index) == Some(position.term)
     }
 
-    /// The last entry at or below `other`'s index whose term is not above `other`'s: two logs, one of which holds `other`,
-    /// can be equal no further than that. `None` when it lies before the cut.
+    /// The last position whose index and term are both at most those of `other`. A log that contains `other` can match
+    /// this log no further than that. `None` if the position is compacted.
     pub(crate) fn find_conflict(&self, other: LogPosition) -> Option<LogPosition> {
         let index = other.index.min(self.last_index());
         let not_above = self.entries.partition_point(|entry| entry.term <= other.term) as u64;
@@ -113,7 +113,7 @@ impl Log {
         }
     }
 
-    /// Copies entries from `from` on, up to `upto`, until `bytes_max` is passed; at least one if there is one.
+    /// Copies the entries in `from..=upto` that fit in `bytes_max`. The first is copied even if it does not fit.
     pub(crate) fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
         assert!(from > self.base.index, "entries before the cut are gone");
         let upto = upto.min(self.last_index());
@@ -134,7 +134,7 @@ impl Log {
         entries
     }
 
-    /// Entries from `from` to `upto`, borrowed.
+    /// The entries in `from..=upto`.
     pub(crate) fn range(&self, from: Index, upto: Index) -> impl Iterator<Item = &Entry> {
         let start = usize::try_from((from.max(self.base.index + 1)) - self.base.index - 1).expect("an index in memory");
         let count =
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_conflict_is_searched_term_by_term() {
+    fn find_conflict_skips_whole_terms() {
         let log = log(at(2, 10), &[2, 3, 3, 5]); // 11..=14
         assert_eq!(log.find_conflict(at(4, 14)), Some(at(3, 13)));
         assert_eq!(log.find_conflict(at(9, 99)), Some(at(5, 14)));
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn cuts_and_truncations_keep_the_count_of_bytes() {
+    fn compaction_and_truncation_update_the_size() {
         let mut log = log(LogPosition::ZERO, &[1, 1, 2, 3]);
         log.cut_to(2);
         log.truncate_to(3);
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_holds_at_least_one_entry_and_keeps_the_budget() {
+    fn a_slice_respects_its_budget_but_has_at_least_one_entry() {
         let log = log(at(1, 5), &[1, 1, 1]);
         assert_eq!(log.slice(6, 8, 1).len(), 1);
         assert_eq!(log.slice(6, 8, 64).len(), 2);

@@ -1,9 +1,9 @@
-//! Configurations: which one is active, which is committed, and what a change makes of one.
+//! The history of configurations, and the effect of each change on a configuration.
 //!
-//! A configuration is active as soon as it is appended; the history lets a truncation roll it back. Whether a change
-//! may be made *now* (leader ready, voters alive) is the leader's decision, in [`crate::node`].
+//! A configuration is active as soon as it is appended, and the history lets a truncation roll it back. [`crate::node`]
+//! decides whether a change can be made now.
 //!
-//! Source: Ongaro, "Consensus: Bridging Theory and Practice", chapter 4 (thesis §4.1 to §4.3).
+//! Source: Ongaro, thesis §4.1 to §4.3.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use crate::codec::{CONFIG_MEMBERS_MAX, CONFIG_REMOVED_MAX, check_config, check_i
 use crate::io::{Change, Refusal};
 use crate::types::{ConfigId, Index, MemberId, MemberInfo, Membership, SnapshotMeta};
 
-/// A configuration and its place.
+/// A configuration and its position in the log.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct ConfigEntry {
     pub at: ConfigId,
     pub config: Arc<Membership>,
 }
 
-/// Every configuration from the cut of the log on.
+/// The configurations in the uncompacted log.
 ///
 /// # Invariants
-/// - never empty; places ascend
-/// - the first one is active at the cut
+/// - It is never empty, and positions ascend.
+/// - The first configuration is the one that is active at the log's base.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct ConfigHistory(VecDeque<ConfigEntry>);
 
@@ -36,7 +36,7 @@ impl ConfigHistory {
         self.0.back().expect("a history is never empty")
     }
 
-    /// The one active at `index`.
+    /// The configuration that is active at `index`.
     pub(crate) fn at(&self, index: Index) -> &ConfigEntry {
         self.0.iter().rev().find(|placed| placed.at.index <= index).unwrap_or(&self.0[0])
     }
@@ -62,23 +62,23 @@ impl ConfigHistory {
         }
     }
 
-    /// Every configuration under other names.
+    /// Maps every configuration with `rename`.
     pub(crate) fn rewrite(&mut self, rename: impl Fn(&Membership) -> Membership) {
         for placed in &mut self.0 {
             placed.config = Arc::new(rename(&placed.config));
         }
     }
 
-    /// Those in (from, upto], in order.
+    /// The configurations in `(from, upto]`, in order.
     pub(crate) fn between(&self, from: Index, upto: Index) -> Vec<ConfigEntry> {
         self.0.iter().filter(|placed| placed.at.index > from && placed.at.index <= upto).cloned().collect()
     }
 }
 
-/// What a change makes of a configuration that is committed and not joint.
+/// Applies a change to a committed configuration that is not joint.
 ///
 /// # Errors
-/// The rule of membership that forbids it; the configuration stays as it is.
+/// The membership rule that forbids the change.
 pub fn changed(config: &Membership, change: &Change) -> Result<Membership, Refusal> {
     let mut next = config.clone();
     match change {
@@ -122,7 +122,7 @@ pub fn changed(config: &Membership, change: &Change) -> Result<Membership, Refus
     Ok(next)
 }
 
-/// The configuration behind a joint one: only the new half votes, who was only in the old half is removed.
+/// The configuration that follows a joint one. Voters that were only in the old half are removed.
 pub(crate) fn left_joint(config: &Membership) -> Membership {
     let mut next = config.clone();
     next.voters_outgoing.clear();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_does_what_it_says_and_nothing_else() {
+    fn each_change_affects_only_its_member() {
         let start = config(&[1, 2, 3], &[4], &[9]);
         let info = MemberInfo { name: "m5".into(), ..MemberInfo::default() };
         let added = changed(&start, &Change::AddLearner { id: MemberId(5), info: info.clone() }).unwrap();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_break_a_rule_are_refused_with_the_rule() {
+    fn invalid_changes_are_refused_with_their_reason() {
         let start = config(&[1, 2], &[4], &[9]);
         let add = |id| Change::AddLearner { id: MemberId(id), info: MemberInfo::default() };
         for (change, refusal) in [
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_the_wire_cannot_carry_is_refused_before_it_is_appended() {
+    fn a_name_above_the_encoding_limit_is_refused() {
         let info = MemberInfo { name: "n".repeat(257), ..MemberInfo::default() };
         let change = Change::UpdateInfo { id: MemberId(1), info };
         assert_eq!(changed(&config(&[1], &[], &[]), &change), Err(Refusal::TooLarge { bytes: 257, limit_bytes: 256 }));

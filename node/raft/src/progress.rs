@@ -1,67 +1,67 @@
-//! What a leader knows of one other member, and how it sends entries to it.
+//! The leader's replication state for one peer.
 //!
-//! Pure bookkeeping: decides what may be sent next, sends nothing. `matched` counts for commit, everything else is a
-//! guess that a lost message or a restart may prove wrong.
+//! This module decides what can be sent next and sends nothing itself. Only `matched` counts for commit. The rest is an
+//! estimate that a lost message or a restart can invalidate.
 //!
-//! How a loss is noticed: appends follow each other on one connection, so a member rejects the next one after a gap and
-//! says where its log ends. The transport says when it dropped something or lost the connection; then nothing more is
-//! sent until the member has answered an append without entries, the question. The question is also asked when nothing
-//! was heard for a while of what is under way: since it carries no entries, asking in vain sends nothing twice.
+//! Appends travel in order on one connection, so after a gap the peer rejects the next append and reports where its log
+//! ends. If the transport reports a loss, the leader pauses until the peer has answered a *loss check*, which is an
+//! empty append. It also sends a loss check if entries in flight make no progress. A needless check resends nothing.
 
 use std::collections::VecDeque;
 
 use crate::types::{Index, Time};
 
-/// How entries are sent to this member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum ReplicationState {
-    /// One append at a time until one matches. `under_way`: the index before the one that has no answer yet.
+    /// One append at a time, until one matches. `under_way` is the `prev` index of the unanswered append.
     Probe { under_way: Option<Index> },
-    /// Appends follow each other within the window.
+    /// Appends are pipelined within the window.
     Pipeline,
-    /// It is behind the kept log; a snapshot travels. `floor`: entries above stay in the log for it.
+    /// A snapshot is being sent. The log keeps the entries after `floor` for this peer.
     Snapshot { floor: Index },
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Progress {
-    /// Durable there and equal to this leader's log.
+    /// The highest index that is durable on the peer and matches the leader's log.
     pub(crate) matched: Index,
-    /// The next entry to send. All before it were sent, or are there already.
+    /// The next index to send. Earlier entries have been sent, or the peer already has them.
     pub(crate) next: Index,
     pub(crate) state: ReplicationState,
-    /// Appends sent and not durable there yet: (last index, bytes).
+    /// The last index and the size of each append that is not durable on the peer yet.
     inflight: VecDeque<(Index, usize)>,
     inflight_bytes: usize,
-    /// The highest index of this term's appends that it had received by its last heartbeat answer, durable or not.
+    /// The highest index that the peer had received in this term as of its last heartbeat response, durable or not.
     received: Index,
-    /// The leader does not ask it before this instant what it has received.
-    pub(crate) question_due: Time,
-    /// A heartbeat round sent when its log held this much durably: its answer may not come from a shorter log.
+    /// The earliest time of the next loss check.
+    pub(crate) loss_check_due: Time,
+    /// A heartbeat round, and the peer's durable index when it was sent. The response must not report a shorter log.
     held: Option<(u64, Index)>,
-    /// It held the log durably up to here and then answered from a shorter one. None of its answers count in this term.
+    /// The peer acknowledged this index and later reported a shorter log. Its responses are ignored for the rest of the
+    /// term.
     pub(crate) reverted: Option<Index>,
-    /// The highest heartbeat round it answered, when that round was sent, and when the answer came.
+    /// The highest round that the peer has answered. `acked_sent` is when that round was sent, and `last_ack` when the
+    /// response arrived.
     pub(crate) acked_round: u64,
     pub(crate) acked_sent: Option<Time>,
-    /// How long from then it refuses votes.
+    /// How long after `acked_sent` the peer refuses votes.
     pub(crate) promise_us: u64,
     pub(crate) last_ack: Option<Time>,
-    /// The commit index that was last sent to it.
-    pub(crate) commit_told: Index,
-    /// Snapshots that ended since it last came further, and how far it came by then.
-    fruitless: u32,
+    /// The highest commit index that was sent to the peer.
+    pub(crate) commit_sent: Index,
+    /// The number of snapshots sent since the peer last made progress, and the index that it had reached.
+    snapshots_without_progress: u32,
     furthest: Index,
-    /// No snapshot before this.
+    /// The earliest time of the next snapshot.
     pub(crate) snapshot_due: Time,
 }
 
-/// The wait before another snapshot doubles with each that came to nothing, up to `1 << 6` heartbeats: a member without
-/// room for it needs minutes, and reading its bytes again and again takes the disk from everybody else.
-const FRUITLESS_DOUBLINGS_MAX: u32 = 6;
+/// The delay between snapshots doubles with each one that brings no progress, up to `1 << 6` heartbeats. A peer that is
+/// out of space needs minutes to recover, and rereading the snapshot would slow the leader's disk.
+const SNAPSHOT_DOUBLINGS_MAX: u32 = 6;
 
 impl Progress {
-    pub(crate) fn new(next: Index, question_due: Time) -> Progress {
+    pub(crate) fn new(next: Index, loss_check_due: Time) -> Progress {
         Progress {
             matched: 0,
             next,
@@ -69,40 +69,41 @@ impl Progress {
             inflight: VecDeque::new(),
             inflight_bytes: 0,
             received: 0,
-            question_due,
+            loss_check_due,
             held: None,
             reverted: None,
             acked_round: 0,
             acked_sent: None,
             promise_us: 0,
             last_ack: None,
-            commit_told: 0,
-            fruitless: 0,
+            commit_sent: 0,
+            snapshots_without_progress: 0,
             furthest: 0,
             snapshot_due: Time(0),
         }
     }
 
-    /// An append may be sent now.
+    /// Whether an append can be sent now.
     pub(crate) fn is_ready(&self, inflight_bytes_max: usize) -> bool {
         match self.state {
             ReplicationState::Probe { under_way } => under_way.is_none(),
-            ReplicationState::Pipeline => self.has_room(inflight_bytes_max),
+            ReplicationState::Pipeline => self.has_window_space(inflight_bytes_max),
             ReplicationState::Snapshot { .. } => false,
         }
     }
 
-    /// An append may carry entries. A probe without room goes without: it still tells where the logs are equal.
-    pub(crate) fn has_room(&self, inflight_bytes_max: usize) -> bool {
+    /// Whether the window has space for entries. Without space a probe is sent empty, which still finds where the logs
+    /// match.
+    pub(crate) fn has_window_space(&self, inflight_bytes_max: usize) -> bool {
         self.inflight_bytes < inflight_bytes_max
     }
 
-    /// An append with entries up to `last` (or none, then `last` is `next - 1`) left.
+    /// Records a sent append. `last` is its last index, or `next - 1` if it was empty.
     pub(crate) fn sent(&mut self, last: Index, bytes: usize) {
         match &mut self.state {
             ReplicationState::Probe { under_way } => *under_way = Some(self.next - 1),
             ReplicationState::Pipeline => {}
-            ReplicationState::Snapshot { .. } => unreachable!("no append is sent while a snapshot travels"),
+            ReplicationState::Snapshot { .. } => unreachable!("no append is sent during a snapshot transfer"),
         }
         if last >= self.next {
             self.inflight.push_back((last, bytes));
@@ -111,78 +112,77 @@ impl Progress {
         }
     }
 
-    /// The transport lost something on the way there: nothing more is sent before the question is answered.
-    pub(crate) fn doubt(&mut self) {
+    /// Pauses replication until the peer has answered a loss check.
+    pub(crate) fn suspect_loss(&mut self) {
         if self.state == ReplicationState::Pipeline {
             self.state = ReplicationState::Probe { under_way: Some(self.next - 1) };
-            self.question_due = Time(0);
+            self.loss_check_due = Time(0);
         }
     }
 
-    /// A heartbeat answer says that entries up to `received` are there. Whether it is time for the question, because
-    /// something is under way and nothing was heard of it; then it is not asked again before `later`.
-    pub(crate) fn is_question_due(&mut self, received: Index, now: Time, later: Time) -> bool {
+    /// Records the `received` index of a heartbeat response, and returns whether to send a loss check because entries
+    /// in flight have made no progress. The next check is then not due before `later`.
+    pub(crate) fn is_loss_check_due(&mut self, received: Index, now: Time, later: Time) -> bool {
         let has_moved = received != std::mem::replace(&mut self.received, received);
         let is_behind = received + 1 < self.next;
-        let (is_waiting, is_news) = match self.state {
+        let (is_waiting, has_advanced) = match self.state {
             ReplicationState::Probe { under_way } => (is_behind && under_way.is_some(), false),
             ReplicationState::Pipeline => (is_behind, has_moved),
             ReplicationState::Snapshot { .. } => (false, false),
         };
-        let is_due = is_waiting && !is_news && now >= self.question_due;
-        if is_due || is_news || !is_waiting {
-            self.question_due = later;
+        let is_due = is_waiting && !has_advanced && now >= self.loss_check_due;
+        if is_due || has_advanced || !is_waiting {
+            self.loss_check_due = later;
         }
         is_due
     }
 
-    /// A heartbeat of `round` left. `sealed`: committed and durable there in whatever term.
+    /// Records a sent heartbeat. Entries up to `sealed` are committed and durable on the peer.
     pub(crate) fn heartbeat_sent(&mut self, round: u64, sealed: Index) {
         if self.held.is_none() {
             self.held = Some((round, self.matched.max(sealed)));
         }
     }
 
-    /// An answer to `round` came from a log that ends at `last_index`. Returns what it held durably before the round was
-    /// sent, if it lost some of that.
+    /// If the response to `round` shows that the peer has lost entries, returns the index that it had acknowledged.
     pub(crate) fn forgotten(&mut self, round: u64, last_index: Index) -> Option<Index> {
         let (_, held) = self.held.take_if(|(sent, _)| round >= *sent)?;
         (last_index < held).then_some(held)
     }
 
     pub(crate) fn revert(&mut self, held: Index) {
-        *self = Progress { reverted: Some(held), ..Progress::new(self.next, self.question_due) };
+        *self = Progress { reverted: Some(held), ..Progress::new(self.next, self.loss_check_due) };
     }
 
-    /// The log up to `index` is durable there. Returns whether that was news.
+    /// Records that the peer's log is durable up to `index`. Returns whether `matched` advanced.
     pub(crate) fn note_matched(&mut self, index: Index) -> bool {
         self.note_received(index);
         while let Some((_, bytes)) = self.inflight.front().copied().filter(|(last, _)| *last <= index) {
             self.inflight_bytes -= bytes;
             self.inflight.pop_front();
         }
-        let is_news = index > self.matched;
-        self.came_to(index);
+        let has_advanced = index > self.matched;
+        self.note_progress(index);
         self.matched = self.matched.max(index);
-        is_news
+        has_advanced
     }
 
-    /// The log up to `index` equals this leader's there, durable or not: once that is all that was sent, appends may
-    /// follow each other.
+    /// Records that the peer's log matches up to `index`, durable or not. Pipelining resumes once that covers
+    /// everything sent.
     pub(crate) fn note_received(&mut self, index: Index) {
-        let is_level = match self.state {
+        let is_caught_up = match self.state {
             ReplicationState::Probe { .. } => index + 1 >= self.next,
             ReplicationState::Pipeline => true,
             ReplicationState::Snapshot { floor } => index >= floor,
         };
-        if is_level {
+        if is_caught_up {
             self.state = ReplicationState::Pipeline;
             self.next = self.next.max(index + 1);
         }
     }
 
-    /// An append was answered: the log is durable there up to `index`. If the member accepted only a part of the append,
-    /// the rest is sent again from there, at the pace of its disk.
+    /// Records the response to an append. If the peer accepted only part of a probe, the rest is sent again, at the
+    /// pace of its disk.
     pub(crate) fn note_taken(&mut self, index: Index) {
         if let ReplicationState::Probe { under_way: Some(before) } = self.state
             && before < index
@@ -192,11 +192,11 @@ impl Progress {
         }
     }
 
-    /// Whether a rejection of what follows `prev` tells something new. What is durable there cannot be lacking; if it is,
-    /// the next heartbeat answer tells.
+    /// Whether a rejection of the append after `prev` is current. A rejection at or below `matched` is ignored. If the
+    /// peer has really lost those entries, its next heartbeat response shows it.
     pub(crate) fn is_rejected_by(&self, prev: Index) -> bool {
         let is_under_way = match self.state {
-            // The question follows all that was sent.
+            // A loss check has `prev + 1 == next`.
             ReplicationState::Probe { under_way } => under_way == Some(prev) || prev + 1 == self.next,
             ReplicationState::Pipeline => true,
             ReplicationState::Snapshot { .. } => false,
@@ -204,8 +204,8 @@ impl Progress {
         is_under_way && prev > self.matched
     }
 
-    /// Starts over from `next`. What lies before it was received and keeps its place in the window until it is durable:
-    /// a member whose disk hangs must not be sent one window more with each message that is lost.
+    /// Restarts probing at `next`. Earlier entries were received and stay in the window until they are durable.
+    /// Otherwise a peer with a hung disk would get another window of entries after every lost message.
     pub(crate) fn probe(&mut self, next: Index) {
         self.state = ReplicationState::Probe { under_way: None };
         self.next = next;
@@ -220,17 +220,17 @@ impl Progress {
         self.forget_inflight();
     }
 
-    /// A snapshot arrived or was given up. Whether it was of use shows later: till then the next one waits.
+    /// Records the end of a snapshot transfer. The next one is delayed unless the peer makes progress.
     pub(crate) fn snapshot_ended(&mut self, now: Time, heartbeat_us: u64) {
-        let heartbeats = 1 << self.fruitless.min(FRUITLESS_DOUBLINGS_MAX);
+        let heartbeats = 1 << self.snapshots_without_progress.min(SNAPSHOT_DOUBLINGS_MAX);
         self.snapshot_due = now.after(heartbeat_us.saturating_mul(heartbeats));
-        self.fruitless = self.fruitless.saturating_add(1);
+        self.snapshots_without_progress = self.snapshots_without_progress.saturating_add(1);
     }
 
-    /// It holds a snapshot or entries up to `index`. Further than before, and the next snapshot waits for nothing.
-    pub(crate) fn came_to(&mut self, index: Index) {
+    /// Records that the peer has reached `index`. Progress resets the delay between snapshots.
+    pub(crate) fn note_progress(&mut self, index: Index) {
         if index > self.furthest {
-            (self.furthest, self.fruitless, self.snapshot_due) = (index, 0, Time(0));
+            (self.furthest, self.snapshots_without_progress, self.snapshot_due) = (index, 0, Time(0));
         }
     }
 
@@ -239,7 +239,7 @@ impl Progress {
         self.inflight_bytes = 0;
     }
 
-    /// Heard from within `et_us` before `now`.
+    /// Whether the peer has responded within the last `et_us`.
     pub(crate) fn is_active(&self, now: Time, et_us: u64) -> bool {
         self.last_ack.is_some_and(|ack| now.since(ack) <= et_us)
     }

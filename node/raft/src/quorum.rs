@@ -1,12 +1,10 @@
-//! Quorum arithmetic, plain: copy, sort, take one.
-//!
-//! A joint configuration decides only what both of its halves decide.
+//! Quorum arithmetic. A joint configuration needs a majority of each half.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{MemberId, Membership};
 
-/// Votes a set of this size needs.
+/// The number of votes that `count` voters need.
 pub fn majority(count: usize) -> usize {
     count / 2 + 1
 }
@@ -29,7 +27,7 @@ fn reached_by_majority<V: Ord + Copy>(voters: &BTreeSet<MemberId>, value_of: imp
     Some(values[values.len() - majority(values.len())])
 }
 
-/// How a vote stands.
+/// The state of an election.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tally {
     Won,
@@ -37,7 +35,7 @@ pub enum Tally {
     Pending,
 }
 
-/// Counts the answers so far. A configuration without voters is never won.
+/// Counts the votes so far. A configuration without voters always loses.
 pub fn tally(config: &Membership, votes: &BTreeMap<MemberId, bool>) -> Tally {
     let half = |voters: &BTreeSet<MemberId>| {
         let yes = voters.iter().filter(|id| votes.get(id) == Some(&true)).count();
@@ -59,7 +57,7 @@ pub fn tally(config: &Membership, votes: &BTreeMap<MemberId, bool>) -> Tally {
     }
 }
 
-/// The half that is worse off: (members for which `is_live` holds, votes it needs).
+/// For the half that is closest to losing its majority, returns the number of live voters and the number that it needs.
 pub fn worst_half(config: &Membership, is_live: impl Fn(MemberId) -> bool) -> (usize, usize) {
     let half = |voters: &BTreeSet<MemberId>| (voters.iter().filter(|id| is_live(**id)).count(), majority(voters.len()));
     let incoming = half(&config.voters);
@@ -96,7 +94,7 @@ mod tests {
         all
     }
 
-    /// Says the same by counting supporters of each candidate value.
+    /// A reference implementation that counts the voters at or above each value.
     fn reached_by_definition(config: &Membership, value_of: &dyn Fn(MemberId) -> u64) -> u64 {
         let enough = |voters: &BTreeSet<MemberId>, value: u64| {
             voters.is_empty() || 2 * voters.iter().filter(|id| value_of(**id) >= value).count() > voters.len()
@@ -150,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn two_winning_sets_of_one_configuration_always_meet() {
+    fn any_two_quorums_intersect() {
         for (incoming, outgoing) in halves() {
             let config = config(&incoming, &outgoing);
             let ids: Vec<MemberId> = incoming.union(&outgoing).copied().collect();
@@ -170,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_wins_without_voters() {
+    fn an_empty_configuration_has_no_quorum() {
         assert_eq!(tally(&Membership::default(), &BTreeMap::new()), Tally::Lost);
         assert_eq!(reached(&Membership::default(), |_| 7_u64), 0);
     }

@@ -1,4 +1,4 @@
-//! The seeded generator of the core: spreads election timeouts, nothing secret.
+//! A seeded generator for election timeouts. It is not cryptographic.
 //!
 //! Source: Steele, Lea, Flood, "Fast Splittable Pseudorandom Number Generators" (SplitMix64), OOPSLA 2014.
 
@@ -18,9 +18,9 @@ impl CoreRng {
         mixed ^ (mixed >> 31)
     }
 
-    /// A number in `low..=high`. The bias of the remainder is far below anything a timeout could show.
+    /// A number in `low..=high`. The modulo bias is negligible for timeouts.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "an empty range has no member");
+        assert!(low <= high, "the range must not be empty");
         match (high - low).checked_add(1) {
             Some(width) => low + self.next() % width,
             None => self.next(),

@@ -1,24 +1,24 @@
-//! Settings of one member, fixed at its start. Bounds are checked by [`Settings::validate`], not trusted.
+//! A member's settings, which are fixed at startup and checked by [`Settings::validate`].
 
 use crate::types::MemberId;
 
-/// Lease reads: how far clocks are trusted. One setting for the whole cluster.
+/// The clock assumptions of lease reads. They must be the same on all members.
 ///
-/// Only for machines whose clocks run on while they are paused or suspended: a hypervisor that stops a guest without
-/// moving its clock on rules leases out.
+/// Lease reads are safe only if clocks keep running while a machine is paused or suspended. They are unsafe under a
+/// hypervisor that pauses a guest without advancing its clock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LeaseSettings {
-    /// Most by which the rates of any two members' clocks differ, in parts per million.
+    /// The maximum difference between the clock rates of any two members, in parts per million.
     pub drift_ppm: u32,
-    /// Taken off every lease besides, for what is not drift (timer resolution, scheduling), in microseconds.
+    /// Subtracted from every lease to cover timer resolution and scheduling, in microseconds.
     pub guard_us: u64,
 }
 
 impl LeaseSettings {
-    /// 5 % and 10 ms: far beyond what a healthy clock does.
+    /// 5% and 10 ms, which is far more than a healthy clock needs.
     pub const DEFAULT: LeaseSettings = LeaseSettings { drift_ppm: 50_000, guard_us: 10_000 };
 
-    /// How long a promise of `promise_us` binds its giver, as measured by the slowest clock that may read it.
+    /// How long the leader can rely on a promise of `promise_us`, allowing for drift and the guard.
     pub(crate) fn trusted_us(self, promise_us: u64) -> u64 {
         let kept_ppm = u128::from(PPM.saturating_sub(self.drift_ppm));
         let shrunk = u128::from(promise_us) * kept_ppm / u128::from(PPM);
@@ -32,39 +32,38 @@ const PPM: u32 = 1_000_000;
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Settings {
     pub id: MemberId,
-    /// Election timeout, drawn anew from (min, max) each time. Its lower bound is "ET" in every rule; a leader that hears
-    /// nobody lasts for the upper one.
+    /// The range from which each election timeout is drawn. Elsewhere, "the election timeout" or "ET" is its minimum.
     pub election_us: (u64, u64),
-    /// How long after its own start this member refuses votes: the larger of the old and the new ET, because a
-    /// restart forgets the leader contact that others rely on.
+    /// How long this member refuses votes after it starts, because a restart forgets the last leader contact. This is
+    /// the larger of the previous and the current election timeout.
     pub start_refusal_us: u64,
     pub heartbeat_us: u64,
-    /// Carried for the shell, which turns a flush older than this into `Input::DiskStalled`.
+    /// The shell reports a flush that takes longer than this as `Input::DiskStalled`.
     pub stall_us: u64,
-    /// Entries of one append add up to at most this (one entry always fits).
+    /// The maximum size of an append. A single entry may exceed it.
     pub max_append_bytes: usize,
-    /// Entries sent to one peer and not yet durable there.
+    /// The flow control window: entries that were sent to one peer and are not durable there yet.
     pub inflight_bytes_max: usize,
-    /// Entries appended by this leader and not committed yet; proposals above are refused.
+    /// Proposals are refused if the leader's uncommitted entries would exceed this.
     pub uncommitted_bytes_max: usize,
-    /// Entries committed and not applied yet; proposals above are refused.
+    /// Proposals are refused if committed but unapplied entries would exceed this.
     pub unapplied_bytes_max: usize,
-    /// One command.
+    /// The maximum size of a command.
     pub entry_bytes_max: usize,
-    /// Proposals held while leadership moves; more are refused.
+    /// The maximum size of the proposals that are held during a leadership transfer.
     pub held_bytes_max: usize,
-    /// Reads waiting for an index; more are refused.
+    /// The maximum number of reads that wait for a read index.
     pub reads_waiting_max: usize,
-    /// Entries that the checkpoint holds already and the log keeps all the same, so that a slow follower needs no snapshot.
+    /// The log keeps this many checkpointed entries, up to `keep_bytes`, so that a slow follower needs no snapshot.
     pub keep_entries: u64,
     pub keep_bytes: usize,
-    /// While a snapshot travels the entries behind it are kept too, up to this.
+    /// While a snapshot is being sent, the log also keeps the entries after it, up to this size.
     pub hold_bytes_max: usize,
-    /// A voter further behind than this does not count as live when a change is weighed.
+    /// A voter that lags by more entries than this does not count as live for a membership change.
     pub live_lag_max: u64,
-    /// A broken replication connection lets a follower ask for votes early. Without effect while leases are on.
+    /// Lets a follower campaign early when its replication connection to the leader breaks. Ignored if `leases` is set.
     pub hint_on_disconnect: bool,
-    /// Lease reads; off by default, and a lease read is then a ReadIndex.
+    /// Enables lease reads. Without it, they use a heartbeat round like other reads.
     pub leases: Option<LeaseSettings>,
 }
 
@@ -93,14 +92,12 @@ impl Settings {
         }
     }
 
-    /// Checks what the core relies on.
-    ///
     /// # Errors
-    /// The sentence names the setting and the remedy.
+    /// If a setting is out of range. The message names the setting and the remedy.
     pub fn validate(&self) -> Result<(), String> {
         let (min, max) = self.election_us;
         if self.id.0 == 0 {
-            return Err("id is 0, which means nobody; give the member an id".into());
+            return Err("the member ID is 0, which is reserved; use another ID".into());
         }
         if self.heartbeat_us == 0 || min < self.heartbeat_us.saturating_mul(3) {
             return Err(format!(
@@ -109,9 +106,7 @@ impl Settings {
             ));
         }
         if max <= min {
-            return Err(format!(
-                "election timeouts from {min} to {max} us leave no room for chance; raise the upper one"
-            ));
+            return Err(format!("election timeouts from {min} to {max} us cannot be randomized; raise the maximum"));
         }
         if self.start_refusal_us < min {
             return Err(format!(
@@ -131,34 +126,35 @@ impl Settings {
         }
         if let Some(lease) = self.leases.filter(|lease| lease.trusted_us(min) == 0) {
             return Err(format!(
-                "a lease of {min} us with a drift of {} ppm and a guard of {} us is over before it begins; lower them",
+                "a lease of {min} us with a drift of {} ppm and a guard of {} us has no usable time left; lower the drift or the guard",
                 lease.drift_ppm, lease.guard_us
             ));
         }
         Ok(())
     }
 
-    /// Whether a broken connection lifts this voter's refusal. If so it can promise nobody to refuse votes.
+    /// Whether a broken connection ends this voter's refusal to vote. If so, it cannot make the promise that leases
+    /// need.
     pub(crate) fn honours_hints(&self) -> bool {
         self.hint_on_disconnect && self.leases.is_none()
     }
 
-    /// Entries from leaders that may wait for this member's disk: the window of one leader and that of the next. Beyond
-    /// it nothing is taken, so that a disk that hangs costs a bounded amount of memory.
+    /// The maximum size of replicated entries that wait for this member's disk, which is the windows of two successive
+    /// leaders. Further entries are dropped, so a hung disk costs a bounded amount of memory.
     pub fn unflushed_bytes_max(&self) -> usize {
         2 * (self.inflight_bytes_max + self.max_append_bytes)
     }
 
-    /// ET: the lower bound of the election timeout.
+    /// The minimum election timeout.
     pub(crate) fn et_us(&self) -> u64 {
         self.election_us.0
     }
 
-    /// A leader that heard no majority for this long steps down: the longest that a follower waits before it stands.
+    /// The check-quorum timeout: a leader steps down if it has not heard from a majority for this long.
     ///
-    /// Earlier would gain nothing, since nobody else need lead yet, and would cost a whole election for answers that are merely
-    /// late. etcd's leader looks once per election timeout whether somebody answered since it last looked, so it too lasts
-    /// between one and two of them.
+    /// It equals the longest time that a follower waits before it campaigns. Stepping down earlier would not speed up
+    /// failover, and late responses would cause needless elections. etcd's leader also steps down after one to two
+    /// election timeouts.
     pub(crate) fn quorum_us(&self) -> u64 {
         self.election_us.1
     }

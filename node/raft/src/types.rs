@@ -1,6 +1,6 @@
-//! Words shared by the core, the log, the transport and the simulator.
+//! Plain types shared by the core, the log, the transport and the simulator.
 //!
-//! Nothing here decides anything. Sizes of what may come from peers or disks are bounded by the decoders in [`crate::wire`].
+//! The decoders in [`crate::wire`] bound the size of values that come from peers or disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,9 +12,9 @@ pub type Term = u64;
 /// A position in the log. The first entry has index 1; 0 is "before the log".
 pub type Index = u64;
 
-/// One place in a log: an entry's term and index. Two logs that hold the same position are equal up to it.
+/// An entry's term and index. Two logs that contain the same position are identical up to it.
 ///
-/// Positions are ordered as an election compares logs: the higher term is more up to date, then the higher index.
+/// Positions are ordered by term and then by index, which is how elections compare logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogPosition {
     pub term: Term,
@@ -38,7 +38,7 @@ impl fmt::Display for LogPosition {
     }
 }
 
-/// The identity of one member, never reused. 0 means "nobody" on the wire only.
+/// A member's ID, which is never reused. On the wire, 0 means no member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
@@ -53,7 +53,7 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// An instant in microseconds since an origin that only this process knows. Monotonic.
+/// A monotonic time in microseconds. The origin is local to the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Time(pub u64);
 
@@ -68,20 +68,19 @@ impl Time {
     }
 }
 
-/// Names one request of the shell; comes back in the effect that resolves it. Unique per process run.
+/// Identifies a request in the effect that resolves it. Unique within a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Token(pub u64);
 
-/// Number of a write handed to the log, strictly increasing within one process run, starting at 1.
+/// The sequence number of a log write. It starts at 1 in each process and strictly increases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WriteSeq(pub u64);
 
-/// What an entry carries.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Payload {
-    /// The first entry of a leader's own term.
+    /// The first entry of a term, or the barrier before a change of the voters.
     Noop,
-    /// A command of the replicated machine, opaque to the core.
+    /// A state machine command, which is opaque to the core.
     Data(Bytes),
     /// A configuration, active as soon as it is appended.
     Config(Membership),
@@ -100,7 +99,7 @@ impl Entry {
         LogPosition { term: self.term, index: self.index }
     }
 
-    /// Bytes this entry counts for in budgets: payload plus a fixed overhead.
+    /// The entry's size for budgets: its payload plus a fixed overhead.
     pub fn size_bytes(&self) -> usize {
         match &self.payload {
             Payload::Noop => ENTRY_OVERHEAD_BYTES,
@@ -109,7 +108,7 @@ impl Entry {
         }
     }
 
-    /// What an entry with this command counts for.
+    /// The [`Entry::size_bytes`] of an entry with this command.
     pub fn data_size_bytes(data: &Bytes) -> usize {
         ENTRY_OVERHEAD_BYTES + data.len()
     }
@@ -118,7 +117,7 @@ impl Entry {
 /// Term, index, kind and length, rounded up.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// How a member is reached, as written into the configuration. The core carries it and never looks inside.
+/// A member's name and addresses. The core stores them in the configuration and does not use them.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct MemberInfo {
     pub name: String,
@@ -126,13 +125,13 @@ pub struct MemberInfo {
     pub client_urls: Vec<String>,
 }
 
-/// A configuration: who votes, who learns, and how each is reached.
+/// A configuration: the voters, the learners and their addresses.
 ///
 /// # Invariants
-/// - `voters` is not empty (except in the empty configuration of a joiner that has heard from nobody yet).
-/// - a learner is in neither `voters` nor `voters_outgoing`.
-/// - every id in a set has an entry in `members`, and no other id has one.
-/// - `removed` holds every id that ever left; none of them is a member again.
+/// - `voters` is not empty, except in the empty configuration of a joining member.
+/// - A learner is in neither `voters` nor `voters_outgoing`.
+/// - `members` has exactly the voters and learners.
+/// - `removed` has every ID that ever left, and none of them is a member.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Membership {
     pub voters: BTreeSet<MemberId>,
@@ -162,8 +161,8 @@ impl Membership {
     }
 }
 
-/// Identifies one configuration for compare-and-set. (incarnation, term, index): index alone is ABA after a truncation.
-/// The bootstrap configuration of a cluster is at term 0, index 0.
+/// Identifies a configuration for compare-and-set. The index alone would be ambiguous, because another entry can take
+/// it after a truncation. The bootstrap configuration has term 0 and index 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ConfigId {
     pub incarnation: u64,
@@ -177,14 +176,14 @@ impl ConfigId {
     }
 }
 
-/// Term and vote: what must be durable before a promise leaves.
+/// The term and vote, which must be durable before a vote or acknowledgement is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct HardState {
     pub term: Term,
     pub vote: Option<MemberId>,
 }
 
-/// Where a snapshot stands, with the configuration active there.
+/// A snapshot's position, and the configuration that is active there.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SnapshotMeta {
     pub index: Index,
@@ -204,23 +203,23 @@ impl SnapshotMeta {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Record {
     HardState(HardState),
-    /// Contiguous entries that follow the last one (after any `TruncateTo` before it).
+    /// Contiguous entries that follow the log's last entry.
     Append(Vec<Entry>),
     /// Drops every entry with an index above this one.
     TruncateTo(Index),
-    /// A checkpoint holds the state up to this position. Entries up to it may be dropped. If the log does not hold the
-    /// position, everything in it is dropped and the log starts behind the mark.
+    /// A checkpoint covers this position, so entries up to it can be dropped. If the log does not contain the position,
+    /// all entries are dropped and the log continues after the mark.
     SnapshotMark(SnapshotMeta),
 }
 
-/// What the log gives back at start.
+/// The contents of the log at startup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     pub hard: HardState,
     /// The last snapshot mark, or the bootstrap mark (index 0) with the initial configuration.
     pub snapshot: SnapshotMeta,
-    /// Entries behind the mark, contiguous from `snapshot.index + 1`.
+    /// The entries after the mark, contiguous from `snapshot.index + 1`.
     pub entries: Vec<Entry>,
-    /// The incarnation stamped into the data directory.
+    /// The incarnation of the data directory.
     pub incarnation: u64,
 }

@@ -1,4 +1,4 @@
-//! Messages between members. Their bytes are made and read in [`crate::codec`], re-exported here.
+//! Messages between members. [`crate::codec`] encodes them and is re-exported here.
 
 pub use crate::codec::{
     APPEND_ENTRIES_MAX, CONFIG_MEMBERS_MAX, CONFIG_REMOVED_MAX, ENTRY_DATA_BYTES_MAX, MEMBER_NAME_BYTES_MAX,
@@ -9,21 +9,21 @@ pub use crate::codec::{
 
 use crate::types::{Entry, Index, LogPosition, Term};
 
-/// A message between two members. The sender is known from the connection, the cluster and incarnation from its hello.
+/// A Raft message. The connection identifies the sender, the cluster and the incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Msg {
-    /// Would you vote for me in `term` (one above the sender's own)? Nothing changes at the receiver.
+    /// Asks whether the receiver would vote for the sender in `term`, which is one above the sender's current term.
     PreVote {
         term: Term,
-        /// Where the sender's log ends.
+        /// The last position in the sender's log.
         last: LogPosition,
     },
-    /// `term`: on a grant the term asked for, on a refusal the voter's own term.
+    /// `term` is the requested term if the pre-vote is granted, and otherwise the voter's current term.
     PreVoteReply {
         term: Term,
         granted: bool,
     },
-    /// `forced`: sent because of TimeoutNow, skips the voter's leader-contact refusal.
+    /// `forced` marks an election that `TimeoutNow` started. The voter then ignores recent contact with the leader.
     Vote {
         term: Term,
         last: LogPosition,
@@ -33,35 +33,37 @@ pub enum Msg {
         term: Term,
         granted: bool,
     },
-    /// `prev`: the entry before the first one sent. `commit` is the leader's commit index (the receiver caps it at what
-    /// this append matched).
+    /// `prev` is the position before `entries`. `commit` is the leader's commit index, which the receiver caps at the
+    /// last index that this append matches.
     Append {
         term: Term,
         prev: LogPosition,
         entries: Vec<Entry>,
         commit: Index,
     },
-    /// The log up to `matched` equals the leader's and is durable here. Sent only after the write.
+    /// The sender's log matches the leader's up to `matched` and is durable that far.
     AppendReply {
         term: Term,
         matched: Index,
     },
-    /// The entry before those sent is not in this log. `hint`: the last entry of this log at or below `prev_index` whose
-    /// term is not above that entry's, so that the leader can skip whole terms.
+    /// The sender's log does not contain the append's `prev`. `hint` is its last entry whose index and term are both at
+    /// most those of `prev`, which lets the leader skip whole terms.
     AppendReject {
         term: Term,
         prev_index: Index,
         hint: LogPosition,
     },
-    /// `commit` is capped at the receiver's match. `round` numbers heartbeat rounds of this leader's term.
+    /// `commit` is capped at the receiver's match index. `round` numbers the heartbeat rounds of the term.
     Heartbeat {
         term: Term,
         commit: Index,
         round: u64,
     },
-    /// `received` and `durable` only up to the highest index an append of this term has matched (0 before that).
-    /// `promise_us`: how long from receipt this member refuses votes; 0 while it honours disconnect hints.
-    /// `last_index`: where its log ends, matched or not. Says only whether the log became shorter than it was.
+    /// - `received` and `durable` are capped at the highest index that an append of this term has matched, or 0 if none
+    ///   has.
+    /// - `promise_us` is how long after the heartbeat the sender refuses votes. It is 0 if the sender acts on
+    ///   disconnect hints.
+    /// - `last_index` is the end of the sender's log, matched or not. It is used only to detect lost entries.
     HeartbeatReply {
         term: Term,
         round: u64,
@@ -70,40 +72,42 @@ pub enum Msg {
         promise_us: u64,
         last_index: Index,
     },
-    /// The commit index moved and there is no entry to send with it. Capped at the receiver's match; not answered.
+    /// Announces a new commit index when there are no entries to send. It is capped at the receiver's match index and
+    /// has no response.
     Commit {
         term: Term,
         commit: Index,
     },
-    /// Start an election at once: the leader hands over.
+    /// Tells the target of a leadership transfer to start an election immediately.
     TimeoutNow {
         term: Term,
     },
-    /// A follower asks the leader for a read index; `ctx` is the follower's own number. `lease`: a lease will do.
+    /// Asks the leader for a read index. `ctx` identifies the request, and `lease` allows the leader to rely on its
+    /// lease.
     ReadIndex {
         term: Term,
         ctx: u64,
         lease: bool,
     },
-    /// `index`: None when the receiver is not a leader that can answer (ask again later).
+    /// `index` is `None` if the sender cannot provide one. The read can be retried.
     ReadIndexReply {
         term: Term,
         ctx: u64,
         index: Option<Index>,
     },
-    /// The receiver's log is at or above the snapshot offered / staged by it; sent by a member that ignored or installed one.
+    /// The sender has installed a snapshot or did not need it, and its log reaches at least `index`.
     SnapshotReply {
         term: Term,
         index: Index,
     },
-    /// From a member whose committed configuration no longer contains the receiver.
+    /// The sender's committed configuration has removed the receiver.
     YouAreRemoved {
         term: Term,
-        /// Where that configuration stands in the log.
+        /// The position of that configuration.
         config: LogPosition,
     },
-    /// From a leader: the receiver acknowledged entries up to `held`, but its log ends earlier. It has lost what it promised
-    /// and stops before its next vote or acknowledgement.
+    /// The receiver has acknowledged entries up to `held`. If its log ends earlier, it has lost data and stops before
+    /// its next vote or acknowledgement.
     YourLogReverted {
         term: Term,
         held: Index,
@@ -111,7 +115,7 @@ pub enum Msg {
 }
 
 impl Msg {
-    /// The sender's term, except in `PreVote` and in a granted `PreVoteReply`, where it is the term asked for.
+    /// The sender's term, or the requested term in a `PreVote` and in a granted `PreVoteReply`.
     pub fn term(&self) -> Term {
         match *self {
             Msg::PreVote { term, .. }

@@ -6,7 +6,7 @@ fn apply(machine: &mut Machine, term: Term, command: &Command) -> bool {
     machine.apply(machine.applied_index() + 1, term, Some(command)).outcome.is_ok()
 }
 
-/// With leases of these times to live, numbered from 1.
+/// A state with leases of these TTLs, numbered from 1.
 fn machine(ttls: &[i64]) -> Machine {
     let mut machine = Machine::new();
     assert!(apply(&mut machine, 1, &Command::ClusterVersion(ClusterVersion::SPOKEN)));
@@ -20,7 +20,7 @@ fn at(tenths: u64) -> Time {
     Time(tenths * SECOND_US / 10)
 }
 
-/// Looks every half second up to an instant, and gives which leases end when, in tenths of a second.
+/// Checks every half second, and returns the time and ID of each expiry. Times are in tenths of a second.
 fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64, i64)> {
     let mut ended = Vec::new();
     for now in (from..=upto).step_by(5) {
@@ -34,15 +34,15 @@ fn ends(lessor: &mut Lessor, view: &Overview, from: u64, upto: u64) -> Vec<(u64,
 }
 
 #[test]
-fn leases_end_in_order_and_in_pace() {
+fn expiries_are_ordered_rate_limited_and_reissued() {
     let (view, mut lessor) = (machine(&[3, 1, 1, 1]).overview(), Lessor::default());
     assert_eq!(ends(&mut lessor, &view, 0, 40), [(10, 2), (10, 3), (15, 4), (30, 1)]);
-    // They are still there: what was handed out is lost.
+    // The expiries were never applied, so they are issued again.
     assert_eq!(ends(&mut lessor, &view, 45, 135), [(110, 2), (110, 3), (115, 4), (130, 1)]);
 }
 
 #[test]
-fn a_leader_that_was_paused_hears_renewals_first() {
+fn a_pause_of_the_leader_does_not_expire_leases() {
     let (view, mut lessor) = (machine(&[5]).overview(), Lessor::default());
     assert_eq!(ends(&mut lessor, &view, 0, 30), []);
     assert!(lessor.look(at(3_000), 1, &view));
@@ -53,7 +53,7 @@ fn a_leader_that_was_paused_hears_renewals_first() {
 }
 
 #[test]
-fn an_older_leadership_and_an_older_state_say_nothing() {
+fn stale_terms_and_states_are_ignored() {
     let mut machine = machine(&[5]);
     let before = machine.overview();
     assert!(apply(&mut machine, 1, &Command::LeaseGrant { id: 9, ttl: 5 }));
@@ -94,10 +94,10 @@ fn time_passes_for_abandoned_leases_however_often_leaders_change() {
 }
 
 #[test]
-fn what_is_left_is_known_to_every_later_leader() {
+fn every_later_leader_continues_from_the_remainder() {
     let mut machine = machine(&[3_600]);
     let mut lessor = Lessor::default();
-    // An hour that nobody renews, as Kubernetes has them for its events.
+    // An unrenewed lease of an hour, as Kubernetes uses for Events.
     for second in 0..=300 {
         assert!(lessor.look(at(10 * second), 1, &machine.overview()));
     }
@@ -110,7 +110,7 @@ fn what_is_left_is_known_to_every_later_leader() {
 }
 
 #[test]
-fn leases_that_are_renewed_in_time_cost_no_entry() {
+fn timely_renewals_write_no_entries() {
     let (view, mut lessor) = (machine(&[6; 100]).overview(), Lessor::default());
     for half in 0..100 {
         assert!(lessor.look(at(5 * half), 1, &view));
@@ -119,34 +119,34 @@ fn leases_that_are_renewed_in_time_cost_no_entry() {
             assert!((1..=100).all(|id| lessor.renew(id).expect("it lives").command.is_none()));
         }
     }
-    // Then their clients are gone, all at once: one entry for all of them.
+    // All clients stop at once, and one entry records all remainders.
     assert!((100..106).all(|half| lessor.look(at(5 * half), 1, &view)));
     let Some(Command::LeaseRemainders(noted)) = lessor.note() else { panic!("they are abandoned") };
     assert_eq!((noted.remainders.len(), noted.remainders[0].seconds), (100, 3));
     assert!(lessor.renew(7).expect("it lives").command.is_some());
 }
 
-// ---- any clocks, any order -------------------------------------------------------------------------------------
+// Random schedules.
 
-/// What a worse program would do.
+/// A bug that the random schedules must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Bug {
     None,
     /// An expiry that was decided in one term takes effect in another.
     TermIgnored,
-    /// An expiry ends whatever lease has the id now.
+    /// An expiry applies to whichever lease now has the ID.
     GrantIgnored,
-    /// A leader answers keep-alives without a proof that it still leads.
+    /// A leader answers keep-alives without confirming its leadership.
     NoProof,
-    /// A lease is renewed though its expiry was handed out.
+    /// A lease is renewed after its expiry was issued.
     LateRenewal,
-    /// A renewal is acknowledged while the log says how little is left of the lease.
+    /// A renewal is acknowledged while the log still records a remainder.
     BesideLog,
-    /// What was left is believed though it was noted before the last renewal.
+    /// A remainder takes effect although it was issued before the last renewal.
     LateNote,
 }
 
-/// A keep-alive for which its leader has a proof, and which it has not carried out yet.
+/// A keep-alive whose leader has confirmed its leadership but has not processed it yet.
 #[derive(Clone)]
 struct KeepAlive {
     id: i64,
@@ -156,7 +156,7 @@ struct KeepAlive {
     overview: Overview,
 }
 
-/// Three members, one log. Time is in tenths of a second; each member's clock shows something else.
+/// Three members and one log. Time is in tenths of a second, and each member's clock has its own offset.
 struct World {
     random: u64,
     bug: Bug,
@@ -168,9 +168,9 @@ struct World {
     clocks: [u64; 3],
     expiries: Vec<Command>,
     renewals: Vec<KeepAlive>,
-    /// Notes of what is left, and renewals that take them back, each with whom it will be promised to.
+    /// Remainder commands in flight, each with the renewal that waits for it, if any.
     notes: Vec<(LeaseRemainders, Option<KeepAlive>)>,
-    /// Until when the client may count on its lease.
+    /// The time until which each client can rely on its lease.
     promised: BTreeMap<i64, u64>,
     ended: usize,
 }
@@ -217,7 +217,7 @@ impl World {
 
     fn grant_or_revoke(&mut self) {
         let (id, ttl) = (1 + self.below(4).cast_signed(), 1 + self.below(4));
-        // What is left is noted of longer ones only.
+        // Only longer leases get remainders without a leader change.
         let ttl = if self.below(3) == 0 { ttl + 4 } else { ttl };
         if apply(&mut self.machine, self.term, &Command::LeaseGrant { id, ttl: ttl.cast_signed() }) {
             self.promised.insert(id, self.now + 10 * ttl);
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// What is left of leases reaches the log, in any order.
+    /// Applies a remainder command. They can arrive in any order.
     fn write_note(&mut self, mut noted: LeaseRemainders, renewal: Option<KeepAlive>) {
         if self.bug == Bug::LateNote {
             noted.number = u64::MAX;
@@ -277,7 +277,7 @@ impl World {
         }
     }
 
-    /// An expiry reaches the log sooner or later, perhaps by way of another leader, or is lost.
+    /// Applies an expiry, possibly under a later leader.
     fn carry_out(&mut self, expiry: Command) -> Result<(), String> {
         let Command::LeaseExpire { id, mut granted_at, mut term } = expiry else { panic!("{expiry:?}") };
         if self.bug == Bug::TermIgnored {
@@ -296,7 +296,7 @@ impl World {
     }
 
     fn step(&mut self, is_calm: bool) -> Result<(), String> {
-        // Now and then nothing runs for a while.
+        // Occasionally everything pauses.
         self.now += if !is_calm && self.below(50) == 0 { self.below(100) } else { 1 };
         if !is_calm {
             match self.below(12) {
@@ -334,7 +334,7 @@ impl World {
 
     fn run(mut self) -> Result<usize, String> {
         (0..2_000).try_for_each(|_| self.step(false))?;
-        // Nobody renews any more: all end within their time, half a second for a look, and what lost proposals cost.
+        // Without renewals, every lease expires, even though some expiries are lost.
         (0..1_000).try_for_each(|_| self.step(true))?;
         assert!(self.machine.overview().leases().is_empty(), "{:?}", self.machine.overview().leases());
         Ok(self.ended)
@@ -342,7 +342,7 @@ impl World {
 }
 
 #[test]
-fn no_lease_ends_early_and_every_lease_ends() {
+fn every_lease_expires_and_none_early() {
     let ended: usize = (0..100).map(|seed| World::new(seed, Bug::None).run().expect("no lease ends early")).sum();
     assert!(ended > 1_000, "{ended}");
     use Bug::{BesideLog, GrantIgnored, LateNote, LateRenewal, NoProof, TermIgnored};

@@ -1,6 +1,6 @@
 use super::*;
 
-/// What the others hold of a leader's log.
+/// Peers with these match indexes.
 fn peers(matched: &[(u64, Index)]) -> Vec<PeerStatus> {
     let peer = |(id, matched): &(u64, Index)| PeerStatus {
         id: MemberId(*id),
@@ -18,13 +18,13 @@ fn at(ms: u64) -> Time {
     Time(ms * 1_000)
 }
 
-/// In milliseconds, with the alerts.
+/// The lag in milliseconds and the alert counts.
 fn lag(lags: &ReplicaLags, id: u64) -> Option<(u64, [u64; 2])> {
     lags.replicas.get(&MemberId(id)).map(|lag| (lag.behind_us / 1_000, lag.alerts))
 }
 
 #[test]
-fn a_replica_is_as_late_as_the_oldest_entry_it_lacks() {
+fn lag_is_the_age_of_the_oldest_missing_entry() {
     let mut lags = ReplicaLags::default();
     lags.look_at(at(0), (1, 10), &peers(&[(2, 10), (3, 10)]));
     lags.look_at(at(1_000), (1, 20), &peers(&[(2, 20), (3, 10)]));
@@ -51,7 +51,7 @@ fn each_rise_above_a_limit_is_one_alert() {
 }
 
 #[test]
-fn whoever_left_is_forgotten_and_each_leadership_begins_anew() {
+fn lag_is_reset_for_removed_members_and_new_terms() {
     let mut lags = ReplicaLags::default();
     lags.look_at(at(0), (1, 20), &peers(&[(2, 10), (3, 10)]));
     lags.look_at(at(6_000), (1, 20), &peers(&[(2, 10)]));
@@ -68,7 +68,7 @@ fn a_long_absence_is_measured_in_little_memory() {
     let mut lags = ReplicaLags::default();
     let hour_ms: u64 = 3_600_000;
     for ms in (0..=hour_ms).step_by(20) {
-        // An entry each 20 ms; one replica is gone since the beginning, another follows half an hour behind.
+        // One entry every 20 ms. One replica is down from the start, and the other lags by half an hour.
         let last = 10 + ms / 20;
         let late = last.saturating_sub(hour_ms / 2 / 20).max(9);
         lags.look_at(at(ms), (1, last), &peers(&[(2, 9), (3, late)]));
@@ -77,7 +77,7 @@ fn a_long_absence_is_measured_in_little_memory() {
     assert_eq!(lag(&lags, 2), Some((hour_ms, [1, 1])));
     let (late_ms, _) = lag(&lags, 3).expect("a replica");
     assert!(late_ms.abs_diff(hour_ms / 2) <= hour_ms / 40, "{late_ms}");
-    // One that begins to lag now is noticed at once, however long the other is gone.
+    // A new lag is measured precisely, however long the other replica has been down.
     let last = 11 + hour_ms / 20;
     for ms in [20, 200, 6_000] {
         lags.look_at(at(hour_ms + ms), (1, last + ms), &peers(&[(2, 9), (3, last)]));

@@ -1,4 +1,4 @@
-//! One member between two others that the test plays: one test for each rule about requests.
+//! Request handling of one member, with the test acting as its two peers.
 
 use crate::bench::{Bench, LEADER, OTHER, OWN, forwards, put};
 use quorate_member::{
@@ -13,7 +13,7 @@ const FIRST: Token = Token(1);
 const SECOND: Token = Token(2);
 
 #[test]
-fn a_leader_takes_forwards_of_its_own_term_only() {
+fn a_leader_accepts_only_forwards_for_its_own_term() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
     let forward = |number, term| PeerMessage::Forward { number, term, payload: put(OTHER, Token(number), "key", 1) };
@@ -35,7 +35,7 @@ fn only_an_entry_of_a_later_term_settles_a_write() {
     bench.follow(OTHER, 2);
     let told = bench.commit_from(OTHER, 2, 1);
     assert!(forwards(&told) == [(OTHER, 2, FIRST)], "it was not executed in term 1, and never will be: {told:?}");
-    // Leadership is lost again, twice.
+    // The leader changes twice more.
     bench.follow(LEADER, 3);
     bench.follow(OTHER, 4);
     let told = bench.commit_from(OTHER, 4, 1);
@@ -43,7 +43,7 @@ fn only_an_entry_of_a_later_term_settles_a_write() {
 }
 
 #[test]
-fn a_refusal_counts_for_the_attempt_it_answers() {
+fn a_refusal_of_an_earlier_attempt_is_ignored() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.write(FIRST, "key", 1);
@@ -59,7 +59,7 @@ fn a_refusal_counts_for_the_attempt_it_answers() {
 }
 
 #[test]
-fn a_snapshot_closes_what_it_may_contain() {
+fn a_snapshot_makes_earlier_outcomes_unknown() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.write(FIRST, "key", 1);
@@ -74,7 +74,7 @@ fn a_snapshot_closes_what_it_may_contain() {
 }
 
 #[test]
-fn nothing_grows_while_no_majority_has_room() {
+fn growth_is_refused_while_no_majority_has_space() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.lead();
     bench.hear(OTHER, PeerMessage::DiskSpace { is_low: true, is_full: false });
@@ -89,7 +89,7 @@ fn nothing_grows_while_no_majority_has_room() {
 }
 
 #[test]
-fn what_a_member_knows_is_as_old_as_its_question() -> Result<(), String> {
+fn staleness_is_measured_from_the_read_index_request() -> Result<(), String> {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.commit_from(LEADER, 1, 3);
@@ -129,7 +129,7 @@ fn a_read_waits_for_what_its_client_has_seen() -> Result<(), String> {
 }
 
 #[test]
-fn what_every_leader_would_refuse_is_answered_and_the_rest_is_tried_again() {
+fn permanent_refusals_fail_and_others_are_retried_with_backoff() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     let mut refuse = |number: u64, refusal| {
@@ -142,7 +142,7 @@ fn what_every_leader_would_refuse_is_answered_and_the_rest_is_tried_again() {
     let is_large = |error: &CallError| matches!(error, CallError::TooLarge { bytes, limit_bytes: 5 } if *bytes > 5);
     assert!(large.iter().all(|(_, error)| is_large(error)) && large.len() == 1, "{large:?}");
     assert!(refuse(4, ForwardRefusal::NotLeading).is_empty(), "another leader may take it");
-    // Whoever is refused again and again asks ever later.
+    // The retry delay grows with each refusal.
     let mut waits = Vec::new();
     let mut waited = 0;
     while waits.len() < 7 {
@@ -160,7 +160,7 @@ fn what_every_leader_would_refuse_is_answered_and_the_rest_is_tried_again() {
 }
 
 #[test]
-fn whoever_waits_too_long_hears_what_is_certain() {
+fn a_timeout_reports_whether_the_request_may_take_effect() {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);
     bench.write(FIRST, "key", 1);
@@ -196,7 +196,7 @@ fn a_caller_that_gives_up_is_forgotten() {
 }
 
 #[test]
-fn a_new_leader_counts_what_its_log_holds() {
+fn a_new_leader_charges_its_unapplied_entries_to_the_quota() {
     const VALUE_BYTES: usize = 1_000;
     let growth = decode_proposal(put(OWN, FIRST, "key", VALUE_BYTES)).map(|put| put.command.growth(&|_| 0));
     let quota_bytes = 11 * growth.expect("a put") + 10;
@@ -213,7 +213,7 @@ fn a_new_leader_counts_what_its_log_holds() {
 }
 
 #[test]
-fn a_token_and_a_fence_count_in_their_own_history_only() {
+fn tokens_and_fences_are_invalid_after_a_restore() {
     let token = SessionToken { cluster_id: 1, incarnation: 1, index: 5 };
     let (before, after) = (token.index_in(1, 1), token.index_in(1, 2));
     let fence = parse_fence("lock/1@1.7", 2);
@@ -221,7 +221,7 @@ fn a_token_and_a_fence_count_in_their_own_history_only() {
 }
 
 #[test]
-fn a_member_that_stops_hands_over_answers_and_ends() {
+fn a_stopping_leader_transfers_leadership_before_it_drains() {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
     bench.write(FIRST, "key", 1);

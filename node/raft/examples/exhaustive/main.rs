@@ -39,14 +39,15 @@ const THREADS: usize = 2;
 
 struct Work {
     next: usize,
-    /// States of the budget that no scope has used or taken yet.
+    /// The part of the state budget that no scope has used or reserved.
     left: usize,
     total: usize,
     complete: usize,
     is_broken: bool,
 }
 
-/// Searches one scope after the other. A scope gets its equal share of what is left, and gives back what it does not need.
+/// Searches scopes until none is left. Each reserves an equal share of the remaining budget and returns what it does
+/// not use.
 fn run(scopes: &[Scope], args: &Args, began: Instant, work: &Mutex<Work>) {
     let lock = || work.lock().expect("no search panics outside of a member");
     loop {
@@ -93,7 +94,7 @@ fn line(report: &Report) -> String {
     )
 }
 
-/// Most memory this process had, as the kernel counts it.
+/// The peak resident memory of this process.
 fn peak_memory_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
@@ -121,7 +122,7 @@ fn main() -> ExitCode {
     if is_broken {
         return ExitCode::FAILURE;
     }
-    // Two of n states share 64 bits with a chance of n²/2^65.
+    // The probability that two of n states have the same 64-bit fingerprint is n²/2^65.
     let chance = (total as f64).powi(2) / 2_f64.powi(65);
     println!(
         "{total} distinct states without a broken invariant, {complete} of {} scopes complete, {:.0} s, at most {} MiB; \

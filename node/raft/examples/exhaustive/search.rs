@@ -1,11 +1,12 @@
-//! Searches every schedule of a small group: which message arrives next, which write is flushed, who campaigns, who
-//! crashes. The searched code is the shipped core; only time is taken away: anybody may campaign at any moment and no
-//! voter remembers whom it heard, so that every order of deadlines is covered.
+//! Searches every schedule of a small group: the order of deliveries, flushes, campaigns and crashes. It runs the
+//! shipped core without time. Any member can campaign at any moment and voters ignore leader contact, which covers
+//! every order of deadlines.
 //!
-//! Breadth first. A world is a few numbers: members, messages and what must not be contradicted are stored once each, and
-//! what an input makes of a member is computed once, however many worlds hold that member. Of a visited world only 64 bits
-//! are kept. A message is delivered in any order, once or twice, or never: when more are under way than the bound, every
-//! choice of the lost ones is searched, so losing one earlier would show nothing else.
+//! The search is breadth-first. Members, messages and histories are interned, so a *world* is a few numbers, and the
+//! effect of an input on a member is computed only once. Visited worlds are stored as 64-bit fingerprints.
+//!
+//! A message is delivered in any order, once, twice or never. When more messages are in flight than the bound allows,
+//! every choice of which to drop is searched, so dropping one earlier would reach no other state.
 //!
 //! Source of the invariants: Ongaro, thesis figure 3.2.
 
@@ -28,7 +29,7 @@ use quorate_raft::{Node, Settings};
 
 const MEMBERS_MAX: usize = 4;
 const NET_MAX: usize = 6;
-/// No member or message here.
+/// An empty slot.
 const NONE: u32 = u32::MAX;
 
 /// Bounds of one search.
@@ -41,14 +42,15 @@ pub struct Scope {
     pub term_max: Term,
     pub index_max: Index,
     pub proposals_max: u8,
-    /// Messages under way at once.
+    /// The maximum number of messages in flight.
     pub net_max: usize,
     pub crashes_max: u8,
     /// Messages that arrive twice.
     pub doubled_max: u8,
     /// Heartbeat rounds of a term, 0 for none.
     pub rounds_max: u64,
-    /// The first so many voters are alike: of the worlds that differ only in who of them is who, one is searched.
+    /// The first `alike` voters are interchangeable. Only one of the worlds that differ by a permutation of them is
+    /// searched.
     pub alike: usize,
 }
 
@@ -111,7 +113,7 @@ impl Scope {
     }
 }
 
-/// Small ones first; what they leave of the budget goes to the large ones.
+/// Small scopes come first, so that the large ones get their unused budget.
 pub fn scopes() -> Vec<Scope> {
     let promote = vec![Change::Promote { id: MemberId(3), lag_max: 0 }];
     let swap = vec![Change::Swap { new: MemberId(3), old: MemberId(2), lag_max: 0 }];
@@ -184,7 +186,7 @@ struct Flight {
     msg: Msg,
 }
 
-/// What has happened and may not be contradicted.
+/// The history that later steps must be consistent with.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -192,11 +194,11 @@ struct Truth {
     committed: Vec<(Term, Entry)>,
 }
 
-/// One state of the whole group, as numbers of what it consists of.
+/// A state of the whole group, as interned IDs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct World {
     members: [u32; MEMBERS_MAX],
-    /// Ascending: the order of messages under way is no difference between two states.
+    /// Sorted, so that the order of messages in flight does not distinguish states.
     net: [u32; NET_MAX],
     truth: u32,
     crashes: u8,
@@ -229,7 +231,7 @@ fn mix(value: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// What happens to one member.
+/// An action on one member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 enum Act {
     Campaign,
@@ -241,7 +243,7 @@ enum Act {
     Change(u8),
 }
 
-/// What became of it.
+/// The result of an action.
 #[derive(Debug)]
 struct Done {
     member: u32,
@@ -255,7 +257,7 @@ enum Told {
     Commits { was_leader: bool, entries: Vec<Entry> },
 }
 
-/// Each value once, under a number. Known by 128 bits of hash: a collision would hide a state.
+/// Interns values by a 128-bit hash. A collision would hide a state.
 struct Store<T> {
     numbers: HashMap<(u64, u64), u32>,
     values: Vec<T>,
@@ -287,7 +289,7 @@ fn hash(salt: u8, value: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Fingerprints of the worlds seen, in open addressing; never grows.
+/// The fingerprints of visited worlds, in an open-addressing table of fixed size.
 struct Seen {
     slots: Vec<u64>,
     count: usize,
@@ -318,15 +320,15 @@ impl Seen {
     }
 }
 
-/// What a search did.
+/// The statistics of a search.
 #[derive(Debug)]
 pub struct Report {
     pub states: usize,
-    /// Longest shortest schedule.
+    /// The greatest depth reached.
     pub depth: usize,
     /// Every state within the bounds was visited.
     pub is_complete: bool,
-    /// Distinct members, and inputs to them that were computed.
+    /// The number of distinct member states, and of transitions computed for them.
     pub members: usize,
     pub acts: usize,
     pub took: Duration,
@@ -339,7 +341,7 @@ pub struct Broken {
     pub schedule: Vec<String>,
 }
 
-/// How a state was first reached: from which one, and as its how-manieth successor.
+/// How a state was first reached: its parent, and its position among the parent's successors.
 #[derive(Clone, Copy)]
 struct Origin {
     parent: u32,
@@ -349,14 +351,14 @@ struct Origin {
 /// A world one step away.
 #[derive(Clone, Copy)]
 struct Successor {
-    /// The how-manieth act of the world before it.
+    /// The position of the action among those of the parent world.
     act: usize,
     /// How its members were renamed.
     order: u8,
     world: World,
 }
 
-/// What a value is called in each other order of the members, once that is known.
+/// Caches the ID of each value under each permutation of the members.
 struct Renamed {
     orders: usize,
     numbers: Vec<u32>,
@@ -382,7 +384,7 @@ impl Renamed {
 
 struct Search<'a> {
     scope: &'a Scope,
-    /// For each order of the members: the place each one goes to. The first one changes nothing.
+    /// The permutations of the members. The first is the identity.
     orders: Vec<[usize; MEMBERS_MAX]>,
     other_members: Renamed,
     other_flights: Renamed,
@@ -416,7 +418,7 @@ pub fn search(scope: &Scope, states_max: usize, time_max: Duration) -> Result<Re
             successors.clear();
             if let Err(why) = search.successors(world, &mut successors) {
                 let (mut schedule, names) = search.schedule(&origins, parent);
-                schedule.push(search.last_words(&names, world));
+                schedule.push(search.failing_action(&names, world));
                 return Err(Broken { why, schedule });
             }
             for (ordinal, Successor { world: next, .. }) in successors.iter().enumerate() {
@@ -488,9 +490,9 @@ impl<'a> Search<'a> {
         number
     }
 
-    // ---- what may happen -------------------------------------------------------------------------------------------
+    // Successors.
 
-    /// What may happen next: to whom, what, and the world without the message that is consumed.
+    /// The enabled actions: the member, the action, and the world without the consumed message.
     fn acts(&self, world: &World) -> Vec<(usize, Act, World)> {
         let mut acts = Vec::new();
         for (at, number) in world.members.iter().enumerate().filter(|(_, number)| **number != NONE) {
@@ -519,8 +521,8 @@ impl<'a> Search<'a> {
 
     fn member_acts(&self, world: &World, at: usize, member: &Member, acts: &mut Vec<(usize, Act, World)>) {
         let (scope, node) = (self.scope, &member.node);
-        let has_room = node.last_index() < scope.index_max;
-        if !node.is_leader() && node.term() < scope.term_max && node.may_campaign() && has_room {
+        let has_window_space = node.last_index() < scope.index_max;
+        if !node.is_leader() && node.term() < scope.term_max && node.may_campaign() && has_window_space {
             acts.push((at, Act::Campaign, *world));
         }
         if !member.writes.is_empty() {
@@ -533,14 +535,14 @@ impl<'a> Search<'a> {
         if !node.is_leader() {
             return;
         }
-        if world.proposals < scope.proposals_max && has_room {
+        if world.proposals < scope.proposals_max && has_window_space {
             let proposals = world.proposals + 1;
             acts.push((at, Act::Propose(proposals), World { proposals, ..*world }));
         }
         if node.rounds() <= scope.rounds_max && scope.rounds_max > 0 {
             acts.push((at, Act::Heartbeat, *world));
         }
-        if usize::from(world.changes) < scope.changes.len() && has_room && node.may_change() {
+        if usize::from(world.changes) < scope.changes.len() && has_window_space && node.may_change() {
             acts.push((at, Act::Change(world.changes), World { changes: world.changes + 1, ..*world }));
         }
     }
@@ -571,8 +573,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// A message of a term that its receiver's disk has left behind, and that changes nothing there, never will: it is
-    /// as good as lost.
+    /// A message is as good as lost if it has no effect now and its term is below the one on its receiver's disk.
     fn is_dead(&mut self, world: &World, flight: u32) -> Result<bool, String> {
         let Flight { to, msg, .. } = self.flights.get(flight);
         let (to, term) = (*to, msg.term());
@@ -586,9 +587,9 @@ impl<'a> Search<'a> {
         Ok(done.member == number && done.sends.is_empty() && done.told.is_empty())
     }
 
-    // ---- who is who ------------------------------------------------------------------------------------------------
+    // Symmetry reduction.
 
-    /// The least of the worlds that differ only in who is who, and the order that makes it.
+    /// The smallest permutation of a world, and which permutation that is.
     fn canonical(&mut self, world: &World) -> (u8, World) {
         let mut least = (0, *world);
         for order in 1..self.orders.len() {
@@ -615,7 +616,7 @@ impl<'a> Search<'a> {
         renamed
     }
 
-    /// The name of a member in another order of the first places.
+    /// A member's ID under a permutation.
     fn name(order: [usize; MEMBERS_MAX], id: MemberId) -> MemberId {
         let place = usize::try_from(id.0 - 1).expect("few members");
         MemberId(order[place] as u64 + 1)
@@ -674,9 +675,9 @@ impl<'a> Search<'a> {
         other
     }
 
-    // ---- what a member does ----------------------------------------------------------------------------------------
+    // Transitions.
 
-    /// What becomes of a member; computed once.
+    /// The cached result of an action on a member.
     fn done(&mut self, number: u32, act: Act) -> Result<u32, String> {
         if let Some(known) = self.done.get(&(number, act)) {
             return known.clone();
@@ -698,7 +699,7 @@ impl<'a> Search<'a> {
         result
     }
 
-    // ---- what must hold --------------------------------------------------------------------------------------------
+    // Invariants.
 
     fn check(&mut self, world: &World, at: usize, done: u32) -> Result<u32, String> {
         self.check_log_matching(world, at)?;
@@ -722,7 +723,7 @@ impl<'a> Search<'a> {
         Ok(self.truths.number(truth))
     }
 
-    /// Committed means on the disks of a quorum, of both halves while joint.
+    /// A committed entry must be on the disks of a majority, of both halves if the configuration is joint.
     fn check_quorum(&self, world: &World, leader: &Node, entry: &Entry) -> Result<(), String> {
         let config = leader.status().newest_config.config;
         let members: Vec<&Member> =
@@ -752,9 +753,9 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    // ---- what happened ---------------------------------------------------------------------------------------------
+    // Counterexamples.
 
-    /// The steps to a state, and who is at which place in it.
+    /// The steps that lead to a state, and the member in each of its slots.
     fn schedule(&mut self, origins: &[Origin], state: u32) -> (Vec<String>, [u64; MEMBERS_MAX]) {
         let mut path = Vec::new();
         let mut at = state;
@@ -782,8 +783,8 @@ impl<'a> Search<'a> {
         (words, names)
     }
 
-    /// The first act of this world that does not end in a world.
-    fn last_words(&mut self, names: &[u64; MEMBERS_MAX], world: &World) -> String {
+    /// Describes the first action of this world that violates an invariant.
+    fn failing_action(&mut self, names: &[u64; MEMBERS_MAX], world: &World) -> String {
         for (at, act, rest) in self.acts(world) {
             let mut is_made = false;
             if let Ok(number) = self.done(world.members[at], act) {
@@ -816,7 +817,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Every order of the first `count` places, the unchanged one first.
+/// Every permutation of the first `count` slots, starting with the identity.
 fn orders_of(count: usize) -> Vec<[usize; MEMBERS_MAX]> {
     let mut orders: Vec<[usize; MEMBERS_MAX]> = vec![std::array::from_fn(|at| at)];
     for place in 1..count {
@@ -873,7 +874,7 @@ fn check_leader(truth: &mut Truth, node: &Node) -> Result<(), String> {
     if first != node.id() {
         return Err(format!("election safety: two leaders in term {}", node.term()));
     }
-    // A leader of an old term may come late; it cannot commit anything any more.
+    // A leader of an older term can be elected late. It cannot commit anything.
     for (_, entry) in truth.committed.iter().filter(|(term, _)| *term < node.term()) {
         if node.entry_at(entry.index) != Some(entry) {
             return Err(format!("leader completeness: a leader lacks committed entry {}", entry.index));
@@ -901,11 +902,11 @@ fn check_commit(truth: &mut Truth, node: &Node, was_leader: bool, entries: &[Ent
     Ok(())
 }
 
-// ---- one member ------------------------------------------------------------------------------------------------------
+// One member.
 
 type Made = (Member, Vec<Flight>, Vec<Told>);
 
-/// What an act makes of a member, what it sends and what it tells. Applying is not searched: it happens at once.
+/// Runs an action on a member. Committed entries are applied immediately, so the timing of that is not searched.
 fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) -> Made {
     let (mut sends, mut told) = (Vec::new(), Vec::new());
     let now = Time(0);
@@ -937,7 +938,7 @@ fn make(scope: &Scope, mut member: Member, act: Act, message: Option<Flight>) ->
         }
         Act::Change(number) => {
             let config = member.node.status().newest_config.config;
-            // Who is live is a matter of time, which is not part of the search.
+            // Liveness checks depend on time, which the search leaves out.
             if let Ok(next) = changed(&config, &scope.changes[usize::from(number)]) {
                 member.act(scope, &mut sends, &mut told, |node, out| node.append_change(next, out));
             }
@@ -969,7 +970,7 @@ impl Disk {
 }
 
 impl Member {
-    /// Messages that wait for one write leave together: their order is no difference.
+    /// Sorts the messages that wait for the same write, so that their order does not distinguish states.
     fn settle(&mut self) {
         self.waiting.sort_by_cached_key(|(seq, flight)| (*seq, hash(0, flight)));
     }

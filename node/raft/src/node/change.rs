@@ -13,12 +13,12 @@ use crate::wire::Msg;
 use super::leader::Leader;
 use super::{Node, Role};
 
-/// A change whose caller waits.
+/// A change that is in the log and whose caller waits for it to commit.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct PendingChange {
     token: Token,
     index: Index,
-    /// A joint configuration: the caller waits for the one behind it.
+    /// The entry is a joint configuration, so the caller waits for the configuration after it.
     is_joint: bool,
 }
 
@@ -29,7 +29,8 @@ impl Node {
             Err(refusal) => return out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(refusal) }),
         };
         if !next.voters.contains(&self.settings.id) && self.config().is_voter(self.settings.id) {
-            // A leader that is to go moves leadership first, so that nobody waits for an election.
+            // A leader that is leaving the voters transfers leadership first, which avoids waiting for an election
+            // timeout.
             if let Some(to) = self.best_transferee(|id| next.voters.contains(&id)) {
                 self.start_transfer(None, to, out);
                 let outcome = RequestOutcome::Refused(Refusal::Transferring { to });
@@ -71,7 +72,7 @@ impl Node {
         Ok(next)
     }
 
-    /// A learner is promoted only if it holds nearly the whole log durably and has answered within an election timeout.
+    /// A learner is promoted only if it has nearly the whole log and has responded within the election timeout.
     fn check_caught_up(&self, leader: &Leader, change: &Change) -> Result<(), Refusal> {
         let (id, lag_max) = match change {
             Change::Promote { id, lag_max } => (*id, *lag_max),
@@ -106,14 +107,14 @@ impl Node {
             })
     }
 
-    /// Appends a configuration; it counts from here on.
+    /// Appends a configuration, which takes effect immediately.
     pub(crate) fn append_config(&mut self, config: Membership, out: &mut Vec<Effect>) {
         self.append_payloads([Payload::Config(config)], out);
         self.align_peers();
         self.replicate_all(out);
     }
 
-    /// The leader, also a later one, leaves a committed joint configuration as soon as it is ready.
+    /// A ready leader leaves a committed joint configuration, even one from an earlier term.
     pub(super) fn maybe_leave_joint(&mut self, out: &mut Vec<Effect>) {
         let newest = self.history.newest();
         let is_due = newest.config.is_joint() && newest.at.index <= self.commit;
@@ -132,7 +133,8 @@ impl Node {
         }
     }
 
-    /// A leader saw configurations commit: answers the caller, tells the removed, leaves joint, and goes if it must.
+    /// Resolves the change, notifies removed members, leaves a joint configuration, and steps down if this leader no
+    /// longer votes.
     pub(super) fn on_configs_committed(
         &mut self,
         before: &Membership,
@@ -163,10 +165,10 @@ impl Node {
         }
     }
 
-    /// A leader whose own removal is committed steps down. First it sends the new commit index to the others and asks one
-    /// of them to start an election at once.
+    /// Steps down after this leader's own removal. It first announces the commit index and asks a voter to start an
+    /// election.
     fn leave_removed(&mut self, out: &mut Vec<Effect>) {
-        self.tell_commit_to_all(out);
+        self.send_commit_to_all(out);
         if let Some(to) = self.best_transferee(|_| true) {
             self.send(to, Msg::TimeoutNow { term: self.hard.term }, out);
         }

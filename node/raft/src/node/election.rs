@@ -1,8 +1,10 @@
-//! Elections: pre-vote, vote, and when a voter refuses.
+//! Pre-votes and elections.
 //!
-//! A voter refuses while it hears a leader and right after its own start, because somebody may rely on that silence.
-//! Its answer depends on the candidate's log, never on the voter's own view of the configuration: that view may be the
-//! stale one. Source: Ongaro, thesis §4.2.3 (disruptive servers), §9.6 (pre-vote).
+//! A voter refuses while it is in contact with a leader and just after it starts, because a read lease may rely on that
+//! refusal. Otherwise its decision depends on the candidate's log and never on its own view of the configuration, which
+//! may be stale.
+//!
+//! Source: Ongaro, thesis §4.2.3 (disruptive servers) and §9.6 (pre-vote).
 
 use std::collections::BTreeMap;
 
@@ -16,15 +18,18 @@ use super::{Node, Role};
 impl Node {
     pub(super) fn schedule_election(&mut self) {
         let (min, max) = self.settings.election_us;
-        // A vote for itself is a vote too: what it may have promised before its start binds it as well.
+        // A promise from before the restart also forbids this member to vote for itself.
         let from = self.now.max(Time(self.refuse_until.0.saturating_sub(min)));
         self.election_due = from.after(self.rng.between(min, max));
     }
 
-    /// A voter of the active configuration campaigns; so does one that this configuration removes unless it is committed, because
-    /// nobody else may hold that entry (thesis §4.2.2). The one before is committed in any case, also if this member has restarted
-    /// and does not know it: a leader appends no configuration earlier. Nobody does while a term or vote is not on disk: what it would ask for
-    /// waits behind that write anyway, and a disk that takes no write must not make a term of every election timeout.
+    /// A voter of the active configuration may campaign. So may a voter that an uncommitted configuration removes,
+    /// because it may be the only member with that entry (thesis §4.2.2). The configuration before that one is always
+    /// committed, even if this member has restarted and does not know it, because a leader waits for that before it
+    /// appends another.
+    ///
+    /// No member campaigns while its term or vote is not durable. Its requests would wait for that write anyway, and a
+    /// hung disk must not start a new term at every election timeout.
     pub fn may_campaign(&self) -> bool {
         let newest_at = self.history.newest().at.index;
         let before = (newest_at > self.commit).then(|| self.history.at(newest_at - 1));
@@ -38,16 +43,16 @@ impl Node {
         self.durable.is_hard_state_written()
     }
 
-    /// Term and vote reached the disk. The requests or the answer that waited for them leave only now: they get the time
-    /// they would have had.
-    pub(super) fn wait_anew(&mut self) {
+    /// Called when the term and vote become durable. The messages that waited for them are sent only now, so they get a
+    /// full election timeout.
+    pub(super) fn restart_election_timer(&mut self) {
         let is_candidate = matches!(self.role, Role::Candidate { .. });
         if !self.is_leader() && (is_candidate || self.now >= self.election_due) {
             self.schedule_election();
         }
     }
 
-    /// Asks whether it could win, before it disturbs anybody with a new term.
+    /// Asks whether this member could win, without starting a new term.
     pub(super) fn pre_campaign(&mut self, out: &mut Vec<Effect>) {
         self.schedule_election();
         self.leader = None;
@@ -59,7 +64,8 @@ impl Node {
         self.count_pre_votes(out);
     }
 
-    /// Starts a real election. `is_forced`: the old leader asked for it, so leader contact does not count.
+    /// Starts an election. `is_forced` means that the leader requested it, so voters ignore their contact with the
+    /// leader.
     pub(crate) fn campaign(&mut self, is_forced: bool, out: &mut Vec<Effect>) {
         assert!(!self.is_leader(), "a leader does not campaign");
         self.schedule_election();
@@ -70,7 +76,8 @@ impl Node {
         let seq = self.persist_hard(out);
         out.push(Effect::Event(RaftEvent::BecameCandidate { term: self.hard.term }));
         let msg = Msg::Vote { term: self.hard.term, last: self.log.last(), forced: is_forced };
-        // Behind the own vote: a candidate that forgot this term in a crash could otherwise win it twice.
+        // Requests wait for the candidate's own vote. If it forgot this term in a crash, it could otherwise win the
+        // term twice.
         self.ask_voters(&msg, Some(seq), out);
     }
 
@@ -81,10 +88,10 @@ impl Node {
         }
     }
 
-    // ---- voter -------------------------------------------------------------------------------------------------
+    // The voter's side.
 
     pub(super) fn on_pre_vote(&mut self, from: MemberId, term: Term, last: LogPosition, out: &mut Vec<Effect>) {
-        // A voter whose term is not on disk yet could not answer the vote itself any sooner.
+        // While the voter's term is not durable, it could not send a real vote either.
         let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
         let term = if is_granted { term } else { self.hard.term };
@@ -101,7 +108,7 @@ impl Node {
     ) {
         let is_refused = self.refuses_votes() && !is_forced;
         if term < self.hard.term || is_refused {
-            // The term stays as it is: a candidate must not be able to depose a leader that is heard.
+            // The term is unchanged, so that a candidate cannot depose a working leader.
             return self.answer_vote(from, false, out);
         }
         let is_up_to_date = self.is_up_to_date(last);
@@ -119,7 +126,7 @@ impl Node {
         self.answer_vote(from, is_granted, out);
     }
 
-    /// Leaves only behind the term and vote it speaks of.
+    /// The response waits until the term and vote are durable.
     fn answer_vote(&self, to: MemberId, granted: bool, out: &mut Vec<Effect>) {
         let after = self.durable.promise(0);
         out.push(Effect::Send { to, msg: Msg::VoteReply { term: self.hard.term, granted }, after });
@@ -138,8 +145,8 @@ impl Node {
         hears_leader || is_fresh
     }
 
-    /// Tells a candidate that a committed configuration removed it. Its campaign is not looked at further.
-    pub(super) fn tell_if_removed(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
+    /// If a committed configuration has removed the sender of a request, tells it so and returns true.
+    pub(super) fn reject_removed_sender(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
         let asks = matches!(msg, Msg::PreVote { .. } | Msg::Vote { .. } | Msg::ReadIndex { .. });
         let committed = self.committed_config();
         if !asks || !committed.config.removed.contains(&from) {
@@ -150,11 +157,11 @@ impl Node {
         true
     }
 
-    // ---- candidate ---------------------------------------------------------------------------------------------
+    // The candidate's side.
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool, out: &mut Vec<Effect>) {
         if !granted && term > self.hard.term {
-            // A pre-candidate that is behind must learn the term, or it asks for an old one forever.
+            // A pre-candidate must learn the current term, or it would keep asking for an old one.
             return self.enter_term(term, None, out);
         }
         let is_mine = if granted { term == self.hard.term + 1 } else { true };
@@ -168,7 +175,7 @@ impl Node {
 
     fn count_pre_votes(&mut self, out: &mut Vec<Effect>) {
         let Role::PreCandidate { votes } = &self.role else { return };
-        // A vote given meanwhile may not be on disk yet; then the next timeout asks again.
+        // A vote that was granted in the meantime may not be durable yet. The next timeout then tries again.
         if tally(self.config(), votes) == Tally::Won && self.is_term_safe() {
             self.campaign(false, out);
         }
@@ -186,7 +193,7 @@ impl Node {
         }
     }
 
-    /// The own vote counts once it is on disk, like any other.
+    /// The candidate's own vote counts only once it is durable.
     pub(super) fn count_own_vote(&mut self, out: &mut Vec<Effect>) {
         let is_written = self.durable.is_hard_state_written();
         if let Role::Candidate { votes } = &mut self.role
@@ -204,13 +211,15 @@ impl Node {
         }
     }
 
-    // ---- hints -------------------------------------------------------------------------------------------------
+    // Early elections.
 
-    /// The replication connection to the leader broke. If a majority lost it too, waiting longer helps nobody; if not,
-    /// the others refuse. Ignored under leases: a reset link does not prove the holder dead. The random wait keeps two followers that saw it together from splitting the vote.
+    /// If the replication connection to the leader broke, a follower campaigns early. It wins only if a majority has
+    /// lost the leader too. A random delay keeps followers that noticed at the same time from splitting the vote.
+    ///
+    /// With lease reads this hint is ignored, because a broken connection does not prove that the lease holder is down.
     pub(super) fn on_peer_gone(&mut self, peer: MemberId) {
         if self.is_leader() {
-            return self.doubt(peer);
+            return self.suspect_loss(peer);
         }
         let is_follower = matches!(self.role, Role::Follower);
         if self.settings.honours_hints() && is_follower && self.leader == Some(peer) {
@@ -220,7 +229,7 @@ impl Node {
         }
     }
 
-    /// A leader hands over: no pre-vote, and voters do not insist on their leader contact.
+    /// The leader is transferring leadership to this member, which campaigns without a pre-vote.
     pub(super) fn on_timeout_now(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) {
         let is_from_leader = term == self.hard.term && self.leader == Some(from);
         if is_from_leader && matches!(self.role, Role::Follower) && self.may_campaign() {

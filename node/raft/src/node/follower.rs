@@ -1,7 +1,7 @@
-//! Following: appends, heartbeats, commit and snapshots from the leader of the term.
+//! The follower: appends, heartbeats, commit indexes and snapshots from the leader.
 //!
-//! An answer to an append leaves behind the write it promises; an answer to a heartbeat never waits, and therefore
-//! speaks only of what an append of this term has matched.
+//! The response to an append waits until the entries are durable. The response to a heartbeat never waits, so it
+//! reports only what an append of this term has matched.
 
 use crate::io::{Effect, RaftEvent};
 use crate::log::Log;
@@ -12,7 +12,8 @@ use crate::wire::Msg;
 use super::{INDEX_MAX, Node, Role};
 
 impl Node {
-    /// A word from `from`, who leads `term`. `false` if that term is over; the caller answers with the own one.
+    /// Records a message from the leader of `term`. Returns false if that term is over, and the caller then responds
+    /// with the current term.
     fn hear_leader(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
         if term < self.hard.term {
             return false;
@@ -37,9 +38,9 @@ impl Node {
         true
     }
 
-    // ---- appends -------------------------------------------------------------------------------------------------
+    // Appends.
 
-    /// `prev`: the entry before the first one.
+    /// `prev` is the position before `entries`.
     pub(super) fn on_append(
         &mut self,
         from: MemberId,
@@ -74,7 +75,8 @@ impl Node {
         self.send(to, Msg::AppendReject { term: self.hard.term, prev_index, hint }, out);
     }
 
-    /// Committed entries equal those of every later leader: starts behind them, whatever of them is still in memory.
+    /// Drops the committed entries from an append and returns its new `prev`. They match every later leader's log, and
+    /// may already be compacted here.
     fn skip_committed(&self, prev: LogPosition, entries: &mut Vec<Entry>) -> LogPosition {
         if prev.index >= self.commit {
             return prev;
@@ -87,8 +89,8 @@ impl Node {
         self.log.position_at(self.commit).expect("the commit index is at or above the cut")
     }
 
-    /// Takes over what differs: drops a conflicting tail, appends what is new. Returns how many entries were left out
-    /// because too much waits for the disk: to the leader they are lost, and it repeats them behind a heartbeat.
+    /// Truncates conflicting entries and appends new ones. Returns how many were dropped because too much is waiting
+    /// for the disk. The leader treats those as lost and sends them again after a heartbeat.
     fn merge(&mut self, mut entries: Vec<Entry>, out: &mut Vec<Effect>) -> u64 {
         let held = entries.iter().take_while(|entry| self.log.holds(entry.position())).count();
         entries.drain(..held);
@@ -104,7 +106,7 @@ impl Node {
         left_out as u64
     }
 
-    /// How many of these may wait for the disk with what waits already. With nothing waiting one always may.
+    /// How many of these entries fit in the budget of unflushed bytes. One always fits if nothing is unflushed.
     fn fitting(&self, entries: &[Entry]) -> usize {
         let limit = self.settings.unflushed_bytes_max();
         let mut bytes = self.durable.pending_bytes();
@@ -135,7 +137,7 @@ impl Node {
         }
     }
 
-    // ---- heartbeats ----------------------------------------------------------------------------------------------
+    // Heartbeats.
 
     pub(super) fn on_heartbeat(
         &mut self,
@@ -169,15 +171,15 @@ impl Node {
         }
     }
 
-    /// A commit index that came without entries says nothing about what this log holds beyond its match.
+    /// Advances the commit index, but not beyond the part of the log that is known to match the leader's.
     fn follow_matched_commit(&mut self, commit: Index, out: &mut Vec<Effect>) {
         self.follow_commit(commit.min(self.matched_in_term), out);
     }
 
-    // ---- snapshots -----------------------------------------------------------------------------------------------
+    // Snapshots.
 
-    /// A snapshot lies ready. At or below commit it is ignored; if the log holds its position only commit moves; else
-    /// it replaces the state, and the log begins anew behind it.
+    /// A snapshot at or below the commit index is ignored. If the log contains its position, only the commit index
+    /// advances. Otherwise it replaces both the state and the log.
     pub(super) fn on_snapshot_ready(&mut self, from: MemberId, term: Term, meta: SnapshotMeta, out: &mut Vec<Effect>) {
         if !self.hear_leader(from, term, out) {
             return self.answer_snapshot(from, 0, out);
@@ -201,8 +203,8 @@ impl Node {
         self.send(to, Msg::SnapshotReply { term: self.hard.term, index }, out);
     }
 
-    /// The snapshot is the member's checkpoint; now the log may drop what it held before. A crash in between leaves a
-    /// checkpoint beyond the log, which counts as the mark.
+    /// The snapshot is durable, so the old log can be dropped. After a crash before the mark is written, the checkpoint
+    /// serves as the mark.
     pub(super) fn on_installed(&mut self, index: Index, out: &mut Vec<Effect>) {
         let Some(meta) = self.installing.take_if(|meta| meta.index == index) else { return };
         self.log = Log::behind(meta.position());
@@ -225,7 +227,7 @@ impl Node {
     }
 }
 
-/// Whether an append continues itself: a message that does not is dropped, not believed.
+/// Whether the indexes of an append are contiguous and its terms are in order. Other appends are dropped.
 fn is_well_formed(term: Term, prev: LogPosition, entries: &[Entry]) -> bool {
     let LogPosition { mut index, term: mut last_term } = prev;
     index <= INDEX_MAX

@@ -1,7 +1,9 @@
-//! Leading: proposals, replication, commit, heartbeats and check-quorum.
+//! The leader: proposals, replication, commit, heartbeats and check-quorum.
 //!
-//! The leader's own disk counts like a follower's: it may commit without itself. Only entries of its own term are
-//! committed by counting; older ones follow with them. Source: Ongaro, thesis §3.5, §3.6.2, §6.2.
+//! The leader's disk counts like a follower's, so it can commit an entry that it has not flushed itself. Only entries
+//! of its own term are committed by counting replicas, and earlier entries are committed with them.
+//!
+//! Source: Ongaro, thesis §3.5, §3.6.2 and §6.2.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,32 +20,33 @@ use super::reads::ReadOrigin;
 use super::transfer::LeadershipTransfer;
 use super::{NEVER, Node, Role};
 
-/// After this many heartbeats without news of the entries under way to a member, the leader asks what has arrived.
+/// After this many heartbeat intervals without progress on entries in flight, the leader sends an empty append to
+/// detect a loss.
 const QUIET_HEARTBEATS: u64 = 2;
-/// Send times of this many heartbeat rounds are remembered; an answer to an older one confirms nothing.
+/// The number of heartbeat rounds whose send time is kept. A response to an older round does not extend a lease.
 const ROUNDS_REMEMBERED_MAX: usize = 1_024;
 
-/// What only a leader has.
+/// The state of the leader role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Leader {
     pub(super) since: Time,
-    /// First entry of the own term.
+    /// The index of the first entry of this term.
     pub(super) noop_index: Index,
     /// The no-op is committed and applied.
     pub(super) is_ready: bool,
     pub(super) peers: BTreeMap<MemberId, Progress>,
-    /// Number of the last heartbeat round, and when the last ones were sent.
+    /// The number of the last heartbeat round. `rounds_sent` has the send times of the most recent rounds.
     pub(super) round: u64,
     pub(super) rounds_sent: VecDeque<Time>,
     pub(super) heartbeat_due: Time,
     pub(super) quorum_due: Time,
-    /// Proposals whose caller waits, in log order.
+    /// Unresolved proposals, in log order.
     pending: VecDeque<(Index, Token)>,
     pub(super) uncommitted_bytes: usize,
     pub(super) reads_waiting: Vec<ReadOrigin>,
     pub(super) rounds_with_reads: VecDeque<ReadRound>,
     pub(super) transfer: Option<LeadershipTransfer>,
-    /// A transfer was started in this term, whatever became of it.
+    /// A transfer was started in this term, whether or not it succeeded.
     pub(super) has_transferred: bool,
     pub(super) change: Option<PendingChange>,
 }
@@ -105,19 +108,19 @@ impl Node {
         self.adopt_forwarded(out);
     }
 
-    /// Keeps one record per other member of the active configuration.
+    /// Makes `peers` match the other members of the active configuration.
     pub(super) fn align_peers(&mut self) {
         let newest = self.history.newest().config.clone();
-        let (own, next, question_due) = (self.settings.id, self.log.last_index() + 1, self.next_question());
+        let (own, next, loss_check_due) = (self.settings.id, self.log.last_index() + 1, self.next_loss_check());
         let Role::Leader(leader) = &mut self.role else { return };
         leader.peers.retain(|id, _| newest.contains(*id));
         for id in newest.members.keys().filter(|id| **id != own) {
-            leader.peers.entry(*id).or_insert_with(|| Progress::new(next, question_due));
+            leader.peers.entry(*id).or_insert_with(|| Progress::new(next, loss_check_due));
         }
         self.sealed.retain(|id, _| newest.contains(*id));
     }
 
-    /// Stops leading; every caller who waits is answered. A new leader may still commit what was appended.
+    /// Steps down and resolves all waiting requests. The next leader may still commit the entries that were appended.
     pub(super) fn step_down(&mut self, why: StepDown, out: &mut Vec<Effect>) {
         let Role::Leader(mut leader) = std::mem::replace(&mut self.role, Role::Follower) else { return };
         self.leader = None;
@@ -134,9 +137,9 @@ impl Node {
         out.push(Effect::Event(RaftEvent::SteppedDown { term: self.hard.term, why }));
     }
 
-    // ---- proposals -------------------------------------------------------------------------------------------------
+    // Proposals.
 
-    /// Appends a batch: one write, one append per member.
+    /// Appends a batch with one write and one append per peer.
     pub(super) fn propose(&mut self, batch: Vec<(Token, Bytes)>, out: &mut Vec<Effect>) {
         let mut accepted = Vec::with_capacity(batch.len());
         for (token, data) in batch {
@@ -160,7 +163,8 @@ impl Node {
         self.replicate_all(out);
     }
 
-    /// Decides before an index is given, so that "refused" is certain. Counts an admitted command at once.
+    /// Runs before an index is assigned, so a refused command never takes effect. Charges an admitted command to the
+    /// budget.
     fn admit(&mut self, _token: Token, data: &Bytes) -> Result<Admission, Refusal> {
         let Role::Leader(leader) = &mut self.role else {
             return Err(Refusal::NotLeader { leader: self.leader });
@@ -181,7 +185,7 @@ impl Node {
             (self.unapplied_bytes, self.settings.unapplied_bytes_max),
         ];
         for (used, limit_bytes) in budgets {
-            // An empty budget takes one command of any admissible size.
+            // An unused budget accepts one command of any valid size.
             if used > 0 && used + bytes > limit_bytes {
                 return Err(Refusal::Overloaded { uncommitted_bytes: used, limit_bytes });
             }
@@ -199,7 +203,7 @@ impl Node {
         }
     }
 
-    /// Appends payloads of the core's own making, which no budget refuses.
+    /// Appends the core's own entries, which no budget limits.
     pub(super) fn append_payloads(&mut self, payloads: impl IntoIterator<Item = Payload>, out: &mut Vec<Effect>) {
         let before = self.log.bytes();
         self.append_admitted(payloads, out);
@@ -210,13 +214,13 @@ impl Node {
     }
 
     fn append_admitted(&mut self, payloads: impl IntoIterator<Item = Payload>, out: &mut Vec<Effect>) {
-        assert!(self.is_leader(), "only a leader gives indexes");
+        assert!(self.is_leader(), "only a leader assigns indexes");
         let (term, first) = (self.hard.term, self.log.last_index() + 1);
         let entries = (first..).zip(payloads).map(|(index, payload)| Entry { term, index, payload }).collect();
         self.append(entries, out);
     }
 
-    // ---- commit ----------------------------------------------------------------------------------------------------
+    // Commit.
 
     pub(super) fn maybe_commit(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
@@ -235,14 +239,14 @@ impl Node {
         let before = self.commit;
         let config_before = self.committed_config().config.clone();
         self.commit_to(index, out);
-        self.tell_commit_to_all(out);
+        self.send_commit_to_all(out);
         let configs = self.history.between(before, index);
         if !configs.is_empty() {
             self.on_configs_committed(&config_before, &configs, out);
         }
     }
 
-    /// Answers callers whose entries committed, and frees their budget.
+    /// Resolves committed proposals and releases their budget.
     pub(super) fn resolve_committed(&mut self, bytes: usize, out: &mut Vec<Effect>) {
         let (commit, log) = (self.commit, &self.log);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -253,7 +257,7 @@ impl Node {
         }
     }
 
-    /// The leader serves once the first entry of its own term is committed and applied.
+    /// The leader is ready once the first entry of its term is committed and applied.
     pub(super) fn maybe_ready(&mut self, out: &mut Vec<Effect>) {
         let (applied, term) = (self.applied, self.hard.term);
         let since_last_leader_contact_us = self.now.since(self.last_contact);
@@ -271,7 +275,7 @@ impl Node {
         self.maybe_leave_joint(out);
     }
 
-    // ---- heartbeats ------------------------------------------------------------------------------------------------
+    // Heartbeats.
 
     pub(super) fn tick_leader(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
@@ -288,7 +292,7 @@ impl Node {
         }
     }
 
-    /// The instant up to which a majority has been heard.
+    /// The latest time by which a majority had responded.
     fn quorum_heard(&self, leader: &Leader) -> Time {
         reached(self.config(), |id| {
             if id == self.settings.id {
@@ -299,7 +303,8 @@ impl Node {
         })
     }
 
-    /// Sends one round to everybody. Never waits for a disk; carries the reads that wait.
+    /// Sends a heartbeat to every peer and attaches the waiting reads to this round. Heartbeats never wait for the
+    /// disk.
     pub(crate) fn heartbeat_round(&mut self, out: &mut Vec<Effect>) {
         let (now, term, commit) = (self.now, self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -311,7 +316,7 @@ impl Node {
         }
         for (id, peer) in &mut leader.peers {
             let commit = commit.min(peer.matched);
-            peer.commit_told = peer.commit_told.max(commit);
+            peer.commit_sent = peer.commit_sent.max(commit);
             peer.heartbeat_sent(leader.round, self.sealed.get(id).copied().unwrap_or(0));
             let msg = Msg::Heartbeat { term, commit, round: leader.round };
             out.push(Effect::Send { to: *id, msg, after: None });
@@ -320,35 +325,35 @@ impl Node {
         self.confirm_alone(out);
     }
 
-    /// A leader that is its own majority needs no answer.
+    /// The only voter confirms reads without waiting for responses.
     fn confirm_alone(&mut self, out: &mut Vec<Effect>) {
         if self.config().voters.iter().eq([&self.settings.id]) && !self.config().is_joint() {
             self.confirm_reads(out);
         }
     }
 
-    /// An idle member learns a new commit index at once, capped at what it is known to hold.
-    pub(super) fn tell_commit_to_all(&mut self, out: &mut Vec<Effect>) {
+    /// Sends the new commit index to every peer without waiting for the next heartbeat.
+    pub(super) fn send_commit_to_all(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let ids: Vec<MemberId> = leader.peers.keys().copied().collect();
         for id in ids {
             self.replicate(id, out);
-            self.tell_commit(id, out);
+            self.send_commit(id, out);
         }
     }
 
-    fn tell_commit(&mut self, id: MemberId, out: &mut Vec<Effect>) {
+    fn send_commit(&mut self, id: MemberId, out: &mut Vec<Effect>) {
         let (term, commit) = (self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&id) else { return };
         let commit = commit.min(peer.matched);
-        if commit > peer.commit_told {
-            peer.commit_told = commit;
+        if commit > peer.commit_sent {
+            peer.commit_sent = commit;
             self.send(id, Msg::Commit { term, commit }, out);
         }
     }
 
-    // ---- replication ---------------------------------------------------------------------------------------------------
+    // Replication.
 
     pub(super) fn replicate_all(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
@@ -358,7 +363,7 @@ impl Node {
         }
     }
 
-    /// Sends this member what it lacks, as far as its window allows.
+    /// Sends a peer the entries that it lacks, as far as its window allows.
     pub(super) fn replicate(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit, window) = (self.hard.term, self.commit, self.settings.inflight_bytes_max);
         let (now, et_us) = (self.now, self.settings.et_us());
@@ -366,15 +371,15 @@ impl Node {
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.reverted.is_none()) else { return };
         while peer.is_ready(window) {
             let Some(prev) = self.log.position_at(peer.next - 1) else {
-                // Behind the kept log. A silent member would only waste the stream. One that waits for its next snapshot
-                // gets it at a heartbeat answer after that.
+                // The peer needs compacted entries. A snapshot would be wasted on an unresponsive peer. If the next
+                // snapshot is not due yet, a later heartbeat response triggers it.
                 if now >= peer.snapshot_due && peer.is_active(now, et_us) {
                     peer.snapshot(self.log.base_index());
                     out.push(Effect::SendSnapshot { to, term });
                 }
                 return;
             };
-            let last = if peer.has_room(window) { self.log.last_index() } else { prev.index };
+            let last = if peer.has_window_space(window) { self.log.last_index() } else { prev.index };
             let entries = self.log.slice(peer.next, last, self.settings.max_append_bytes);
             let is_probe = matches!(peer.state, ReplicationState::Probe { .. });
             if entries.is_empty() && !is_probe {
@@ -383,14 +388,14 @@ impl Node {
             let last = prev.index + entries.len() as u64;
             let bytes = entries.iter().map(Entry::size_bytes).sum();
             peer.sent(last, bytes);
-            peer.commit_told = peer.commit_told.max(commit.min(last));
+            peer.commit_sent = peer.commit_sent.max(commit.min(last));
             let msg = Msg::Append { term, prev, entries, commit };
             out.push(Effect::Send { to, msg, after: None });
         }
     }
 
-    /// An answer of a member to its leader: enters a higher term; `true` if it is for this leadership.
-    fn is_for_me(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
+    /// Returns whether a peer's response is for the current leadership. Steps down if the response has a higher term.
+    fn accepts_response(&mut self, from: MemberId, term: Term, out: &mut Vec<Effect>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         if !leader.peers.contains_key(&from) || term < self.hard.term {
             return false;
@@ -409,16 +414,15 @@ impl Node {
         }
     }
 
-    /// The answer of a member that holds the log up to `matched` durably. Counts in the term it was given in only: later
-    /// ones may have truncated it.
+    /// An acknowledgement counts only in its own term, because a later leader may have truncated the entries.
     pub(super) fn on_append_reply(&mut self, from: MemberId, term: Term, matched: Index, out: &mut Vec<Effect>) {
-        if self.is_for_me(from, term, out) && matched <= self.log.last_index() {
+        if self.accepts_response(from, term, out) && matched <= self.log.last_index() {
             self.note_matched(from, matched, out);
             if let Some(peer) = self.peer_mut(from) {
                 peer.note_taken(matched);
             }
             self.replicate(from, out);
-            self.tell_commit(from, out);
+            self.send_commit(from, out);
         }
     }
 
@@ -427,7 +431,7 @@ impl Node {
         if peer.note_matched(matched) {
             out.push(Effect::Acked { peer: from, durable: matched });
             self.maybe_commit(out);
-            self.maybe_hand_over(from, out);
+            self.maybe_send_timeout_now(from, out);
         }
         self.seal(from);
     }
@@ -447,7 +451,7 @@ impl Node {
         hint: LogPosition,
         out: &mut Vec<Effect>,
     ) {
-        if !self.is_for_me(from, term, out) {
+        if !self.accepts_response(from, term, out) {
             return;
         }
         let common = self.log.find_conflict(hint);
@@ -456,19 +460,19 @@ impl Node {
         if !peer.is_rejected_by(prev_index) {
             return;
         }
-        // Without a common entry in memory the next one to send lies before the cut, and `replicate` asks for a snapshot.
+        // Without a common entry in memory, `next` is a compacted index and `replicate` sends a snapshot.
         let next = common.map_or(base, |common| common.index + 1).max(peer.matched + 1);
         peer.probe(next);
         self.replicate(from, out);
     }
 
-    fn next_question(&self) -> Time {
+    fn next_loss_check(&self) -> Time {
         self.now.after(QUIET_HEARTBEATS * self.settings.heartbeat_us)
     }
 
-    /// Asks what has arrived of all that was sent: an append without entries behind it matches, or is rejected with where
-    /// the log there ends.
-    fn ask_what_arrived(&mut self, to: MemberId, out: &mut Vec<Effect>) {
+    /// Sends an empty append that follows everything sent so far. The peer either acknowledges it or reports where its
+    /// log ends.
+    fn send_loss_check(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit) = (self.hard.term, self.commit);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to) else { return };
@@ -477,7 +481,7 @@ impl Node {
                 let msg = Msg::Append { term, prev, entries: Vec::new(), commit };
                 out.push(Effect::Send { to, msg, after: None });
             }
-            // The log was cut past it meanwhile: `replicate` sends a snapshot.
+            // That position has been compacted since, so `replicate` will send a snapshot.
             None => peer.probe(peer.next),
         }
     }
@@ -486,14 +490,14 @@ impl Node {
         &mut self,
         from: MemberId,
         term: Term,
-        answer: HeartbeatAnswer,
+        answer: HeartbeatResponse,
         out: &mut Vec<Effect>,
     ) {
-        if !self.is_for_me(from, term, out) {
+        if !self.accepts_response(from, term, out) {
             return;
         }
-        let HeartbeatAnswer { round, received, durable, promise_us, last_index } = answer;
-        let (now, last, next_question) = (self.now, self.log.last_index(), self.next_question());
+        let HeartbeatResponse { round, received, durable, promise_us, last_index } = answer;
+        let (now, last, next_loss_check) = (self.now, self.log.last_index(), self.next_loss_check());
         let Role::Leader(leader) = &mut self.role else { return };
         let sent_at = leader.sent_at(round);
         let Some(peer) = leader.peers.get_mut(&from) else { return };
@@ -501,13 +505,13 @@ impl Node {
             return;
         }
         if let Some(held) = peer.reverted {
-            return self.tell_reverted(from, held, out);
+            return self.notify_reverted(from, held, out);
         }
         if let Some(held) = peer.forgotten(round, last_index) {
-            // It forgot what it promised: nothing it says counts any more.
+            // The peer has lost acknowledged entries, so its responses no longer count.
             peer.revert(held);
             out.push(Effect::Event(RaftEvent::LogReverted { peer: from, held, last_index }));
-            self.tell_reverted(from, held, out);
+            self.notify_reverted(from, held, out);
             return;
         }
         if round > peer.acked_round {
@@ -518,33 +522,33 @@ impl Node {
             }
             peer.last_ack = Some(now);
         }
-        let is_question_due = peer.is_question_due(received, now, next_question);
+        let is_loss_check_due = peer.is_loss_check_due(received, now, next_loss_check);
         peer.note_received(received);
         self.note_matched(from, durable, out);
-        if is_question_due {
-            self.ask_what_arrived(from, out);
+        if is_loss_check_due {
+            self.send_loss_check(from, out);
         }
         self.replicate(from, out);
-        self.tell_commit(from, out);
+        self.send_commit(from, out);
         self.confirm_reads(out);
     }
 
-    /// A member that lost entries it had acknowledged must not vote either. The message may be lost, so it is sent again with
-    /// every heartbeat answer.
-    fn tell_reverted(&self, to: MemberId, held: Index, out: &mut Vec<Effect>) {
+    /// A member that lost acknowledged entries must not vote. This message can be lost, so every heartbeat response
+    /// triggers it again.
+    fn notify_reverted(&self, to: MemberId, held: Index, out: &mut Vec<Effect>) {
         self.send(to, Msg::YourLogReverted { term: self.hard.term, held }, out);
     }
 
-    /// Whatever was under way to this member may be lost.
-    pub(super) fn doubt(&mut self, id: MemberId) {
+    /// Called when messages in flight to this peer may have been lost.
+    pub(super) fn suspect_loss(&mut self, id: MemberId) {
         if let Some(peer) = self.peer_mut(id) {
-            peer.doubt();
+            peer.suspect_loss();
         }
     }
 
-    // ---- snapshots -------------------------------------------------------------------------------------------------
+    // Snapshots.
 
-    /// Entries above this stay in the log while a snapshot travels.
+    /// Entries after this index are kept while snapshots are being sent.
     pub(super) fn snapshot_floor(&self) -> Option<Index> {
         let Role::Leader(leader) = &self.role else { return None };
         let floors = leader.peers.values().filter_map(|peer| match peer.state {
@@ -566,9 +570,9 @@ impl Node {
         self.replicate(to, out);
     }
 
-    /// A member ignored or installed a snapshot: its log is at or above `index`, durable or not.
+    /// The peer installed a snapshot or did not need it. Its log reaches `index`, but may not be durable that far.
     pub(super) fn on_snapshot_reply(&mut self, from: MemberId, term: Term, index: Index, out: &mut Vec<Effect>) {
-        if !self.is_for_me(from, term, out) || index > self.log.last_index() {
+        if !self.accepts_response(from, term, out) || index > self.log.last_index() {
             return;
         }
         let (now, heartbeat_us) = (self.now, self.settings.heartbeat_us);
@@ -576,7 +580,7 @@ impl Node {
         if matches!(peer.state, ReplicationState::Snapshot { .. }) {
             peer.snapshot_ended(now, heartbeat_us);
         }
-        peer.came_to(index);
+        peer.note_progress(index);
         if !matches!(peer.state, ReplicationState::Pipeline) {
             peer.probe(index.max(peer.matched) + 1);
             self.replicate(from, out);
@@ -584,8 +588,8 @@ impl Node {
     }
 }
 
-/// A heartbeat answer. `received` and `durable` only as far as an append of this term has matched.
-pub(super) struct HeartbeatAnswer {
+/// The fields of [`Msg::HeartbeatReply`].
+pub(super) struct HeartbeatResponse {
     pub(super) round: u64,
     pub(super) received: Index,
     pub(super) durable: Index,
@@ -593,7 +597,7 @@ pub(super) struct HeartbeatAnswer {
     pub(super) last_index: Index,
 }
 
-/// What becomes of a proposal.
+/// Whether an admitted proposal is appended now or held until a transfer ends.
 enum Admission {
     Append,
     Held,

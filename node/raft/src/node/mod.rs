@@ -1,6 +1,6 @@
-//! The member: its state, the dispatch of inputs, and what it tells about itself.
+//! The state of a member, the dispatch of its inputs, and its status.
 //!
-//! Submodules hold one concern each and share the fields below; none of them keeps state of its own.
+//! Each submodule implements one part of the protocol on the fields of [`Node`].
 
 mod change;
 mod election;
@@ -28,15 +28,15 @@ use crate::types::{
 };
 use crate::wire::Msg;
 
-use leader::{HeartbeatAnswer, Leader};
+use leader::{HeartbeatResponse, Leader};
 use reads::ForwardedReads;
 use transfer::PendingTransfer;
 
-/// Terms and indexes above are not believed: they come from a broken sender, and arithmetic must not overflow.
-/// A billion per second would take a century to get there.
+/// Messages with a larger term or index are dropped, so that arithmetic cannot overflow. Reaching these values would
+/// take a century at a billion per second.
 const TERM_MAX: Term = 1 << 62;
 const INDEX_MAX: Index = 1 << 62;
-/// Far enough to mean "never".
+/// A deadline that is never reached.
 const NEVER: Time = Time(u64::MAX);
 
 /// One member of one Raft group.
@@ -57,23 +57,24 @@ pub struct Node {
     history: ConfigHistory,
     commit: Index,
     applied: Index,
-    /// The newest checkpoint holds everything up to here durably.
+    /// The index of the newest durable checkpoint.
     persisted: Index,
     unapplied_bytes: usize,
     role: Role,
     leader: Option<MemberId>,
-    /// Last word from a leader, of this term or an earlier one; `None` lifts the refusal to vote.
+    /// The last message from a leader of any term. Votes are refused for an election timeout after it, and `None` ends
+    /// that refusal.
     contact: Option<Time>,
-    /// The same, kept over elections: how long the group has been without a leader.
+    /// Like `contact`, but never cleared. It is used to measure failover time.
     last_contact: Time,
-    /// No votes before this, because a restart forgets the contact.
+    /// Votes are refused until this time, because a restart forgets `contact`.
     refuse_until: Time,
     election_due: Time,
-    /// Highest index an append or snapshot of this term has matched.
+    /// The highest index that an append or snapshot of this term has matched.
     matched_in_term: Index,
-    /// A snapshot that is replacing the member's state.
+    /// The snapshot that is being installed.
     installing: Option<SnapshotMeta>,
-    /// What each member held durably when it was committed: its log can never be shorter again.
+    /// The sealed index of each member; see [`sealed`].
     sealed: BTreeMap<MemberId, Index>,
     forwarded: ForwardedReads,
     pending_transfer: Option<PendingTransfer>,
@@ -90,7 +91,7 @@ enum Role {
     Leader(Box<Leader>),
 }
 
-/// What a member is doing.
+/// A member's role, without the state that goes with it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum RoleName {
     Follower,
@@ -99,20 +100,19 @@ pub enum RoleName {
     Leader,
 }
 
-/// What a leader knows of another member.
+/// The leader's view of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerStatus {
     pub id: MemberId,
-    /// Durable there.
+    /// The highest index that is durable on the peer and matches the leader's log.
     pub matched: Index,
     pub last_ack: Option<Time>,
-    /// Answered within one election timeout.
+    /// The peer has responded within the election timeout.
     pub is_active: bool,
     pub is_snapshotting: bool,
-    /// Its log is shorter than what it said was durable: it lost its disk, counts for nothing and must be replaced
-    /// under another id.
+    /// The peer has lost acknowledged entries. It counts toward no quorum and has to be replaced under a new ID.
     pub is_reverted: bool,
-    /// What it lacks of this leader's log: as many bytes as so many entries have on average.
+    /// The size of the entries that the peer lacks, estimated from the average entry size.
     pub behind_bytes: u64,
 }
 
@@ -128,18 +128,18 @@ pub struct Status {
     pub applied: Index,
     pub last_index: Index,
     pub last_term: Term,
-    /// The local log is on disk up to here.
+    /// The local log is durable up to this index.
     pub durable: Index,
-    /// The log begins behind this index.
+    /// The log starts after this index.
     pub compacted: Index,
-    /// Of a leader: its own term's first entry, and whether that is committed and applied (LeaderReady).
+    /// On a leader, the index of its term's first entry. `is_ready` is true once that entry is committed and applied.
     pub noop_index: Option<Index>,
     pub is_ready: bool,
-    /// Last word from a leader (of a leader: the current time of the core).
+    /// The last message from a leader. On a leader, this is the current time.
     pub leader_contact: Option<Time>,
-    /// Of a leader: a majority confirmed that it still led at this instant.
+    /// On a leader, the last time at which a majority confirmed its leadership.
     pub quorum_confirmed: Option<Time>,
-    /// Of a leader with lease reads: no majority votes before this instant.
+    /// On a leader with lease reads, the time before which no other leader can be elected.
     pub lease_until: Option<Time>,
     pub committed_config: ConfigEntry,
     pub newest_config: ConfigEntry,
@@ -149,24 +149,25 @@ pub struct Status {
     pub uncommitted_bytes: usize,
     pub transferring: Option<MemberId>,
     pub is_stalled: bool,
-    /// A write failed, or the log lost what it held: this member promises nothing any more.
+    /// A write failed or the log lost entries, so this member no longer votes or acknowledges.
     pub has_failed: bool,
     pub is_removed: bool,
 }
 
 impl Node {
-    /// Starts from what the disk gave back. The position of the loaded checkpoint follows as `Input::Persisted`
-    /// before any other input, if it is beyond the snapshot mark.
+    /// Starts from the recovered log. If the loaded checkpoint is beyond the snapshot mark, the first input must be
+    /// `Input::Persisted` with its position.
     ///
     /// # Panics
-    /// When `settings` or `disk` breaks a rule the core relies on ([`Settings::validate`], contiguous entries).
+    /// If `settings` fails [`Settings::validate`], or the recovered entries are not contiguous.
     pub fn restart(settings: Settings, disk: Recovered, now: Time, seed: u64) -> Node {
         if let Err(broken) = settings.validate() {
             panic!("a member starts only with valid settings: {broken}");
         }
         let Recovered { mut hard, snapshot, entries, incarnation } = disk;
         if snapshot.term > hard.term {
-            // A crash after an install and before the term was written: no vote of that term can have left.
+            // The member crashed after installing a snapshot and before writing its term, so it sent no vote in that
+            // term.
             hard = HardState { term: snapshot.term, vote: None };
         }
         let mut log = Log::behind(snapshot.position());
@@ -208,11 +209,11 @@ impl Node {
             settings,
         };
         node.schedule_election();
-        node.hurry_if_alone();
+        node.campaign_now_if_alone();
         node
     }
 
-    /// Feeds one input at `now` and collects what to do, in order. A clock that went back is taken as standing still.
+    /// Handles one input and appends its effects to `out`. If `now` is earlier than before, time stands still.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Effect>) {
         self.now = self.now.max(now);
         if self.has_failed {
@@ -229,7 +230,7 @@ impl Node {
             Input::WriteFailed => self.on_write_failed(out),
             Input::DiskStalled => self.on_disk_stalled(out),
             Input::PeerGone { peer } => self.on_peer_gone(peer),
-            Input::Dropped { to } => self.doubt(to),
+            Input::Dropped { to } => self.suspect_loss(to),
             Input::Applied { index } => self.on_applied(index, out),
             Input::Persisted { meta } => self.on_persisted(&meta, out),
             Input::SnapshotSent { to, index, ok } => self.on_snapshot_sent(to, index, ok, out),
@@ -240,7 +241,7 @@ impl Node {
         assert!(self.commit <= self.log.last_index(), "only entries in the log are committed");
     }
 
-    /// When the next `Input::Tick` is due. Feed messages that arrived before it first.
+    /// When the next `Input::Tick` is due. Pass the messages that have arrived by then first.
     pub fn deadline(&self) -> Time {
         if self.has_failed {
             return NEVER;
@@ -271,7 +272,7 @@ impl Node {
     }
 
     fn on_msg(&mut self, from: MemberId, msg: Msg, out: &mut Vec<Effect>) {
-        if msg.term() > TERM_MAX || self.tell_if_removed(from, &msg, out) {
+        if msg.term() > TERM_MAX || self.reject_removed_sender(from, &msg, out) {
             return;
         }
         match msg {
@@ -284,7 +285,7 @@ impl Node {
             Msg::AppendReject { term, prev_index, hint } => self.on_append_reject(from, term, prev_index, hint, out),
             Msg::Heartbeat { term, commit, round } => self.on_heartbeat(from, term, commit, round, out),
             Msg::HeartbeatReply { term, round, received, durable, promise_us, last_index } => {
-                let answer = HeartbeatAnswer { round, received, durable, promise_us, last_index };
+                let answer = HeartbeatResponse { round, received, durable, promise_us, last_index };
                 self.on_heartbeat_reply(from, term, answer, out);
             }
             Msg::Commit { term, commit } => self.on_commit(from, term, commit, out),
@@ -303,7 +304,7 @@ impl Node {
         }
     }
 
-    // ---- what the shell reports ------------------------------------------------------------------------------------
+    // Reports from the shell.
 
     fn on_written(&mut self, upto: WriteSeq, out: &mut Vec<Effect>) {
         let was_term_safe = self.durable.is_hard_state_written();
@@ -312,7 +313,7 @@ impl Node {
         }
         self.is_stalled = false;
         if !was_term_safe && self.durable.is_hard_state_written() {
-            self.wait_anew();
+            self.restart_election_timer();
         }
         self.count_own_vote(out);
         self.maybe_commit(out);
@@ -331,7 +332,7 @@ impl Node {
         }
     }
 
-    /// Whatever was promised is promised; nothing is promised from here on, and nothing is sent.
+    /// Stops permanently. Waiting requests are resolved, and nothing more is sent or written.
     fn stop(&mut self, why: StepDown, out: &mut Vec<Effect>) {
         let mut silent = Vec::new();
         if self.is_leader() {
@@ -365,11 +366,10 @@ impl Node {
         self.maybe_ready(out);
     }
 
-    /// A checkpoint holds everything up to `meta`. It contains committed entries only, so right after a start this also
-    /// says what is committed.
+    /// A checkpoint contains only committed entries, so at startup this also advances the commit index.
     fn on_persisted(&mut self, meta: &SnapshotMeta, out: &mut Vec<Effect>) {
         if self.installing.as_ref().is_some_and(|installing| installing.index <= meta.index) {
-            // The report overtook `Installed`, which says the same.
+            // This overtook `Installed`, which has the same effect.
             return;
         }
         if meta.index > self.commit {
@@ -381,14 +381,15 @@ impl Node {
             self.applied = meta.index;
             self.unapplied_bytes = 0;
             self.note_committed_configs(before, out);
-            self.hurry_if_alone();
+            self.campaign_now_if_alone();
         }
         self.persisted = self.persisted.max(meta.index);
         self.maybe_cut(out);
     }
 
-    /// The only member, by a committed configuration, waits for nobody: no leader contact can be hurt.
-    fn hurry_if_alone(&mut self) {
+    /// The only member of a committed configuration campaigns immediately, because there is no leader that it could
+    /// disturb.
+    fn campaign_now_if_alone(&mut self) {
         let newest = self.history.newest();
         let is_alone = newest.at.index <= self.commit && newest.config.members.keys().eq([&self.settings.id]);
         if is_alone && matches!(self.role, Role::Follower) {
@@ -396,7 +397,7 @@ impl Node {
         }
     }
 
-    /// Drops entries that the checkpoint holds, but keeps a tail for slow followers.
+    /// Compacts the entries that the checkpoint covers, except for a tail for slow followers.
     fn maybe_cut(&mut self, out: &mut Vec<Effect>) {
         let (mut upto, last) = (self.log.base_index(), self.log.last_index());
         let mut bytes = self.log.bytes();
@@ -427,16 +428,15 @@ impl Node {
         out.push(Effect::Write { seq: self.durable.next(), record: Record::SnapshotMark(meta) });
     }
 
-    // ---- shared steps ----------------------------------------------------------------------------------------------
+    // Steps that several roles share.
 
-    /// Writes term and vote.
     fn persist_hard(&mut self, out: &mut Vec<Effect>) -> WriteSeq {
         let seq = self.durable.hard_state();
         out.push(Effect::Write { seq, record: Record::HardState(self.hard) });
         seq
     }
 
-    /// Enters a higher term, with a vote in it or none.
+    /// Enters a higher term as a follower, optionally with a vote.
     fn enter_term(&mut self, term: Term, vote: Option<MemberId>, out: &mut Vec<Effect>) {
         assert!(term > self.hard.term, "the term never goes back");
         if self.is_leader() {
@@ -450,7 +450,7 @@ impl Node {
         out.push(Effect::Event(RaftEvent::BecameFollower { term, leader: None }));
     }
 
-    /// Moves the commit index and hands out what became committed.
+    /// Advances the commit index and emits the newly committed entries.
     fn commit_to(&mut self, index: Index, out: &mut Vec<Effect>) {
         assert!(index > self.commit, "the commit index only grows");
         assert!(index <= self.log.last_index(), "only entries in the log are committed");
@@ -480,7 +480,7 @@ impl Node {
         }
     }
 
-    /// Appends to this member's log: one write for the whole batch.
+    /// Appends to the local log with one write.
     fn append(&mut self, entries: Vec<Entry>, out: &mut Vec<Effect>) {
         for entry in &entries {
             self.log.push(entry.clone());
@@ -510,7 +510,7 @@ impl Node {
         out.push(Effect::Send { to, msg, after: None });
     }
 
-    /// The configuration that counts: the newest in the log.
+    /// The active configuration, which is the newest in the log.
     fn config(&self) -> &Membership {
         &self.history.newest().config
     }
@@ -519,7 +519,7 @@ impl Node {
         self.history.at(self.commit)
     }
 
-    // ---- what it tells about itself --------------------------------------------------------------------------------
+    // Status.
 
     pub fn id(&self) -> MemberId {
         self.settings.id
@@ -541,12 +541,12 @@ impl Node {
         self.commit
     }
 
-    /// The local log is on disk up to here: a checkpoint may reach no further.
+    /// The local log is durable up to this index. A checkpoint must not go beyond it.
     pub fn durable_index(&self) -> Index {
         self.durable.index()
     }
 
-    /// The term of an entry that is in memory, or of the cut.
+    /// The term of an entry in memory, or of the last compacted entry.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }
@@ -570,7 +570,7 @@ impl Node {
         }
     }
 
-    /// What this member, as the leader, knows of each other one.
+    /// The progress of each peer. Empty unless this member is the leader.
     pub fn peers(&self) -> Vec<PeerStatus> {
         match &self.role {
             Role::Leader(leader) => self.peer_statuses(leader),
@@ -627,7 +627,7 @@ impl Node {
     }
 }
 
-/// A member whose disk failed answers requests and nothing else.
+/// A stopped member refuses requests and ignores all other inputs.
 fn refuse_stopped(input: Input, out: &mut Vec<Effect>) {
     let mut refuse = |token: Token| {
         out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(Refusal::Stopped) });

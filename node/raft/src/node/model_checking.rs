@@ -1,5 +1,5 @@
-//! For exhaustive search: the same member without what only time and chance make different, and its decisions without
-//! the deadlines that lead to them. Nothing else uses it.
+//! Support for exhaustive search only: removes time and randomness from a member's state, and triggers its decisions
+//! without their deadlines.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ use crate::types::{Index, MemberId, Membership, Time};
 use super::{NEVER, Node, Role};
 
 impl Node {
-    /// Forgets every instant, the state of the generator and how many writes there were: nobody has been heard,
-    /// everything is due. Returns by how much write numbers went down.
+    /// Resets all times, the random generator and the write numbers, so that there is no leader contact and every
+    /// deadline is due. Returns the amount by which write numbers were lowered.
     pub fn forget_time(&mut self) -> u64 {
         self.now = Time(0);
         self.rng = CoreRng::new(0);
@@ -26,17 +26,16 @@ impl Node {
         self.durable.rebase()
     }
 
-    /// An election timeout passed and a majority would vote.
+    /// Acts as if the election timeout had passed and the pre-vote had succeeded.
     pub fn start_election(&mut self, out: &mut Vec<Effect>) {
         self.campaign(false, out);
     }
 
-    /// A heartbeat is due.
     pub fn send_heartbeats(&mut self, out: &mut Vec<Effect>) {
         self.heartbeat_round(out);
     }
 
-    /// A change passed every check that depends on time.
+    /// Acts as if a change had passed its barrier and all checks that depend on time.
     pub fn append_change(&mut self, config: Membership, out: &mut Vec<Effect>) {
         self.append_config(config, out);
     }
@@ -49,7 +48,7 @@ impl Node {
         self.applied
     }
 
-    /// A leader that is ready and has no change under way.
+    /// Whether this member is a ready leader with no change in flight.
     pub fn may_change(&self) -> bool {
         let newest = self.history.newest();
         matches!(&self.role, Role::Leader(leader) if leader.is_ready)
@@ -57,7 +56,7 @@ impl Node {
             && !newest.config.is_joint()
     }
 
-    /// Heartbeat rounds of this leadership.
+    /// The number of heartbeat rounds in this leader's term.
     pub fn rounds(&self) -> u64 {
         match &self.role {
             Role::Leader(leader) => leader.round,
@@ -76,14 +75,15 @@ impl super::leader::Leader {
             peer.acked_sent = None;
             peer.last_ack = peer.last_ack.map(|_| Time(0));
             peer.snapshot_due = Time(0);
-            peer.question_due = Time(0);
+            peer.loss_check_due = Time(0);
         }
     }
 }
 
-/// The same members under other names: what a group does cannot depend on them.
+/// Symmetry reduction: the behavior of a group does not depend on its member IDs.
 impl Node {
-    /// This member, with `name` for every member's id. Only for what the search reaches: no reads, transfers or snapshots.
+    /// A copy with every member ID mapped by `name`. It does not cover reads, transfers or snapshots, which the search
+    /// does not reach.
     pub fn renamed(&self, name: &dyn Fn(MemberId) -> MemberId) -> Node {
         let mut node = self.clone();
         let config = |config: &Membership| Membership {

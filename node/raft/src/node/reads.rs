@@ -1,10 +1,12 @@
-//! Linearizable reads: one heartbeat round confirms every read that was queued before it was sent.
+//! Linearizable reads. One heartbeat round confirms every read that was queued before the round was sent.
 //!
-//! Under a lease no round is needed: a majority has promised to vote for nobody until an instant that has not come yet,
-//! so nobody else can have committed anything. The index is fixed at the instant the lease was looked at.
+//! A lease read needs no round. A majority has promised not to vote until some future time, so no other leader can have
+//! committed anything. Its read index is the commit index at the moment when the lease is checked.
 //!
-//! A follower asks its leader for an index and the shell waits until it applied that much. Reads change nothing, so a
-//! read that ends without an index is certain not to have taken effect. Source: Ongaro, thesis §6.4.
+//! A follower asks the leader for a read index, and the shell waits until that index is applied. A read that fails has
+//! no effect and can be retried.
+//!
+//! Source: Ongaro, thesis §6.4.
 
 use crate::io::{Effect, ReadMode, Refusal, RequestOutcome};
 use crate::quorum::reached;
@@ -80,7 +82,7 @@ impl Node {
         self.ask_leader(out);
     }
 
-    /// Whether a read that came now would wait for the answer to a question under way, and then share the next one.
+    /// Whether a new read would wait for an outstanding confirmation and then share the next one.
     pub fn is_confirming_reads(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.rounds_with_reads.is_empty() && !self.holds_lease(),
@@ -88,7 +90,7 @@ impl Node {
         }
     }
 
-    // ---- leader ------------------------------------------------------------------------------------------------
+    // The leader's side.
 
     fn queue_read(&mut self, reader: ReadOrigin, mode: ReadMode, out: &mut Vec<Effect>) {
         if mode == ReadMode::Lease && self.holds_lease() {
@@ -111,8 +113,8 @@ impl Node {
         }
     }
 
-    /// Puts the waiting reads behind the round that is about to be sent. The index is fixed here: whatever was
-    /// acknowledged before a read arrived is at or below it.
+    /// Attaches the waiting reads to the round that is being sent. Every write that was acknowledged before they
+    /// arrived is at or below the current commit index.
     pub(super) fn attach_reads(&mut self) {
         let commit = self.commit;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -122,7 +124,7 @@ impl Node {
         }
     }
 
-    /// Answers what a majority confirmed, and starts the next round if reads came in meanwhile.
+    /// Releases the reads that a majority has confirmed, and starts another round if more are waiting.
     pub(super) fn confirm_reads(&mut self, out: &mut Vec<Effect>) {
         let confirmed = {
             let Role::Leader(leader) = &self.role else { return };
@@ -142,30 +144,29 @@ impl Node {
         }
     }
 
-    /// The highest heartbeat round a majority answered. The leader answers its own at once.
+    /// The highest round that a majority has answered, counting the leader itself.
     fn confirmed_round(&self, leader: &Leader) -> u64 {
         reached(self.config(), |id| {
             if id == self.settings.id { leader.round } else { leader.peers.get(&id).map_or(0, |peer| peer.acked_round) }
         })
     }
 
-    /// When the newest round a majority answered was sent.
+    /// The send time of the newest round that a majority has answered.
     pub(super) fn quorum_confirmed(&self, leader: &Leader) -> Option<Time> {
         reached(self.config(), |id| {
             if id == self.settings.id { Some(self.now) } else { leader.peers.get(&id).and_then(|peer| peer.acked_sent) }
         })
     }
 
-    // ---- leases ------------------------------------------------------------------------------------------------
+    // Leases.
 
-    /// This leader is ready and a majority has promised to vote for nobody now.
     fn holds_lease(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         leader.is_ready && self.lease_until(leader).is_some_and(|until| self.now < until)
     }
 
-    /// Until when the majority's promises hold, measured from the send time of what they answered and by the slowest
-    /// clock allowed. `None` while leases are off, and from the start of a transfer to the end of the term.
+    /// When the promises of a majority expire. Each is measured from the send time of its heartbeat, allowing for
+    /// drift. `None` if lease reads are disabled, or if a transfer was started in this term.
     pub(super) fn lease_until(&self, leader: &Leader) -> Option<Time> {
         let leases = self.settings.leases?;
         if leader.has_transferred {
@@ -173,7 +174,7 @@ impl Node {
         }
         Some(reached(self.config(), |id| {
             if id == self.settings.id {
-                // It votes for nobody while it leads.
+                // A leader grants no votes.
                 return NEVER;
             }
             let promise = leader.peers.get(&id).and_then(|peer| Some((peer.acked_sent?, peer.promise_us)));
@@ -194,7 +195,7 @@ impl Node {
         self.send(to, Msg::ReadIndexReply { term: self.hard.term, ctx, index }, out);
     }
 
-    /// Leadership ended: none of the reads got an index.
+    /// Refuses all unconfirmed reads when leadership ends.
     pub(super) fn fail_reads(&self, leader: &mut Leader, out: &mut Vec<Effect>) {
         let rounds = std::mem::take(&mut leader.rounds_with_reads);
         let waiting = std::mem::take(&mut leader.reads_waiting);
@@ -224,7 +225,7 @@ impl Node {
         }
     }
 
-    // ---- follower ----------------------------------------------------------------------------------------------
+    // The follower's side.
 
     /// Sends the waiting reads as one question, unless one is under way or nobody leads.
     pub(super) fn ask_leader(&mut self, out: &mut Vec<Effect>) {

@@ -1,4 +1,5 @@
-//! Leadership transfer: hold new proposals, catch the target up, tell it to start; give up after one election timeout.
+//! Leadership transfer. The leader holds new proposals, lets the target catch up, and tells it to start an election. It
+//! gives up after one election timeout.
 //!
 //! Source: Ongaro, thesis §3.10.
 
@@ -11,14 +12,14 @@ use crate::wire::Msg;
 
 use super::{Node, Role};
 
-/// A transfer this leader is making.
+/// A transfer in progress.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct LeadershipTransfer {
     pub(super) to: MemberId,
-    /// `None` when the leader started it by itself.
+    /// `None` if the leader started the transfer on its own.
     pub(super) token: Option<Token>,
     pub(super) deadline: Time,
-    pub(super) is_told: bool,
+    pub(super) is_timeout_now_sent: bool,
     pub(super) held: Vec<(Token, Bytes)>,
     pub(super) held_bytes: usize,
 }
@@ -54,31 +55,33 @@ impl Node {
     pub(super) fn start_transfer(&mut self, token: Option<Token>, to: MemberId, out: &mut Vec<Effect>) {
         let deadline = self.now.after(self.settings.et_us());
         let Role::Leader(leader) = &mut self.role else { return };
-        let transfer = LeadershipTransfer { to, token, deadline, is_told: false, held: Vec::new(), held_bytes: 0 };
+        let transfer =
+            LeadershipTransfer { to, token, deadline, is_timeout_now_sent: false, held: Vec::new(), held_bytes: 0 };
         leader.transfer = Some(transfer);
-        // `TimeoutNow` may arrive late, and voters then ignore that they hear a leader. So this term has no lease any more.
+        // `TimeoutNow` can arrive late, and voters then ignore their promises. Leases are therefore off for the rest of
+        // the term.
         leader.has_transferred = true;
         out.push(Effect::Event(RaftEvent::TransferStarted { to }));
-        self.maybe_hand_over(to, out);
+        self.maybe_send_timeout_now(to, out);
     }
 
-    /// Tells the target to start once it holds everything this leader has.
-    pub(super) fn maybe_hand_over(&mut self, peer: MemberId, out: &mut Vec<Effect>) {
+    /// Sends `TimeoutNow` once the target has the leader's whole log.
+    pub(super) fn maybe_send_timeout_now(&mut self, peer: MemberId, out: &mut Vec<Effect>) {
         let last = self.log.last_index();
         let term = self.hard.term;
         let Role::Leader(leader) = &mut self.role else { return };
         let matched = leader.peers.get(&peer).map_or(0, |progress| progress.matched);
         if let Some(transfer) = &mut leader.transfer
             && transfer.to == peer
-            && !transfer.is_told
+            && !transfer.is_timeout_now_sent
             && matched == last
         {
-            transfer.is_told = true;
+            transfer.is_timeout_now_sent = true;
             self.send(peer, Msg::TimeoutNow { term }, out);
         }
     }
 
-    /// The target did not take over in time: this leader goes on, or stops if its disk hangs.
+    /// Aborts a transfer that has timed out. The leader continues, unless its disk is stalled.
     pub(super) fn expire_transfer(&mut self, out: &mut Vec<Effect>) {
         let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -96,7 +99,7 @@ impl Node {
         }
     }
 
-    /// A leader whose disk hangs answers nobody: moves leadership, or gives it up when nobody could take it.
+    /// A leader with a stalled disk transfers leadership, or steps down if there is no target.
     pub(super) fn leave_stalled(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         if leader.transfer.is_some() {
@@ -108,7 +111,7 @@ impl Node {
         }
     }
 
-    /// The voter that answers and holds the most; it must hold every committed entry.
+    /// The best target among the allowed voters that have every committed entry.
     pub(super) fn best_transferee(&self, is_allowed: impl Fn(MemberId) -> bool) -> Option<MemberId> {
         let Role::Leader(leader) = &self.role else { return None };
         let is_able = |id: MemberId, peer: &Progress| {
@@ -121,14 +124,14 @@ impl Node {
         able.max_by_key(|(id, peer)| -> (Index, MemberId) { (peer.matched, **id) }).map(|(id, _)| *id)
     }
 
-    /// Ends the transfer of a leader that no longer leads. Held proposals never got an index.
+    /// Ends a transfer after stepping down. Held proposals were never appended, so they are refused.
     pub(super) fn end_transfer(&mut self, transfer: LeadershipTransfer, out: &mut Vec<Effect>) {
         for (token, _) in transfer.held {
             let outcome = RequestOutcome::Refused(Refusal::NotLeader { leader: None });
             out.push(Effect::Resolve { token, outcome });
         }
         let Some(token) = transfer.token else { return };
-        if transfer.is_told {
+        if transfer.is_timeout_now_sent {
             let deadline = self.now.after(self.settings.election_us.1);
             self.pending_transfer = Some(PendingTransfer { to: transfer.to, token, deadline });
         } else {
@@ -136,7 +139,7 @@ impl Node {
         }
     }
 
-    /// A new leader is known: answers the caller of a transfer.
+    /// Resolves a pending transfer once the new leader is known.
     pub(super) fn settle_transfer(&mut self, leader: MemberId, out: &mut Vec<Effect>) {
         if let Some(pending_transfer) = self.pending_transfer.take() {
             let outcome = if pending_transfer.to == leader {

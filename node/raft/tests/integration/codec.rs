@@ -1,4 +1,4 @@
-//! Whatever is encoded comes back equal, and no input makes a decoder panic or accept a second spelling.
+//! Every value survives a round trip, and no input makes a decoder panic or accept a non-canonical encoding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,14 +124,14 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_message_is_an_error(value in msg(), cut in any::<prop::sample::Index>()) {
+    fn a_truncated_message_is_an_error(value in msg(), cut in any::<prop::sample::Index>()) {
         let bytes = bytes_of(|buf| wire::encode(&value, buf));
         let mut short = bytes.slice(..cut.index(bytes.len()));
         prop_assert!(wire::decode(&mut short).is_err());
     }
 
     #[test]
-    fn a_flipped_bit_never_panics_and_what_is_accepted_has_one_spelling(value in msg(), at in any::<prop::sample::Index>(), bit in 0..8) {
+    fn a_flipped_bit_is_rejected_or_decodes_canonically(value in msg(), at in any::<prop::sample::Index>(), bit in 0..8) {
         let mut bytes = bytes_of(|buf| wire::encode(&value, buf)).to_vec();
         let at = at.index(bytes.len());
         bytes[at] ^= 1_u8 << bit;
@@ -160,7 +160,7 @@ fn one_spelling(bytes: Bytes) -> Result<(), TestCaseError> {
 }
 
 #[test]
-fn a_claimed_count_allocates_nothing() {
+fn a_count_beyond_the_input_is_rejected_before_allocating() {
     let mut buf = vec![5_u8];
     buf.extend([0; 32]);
     buf.extend(60_000_u32.to_le_bytes());
@@ -200,7 +200,7 @@ fn configurations_that_break_an_invariant_are_refused() {
     }
 }
 
-/// There is room for members that vote and hold no state; a program that does not know them must not take them for others.
+/// The format allows future kinds of members, which this release must not mistake for the known kind.
 #[test]
 fn a_member_of_an_unknown_kind_is_refused_by_name() {
     let members = BTreeMap::from([(MemberId(5), MemberInfo::default())]);

@@ -1,4 +1,4 @@
-//! No random schedule breaks a promise. `RAFT_SEED=n` replays one, `RAFT_SEEDS=n` runs that many.
+//! Checks safety and liveness under random schedules. `RAFT_SEED=n` replays one, and `RAFT_SEEDS=n` runs that many.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
-/// What must have happened somewhere, or the schedules are too tame.
+/// Effects that some schedule must produce, or the schedules cover too little.
 const MUST_HAPPEN: &[&str] = &[
     "Write TruncateTo",
     "Write SnapshotMark",

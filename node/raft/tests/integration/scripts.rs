@@ -1,5 +1,5 @@
-//! Every script in `tests/scripts` happens as written. `UPDATE=1` writes what happened into the scripts instead of
-//! comparing; `SCRIPT=name` runs those whose path contains the name.
+//! Compares each script in `tests/scripts` with its recorded output. `UPDATE=1` rewrites the output instead, and
+//! `SCRIPT=name` selects the scripts whose path contains `name`.
 
 #[test]
 fn every_script_happens_as_written() {
@@ -16,5 +16,5 @@ fn every_script_happens_as_written() {
             failed.push(path);
         }
     }
-    assert!(failed.is_empty(), "scripts that happen otherwise (UPDATE=1 rewrites them): {failed:#?}");
+    assert!(failed.is_empty(), "scripts with different output (UPDATE=1 rewrites them): {failed:#?}");
 }

@@ -1,4 +1,4 @@
-//! The shortest way through the interface: one voter, no network.
+//! The simplest use of the interface: one voter and no network.
 
 use bytes::Bytes;
 use quorate_raft::io::{Effect, Input, RaftEvent, RequestOutcome};
@@ -23,7 +23,7 @@ fn step(node: &mut Node, input: Input) -> Vec<Effect> {
 }
 
 #[test]
-fn a_single_voter_elects_itself_and_commits_only_what_its_disk_holds() {
+fn a_single_voter_elects_itself_and_commits_only_flushed_entries() {
     let mut node = alone();
     let out = step(&mut node, Input::Tick);
     let hard = HardState { term: 1, vote: Some(MemberId(1)) };

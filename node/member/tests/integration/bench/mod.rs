@@ -1,4 +1,4 @@
-//! A member with a log, a machine and two others that do what the test says.
+//! A member with a log and a state machine, whose two peers are played by the test.
 
 use std::collections::BTreeSet;
 
@@ -19,16 +19,16 @@ pub const OWN: MemberId = MemberId(1);
 pub const LEADER: MemberId = MemberId(2);
 pub const OTHER: MemberId = MemberId(3);
 
-/// What came of an input, and of all that was due with it.
+/// The effects of an input and of everything that became due with it.
 #[derive(Debug, Default)]
 pub struct Told {
     pub messages: Vec<(MemberId, PeerMessage)>,
     pub failed: Vec<(Token, CallError)>,
     pub reads: Vec<(Token, Index)>,
-    /// Numbers of the questions to the leader about its newest index.
+    /// The `ctx` of each read index request.
     pub questions: Vec<u64>,
     pub replicated: Vec<(Token, Option<ReplicationReport>)>,
-    /// Commands that entered the log of this member as a leader.
+    /// The number of commands that this member appended as the leader.
     pub appended: usize,
     pub sends_clients_away: bool,
     pub is_over: bool,
@@ -47,7 +47,7 @@ impl Told {
     }
 }
 
-/// To whom writes were forwarded, for which term, and which.
+/// The target, term and token of each forwarded write.
 pub fn forwards(told: &Told) -> Vec<(MemberId, Term, Token)> {
     let forward = |(to, message): &(MemberId, PeerMessage)| match message {
         PeerMessage::Forward { number, term, .. } => Some((*to, *term, Token(*number))),
@@ -85,7 +85,7 @@ impl Bench {
         Bench { member, now: Time(1_000), state, last: LogPosition::ZERO, committed: Vec::new(), round: 1 }
     }
 
-    /// Feeds an input and whatever follows from it at once: writes are durable, and what is committed is applied.
+    /// Handles an input, completing writes and applying committed entries immediately.
     pub fn step(&mut self, input: MemberInput) -> Told {
         let mut told = Told::default();
         let mut inputs = vec![input];
@@ -157,7 +157,7 @@ impl Bench {
         self.step(MemberInput::Write { token, payload: encode_proposal(OWN, token, command) })
     }
 
-    /// What a client reads here.
+    /// The applied value of a key.
     pub fn read(&self, key: &str) -> Option<Bytes> {
         self.state.reader().view().get(key.as_bytes()).map(|kv| kv.value.clone())
     }
@@ -166,7 +166,7 @@ impl Bench {
         self.step(MemberInput::Write { token, payload: put(OWN, token, key, value_bytes) })
     }
 
-    /// Time passes in steps of a millisecond, and nobody says anything.
+    /// Advances time in steps of a millisecond, without messages from peers.
     pub fn pass(&mut self, micros: u64) -> Told {
         let mut told = Told::default();
         let until = self.now.after(micros);
@@ -179,7 +179,7 @@ impl Bench {
         told
     }
 
-    /// Somebody leads this term, and this member hears of it.
+    /// Delivers a heartbeat from the leader of `term`.
     pub fn follow(&mut self, from: MemberId, term: Term) -> Told {
         self.step(MemberInput::Msg { from, msg: Msg::Heartbeat { term, commit: 0, round: 1 } })
     }
@@ -196,7 +196,7 @@ impl Bench {
         self.append(from, term, commands.iter().map(payload).collect(), true)
     }
 
-    /// Others decide on a pending write; this member will see it in a snapshot only.
+    /// Applies the decision on a pending write without an input to the member, which will see it only in a snapshot.
     pub fn decide_unseen(&mut self, decision: &WriteDecision) {
         let mut changes = self.state.turn();
         let index = changes.machine().applied_index() + 1;
@@ -235,28 +235,28 @@ impl Bench {
         told
     }
 
-    /// This member is elected, and its first entry is committed and applied.
+    /// Elects this member, and commits and applies its first entry.
     pub fn lead(&mut self) -> Term {
         let (term, matched) = (self.elect(), self.last.index);
         self.acknowledge(OTHER, term, matched);
-        // Who answers a heartbeat can take over.
+        // A peer must have answered a heartbeat to be a transfer target.
         self.answer_heartbeat(OTHER, term, matched);
         term
     }
 
-    /// The first heartbeat of this member as a leader is answered, or the last one.
+    /// Answers this leader's latest heartbeat.
     pub fn answer_heartbeat(&mut self, from: MemberId, term: Term, matched: u64) -> Told {
         let (received, durable, round) = (matched, matched, self.round);
         let alive = Msg::HeartbeatReply { term, round, received, durable, promise_us: 0, last_index: matched };
         self.step(MemberInput::Msg { from, msg: alive })
     }
 
-    /// As the leader of this term it hears that another one holds everything up to `matched`.
+    /// Delivers a peer's acknowledgement of entries up to `matched`.
     pub fn acknowledge(&mut self, from: MemberId, term: Term, matched: u64) -> Told {
         self.step(MemberInput::Msg { from, msg: Msg::AppendReply { term, matched } })
     }
 
-    /// This member is elected, and nobody has answered its first entry yet.
+    /// Elects this member without acknowledging its first entry.
     pub fn elect(&mut self) -> Term {
         while !self.member.node().is_leader() {
             self.pass(10_000);

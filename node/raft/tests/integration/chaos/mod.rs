@@ -1,6 +1,6 @@
-//! Random schedules: messages lost, doubled and reordered, crashes between any two writes, changes and transfers at any
-//! moment, in half of them under leases with clocks that run apart. The bench checks safety at every step; each schedule
-//! ends with a healed group that must serve again.
+//! Random schedules with lost, duplicated and reordered messages, crashes between any two writes, and changes and
+//! transfers at any time. Half of them use lease reads with drifting clocks. [`Net`] checks safety at every step, and
+//! each schedule ends by healing the group, which must then serve requests.
 
 use bytes::Bytes;
 use quorate_raft::Settings;
@@ -57,9 +57,9 @@ pub struct Chaos {
     loss_one_in: usize,
     crash_one_in: usize,
     proposals: u64,
-    /// Messages that come again much later.
+    /// Duplicates that are delivered much later.
     old: Vec<Flight>,
-    /// What an operator saw the last time.
+    /// The configuration that the previous change observed.
     view: Option<ConfigId>,
 }
 
@@ -72,7 +72,7 @@ impl Chaos {
         for number in 1..=MEMBERS {
             let mut settings = settings_of(number, &mut dice);
             settings.leases = has_leases.then_some(LeaseSettings::DEFAULT);
-            // Who is not in the first configuration waits, empty, to be added.
+            // Members outside the first configuration start empty and wait to be added.
             let snapshot = if voters.contains(&number) { bootstrap(&voters) } else { SnapshotMeta::default() };
             net.add(settings, snapshot);
             if has_leases {
@@ -112,7 +112,7 @@ impl Chaos {
             17 => self.disturb(),
             18 => self.crash(),
             _ => {
-                // A quick burst, so that something gets done between the faults.
+                // A burst of work, so that the group makes progress between faults.
                 for _ in 0..6 {
                     self.fly();
                     let member = self.member();
@@ -171,10 +171,10 @@ impl Chaos {
         }
     }
 
-    /// Mostly the leader.
+    /// Picks a member, usually the leader.
     fn target(&mut self) -> MemberId {
         let anybody = self.member();
-        // Who was left behind may still think that it leads.
+        // A partitioned member may still consider itself the leader.
         let leads = |id: &MemberId| self.net.member(*id).node().is_leader();
         let leaders: Vec<MemberId> = self.net.up().into_iter().filter(leads).collect();
         match self.dice.below(8) {
@@ -184,7 +184,7 @@ impl Chaos {
         }
     }
 
-    /// Mostly changes that could be right: the leader's own view names the candidates.
+    /// Requests a change, usually one that is valid in the leader's configuration.
     fn reconfigure(&mut self) {
         let leader = self.target();
         let (mut other, mut third) = (self.member(), self.member());
@@ -255,7 +255,7 @@ impl Chaos {
         members.into_iter().all(|member| self.net.member(*member).node().status().applied == status.commit)
     }
 
-    /// Everything works again: the group must elect, commit a fresh write and answer a read everywhere it counts.
+    /// Removes all faults. The group must then elect a leader, commit a write, and serve a read on every member.
     fn heal(&mut self) {
         self.cuts.clear();
         let down: Vec<MemberId> =
@@ -303,7 +303,7 @@ impl Chaos {
     }
 }
 
-/// One schedule from its seed. Panics where a promise is broken.
+/// Runs one schedule. Panics if an invariant is violated.
 pub fn run_schedule(seed: u64) -> Chaos {
     let mut chaos = Chaos::new(seed);
     for _ in 0..STEPS {
@@ -313,11 +313,11 @@ pub fn run_schedule(seed: u64) -> Chaos {
     chaos
 }
 
-// ---- leases ----------------------------------------------------------------------------------------------------------
+// Lease reads.
 
-/// Leaders cut off while the others go on, and lease reads asked of everybody who thinks that it leads: clocks run apart,
-/// answers and orders to start come late, members restart with another election timeout, connections break. The guard is
-/// off, so that nothing but the rules keeps reads right.
+/// Partitions leaders and sends lease reads to every member that considers itself the leader. Clocks drift, heartbeat
+/// responses and `TimeoutNow` arrive late, members restart with other election timeouts, and connections break. The
+/// lease guard is zero, so only the protocol keeps reads linearizable.
 pub fn run_lease_schedule(seed: u64) -> Net {
     const TIMEOUTS_US: [u64; 3] = [150_000, 150_000, 450_000];
     let mut dice = Dice(seed);
@@ -375,7 +375,7 @@ pub fn run_lease_schedule(seed: u64) -> Net {
     net
 }
 
-/// Delivers, flushes and applies until all is done but what is cut off or late.
+/// Delivers, flushes and applies everything except partitioned and delayed messages.
 fn pass_on(net: &mut Net, dice: &mut Dice, cut_off: Option<MemberId>, late: &mut Vec<(Time, Flight)>) {
     let now = net.now;
     net.flights.extend(late.extract_if(.., |(due, _)| *due <= now).map(|(_, flight)| flight));

@@ -1,5 +1,5 @@
-//! A group of members under full control: every message, flush, apply and crash is a call. Checks the safety properties
-//! of Raft after each of them, from what the members promised rather than from what they believe.
+//! A group in which the test triggers every delivery, flush, apply and crash. Raft's safety properties are checked
+//! after each step, against the members' disks and messages instead of their own state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -62,7 +62,7 @@ impl Disk {
     }
 }
 
-/// What the recovery of a log knows.
+/// Queries and updates on a recovered log.
 pub trait DiskView {
     fn last(&self) -> Index;
     fn holds(&self, index: Index, term: Term) -> bool;
@@ -89,7 +89,7 @@ impl DiskView for Recovered {
     }
 }
 
-/// The replicated machine: the list of what was applied.
+/// The state machine, which is the list of applied entries.
 #[derive(Clone, Debug)]
 pub struct Engine {
     pub applied: Vec<Entry>,
@@ -133,9 +133,9 @@ pub struct Member {
     staged: Option<Engine>,
     pub installing: Option<SnapshotMeta>,
     boots: u64,
-    /// It has no room for a snapshot.
+    /// It has no space for a snapshot.
     pub is_full: bool,
-    /// How much faster its clock runs than the bench's, in parts per million.
+    /// How much faster its clock runs than the test's, in parts per million.
     pub rate_ppm: i64,
 }
 
@@ -145,7 +145,7 @@ impl Member {
     }
 }
 
-/// Something under way between two members.
+/// A message or snapshot in flight.
 #[derive(Clone, Debug)]
 pub enum Packet {
     Msg(Msg),
@@ -159,7 +159,7 @@ pub struct Flight {
     pub packet: Packet,
 }
 
-/// What the group must never contradict.
+/// The history that later steps must be consistent with.
 #[derive(Default, Debug)]
 pub struct Truth {
     leaders: BTreeMap<Term, MemberId>,
@@ -182,11 +182,11 @@ pub struct Net {
     pub members: BTreeMap<MemberId, Member>,
     pub flights: Vec<Flight>,
     pub truth: Truth,
-    /// Effects of the last call, for whoever prints them.
+    /// The effects since the trace was last taken.
     pub trace: Vec<(MemberId, Effect)>,
     pub seed: u64,
     tokens: u64,
-    /// Who was asked: a crash takes the question with it.
+    /// The member of each unresolved request. A crash discards that member's requests.
     asked: BTreeMap<Token, MemberId>,
 }
 
@@ -241,7 +241,7 @@ impl Net {
         Time(u64::try_from(u128::from(self.now.0) * u128::from(rate) / 1_000_000).expect("a short test"))
     }
 
-    /// When a member is due, on the clock of the bench.
+    /// A member's deadline on the test's clock.
     pub fn deadline(&self, id: MemberId) -> Time {
         let member = self.member(id);
         let Time(due) = member.node().deadline();
@@ -270,10 +270,10 @@ impl Net {
         leaders.max_by_key(|id| self.member(*id).node().term())
     }
 
-    // ---- process ---------------------------------------------------------------------------------------------------
+    // Crashes and restarts.
 
-    /// Power fails: the first `writes_kept` writes under way still reached the disk, the engine falls back to what it
-    /// persisted, and nothing more is sent.
+    /// A power failure. The first `writes_kept` pending writes reach the disk, the state reverts to its checkpoint, and
+    /// unsent messages are lost.
     pub fn crash(&mut self, id: MemberId, writes_kept: usize) {
         self.asked.retain(|_, asked| *asked != id);
         let member = self.member_mut(id);
@@ -290,7 +290,7 @@ impl Net {
         member.engine = member.persisted.clone();
     }
 
-    /// The disk of a member that is down is empty again, as on the first day.
+    /// Replaces the disk of a stopped member with a freshly bootstrapped one.
     pub fn wipe(&mut self, id: MemberId) {
         let first = bootstrap(&[1, 2, 3]);
         let member = self.member_mut(id);
@@ -306,7 +306,7 @@ impl Net {
         member.boots += 1;
         let meta = member.persisted.meta();
         let disk = &mut member.disk.recovered;
-        // An engine the log does not reach (a crash between an install and its mark) counts as the mark.
+        // After a crash between an install and its mark, the checkpoint serves as the mark.
         let is_beyond = meta.index > disk.snapshot.index && !disk.holds(meta.index, meta.term);
         if is_beyond {
             disk.mark(meta.clone());
@@ -318,7 +318,7 @@ impl Net {
         }
     }
 
-    // ---- inputs ----------------------------------------------------------------------------------------------------
+    // Inputs.
 
     pub fn step(&mut self, id: MemberId, input: Input) {
         let now = self.local(id);
@@ -404,7 +404,7 @@ impl Net {
         }
     }
 
-    /// The engine persists what it applied, as far as the local log is durable.
+    /// Checkpoints the applied state, if the local log is durable that far.
     pub fn persist(&mut self, id: MemberId) {
         let member = self.member_mut(id);
         let Some(node) = &member.node else { return };
@@ -417,7 +417,7 @@ impl Net {
         self.step(id, Input::Persisted { meta });
     }
 
-    /// The engine finishes the swap to a snapshot.
+    /// Finishes installing a snapshot.
     pub fn install(&mut self, id: MemberId) {
         let member = self.member_mut(id);
         let Some(meta) = member.installing.take() else { return };
@@ -426,12 +426,12 @@ impl Net {
         member.engine = staged;
         member.persisted = member.engine.clone();
         member.to_apply.clear();
-        // The report of the engine may overtake the one of the swap.
+        // `Persisted` can overtake `Installed`.
         self.step(id, Input::Persisted { meta: meta.clone() });
         self.step(id, Input::Installed { index: meta.index });
     }
 
-    // ---- network ---------------------------------------------------------------------------------------------------
+    // The network.
 
     fn send(&mut self, from: MemberId, to: MemberId, msg: Msg) {
         if let Msg::VoteReply { term, granted: true } = msg {
@@ -449,7 +449,7 @@ impl Net {
         self.flights.push(Flight { from, to, packet });
     }
 
-    /// Hands one packet over. A packet to a member that is down or unknown is lost.
+    /// Delivers a packet. It is lost if its receiver is down or unknown.
     pub fn deliver(&mut self, flight: Flight) {
         let Flight { from, to, packet } = flight;
         let is_up = self.members.get(&to).is_some_and(|member| member.node.is_some());
@@ -479,7 +479,7 @@ impl Net {
         }
     }
 
-    // ---- effects ---------------------------------------------------------------------------------------------------
+    // Effects.
 
     fn take(&mut self, id: MemberId, was_leader: bool, effect: Effect) {
         match effect {
@@ -556,7 +556,7 @@ impl Net {
         }
     }
 
-    /// Committed means: on the disks of a majority, of both halves while joint.
+    /// A committed entry must be on the disks of a majority, of both halves if the configuration is joint.
     fn check_on_quorum(&self, id: MemberId, entry: &Entry) {
         let config = self.member(id).node().status().newest_config.config;
         let holds = |id: &&MemberId| {
@@ -575,7 +575,7 @@ impl Net {
         }
     }
 
-    /// What a leader counts is on the disk of who said so.
+    /// An acknowledged entry must be on the peer's disk.
     fn check_acked(&self, id: MemberId, peer: MemberId, durable: Index) {
         let leader = self.member(id).node();
         let Some(disk) = self.members.get(&peer).map(|member| &member.disk.recovered) else { return };
@@ -590,7 +590,7 @@ impl Net {
         let first = *self.truth.leaders.entry(term).or_insert(id);
         assert_eq!(first, id, "two leaders in term {term}");
         let node = self.members[&id].node();
-        // A leader of an old term may come late; it cannot commit anything any more.
+        // A leader of an older term can be elected late. It cannot commit anything.
         let before = self.truth.committed_in.iter().take_while(|committed_in| **committed_in < term).count();
         for entry in &self.truth.committed[..before] {
             if entry.index > node.status().compacted {
@@ -615,7 +615,7 @@ impl Net {
         assert_eq!(before, None, "{token:?} is resolved once");
     }
 
-    /// Refused means: it never happens. Needs proposals of distinct bytes.
+    /// Checks that no refused proposal was committed. All proposals must have distinct bytes.
     pub fn check_refused(&self) {
         let committed: BTreeSet<&Bytes> = self
             .truth
@@ -633,14 +633,14 @@ impl Net {
         }
     }
 
-    /// Questions to members that did not crash since, without an answer.
+    /// The number of unresolved requests to members that have not crashed since.
     pub fn unanswered_since_boot(&self) -> usize {
         self.asked.len()
     }
 
-    // ---- calm ------------------------------------------------------------------------------------------------------
+    // Running without faults.
 
-    /// Delivers, flushes, applies and installs until nothing is under way at this instant.
+    /// Delivers, flushes, applies and installs until nothing is pending, without advancing time.
     pub fn settle(&mut self, is_cut: impl Fn(MemberId, MemberId) -> bool) {
         const ROUNDS_MAX: usize = 10_000;
         for _ in 0..ROUNDS_MAX {
@@ -663,7 +663,7 @@ impl Net {
         panic!("the group does not come to rest at {:?}", self.now);
     }
 
-    /// Lets `micros` pass, one deadline after the other.
+    /// Advances time by `micros`, handling each deadline.
     pub fn run(&mut self, micros: u64, is_cut: impl Fn(MemberId, MemberId) -> bool) {
         const TICKS_PER_MS_MAX: u64 = 20;
         let end = self.now.after(micros);

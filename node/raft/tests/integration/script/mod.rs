@@ -44,7 +44,7 @@ use crate::net::{self, Flight, Net, Packet, bootstrap, id};
 struct Script {
     net: Net,
     cuts: Vec<(MemberId, MemberId)>,
-    /// Messages that arrive much later.
+    /// Messages that `hold` has set aside.
     held: Vec<Flight>,
     is_traced: bool,
     text: String,
@@ -211,7 +211,7 @@ impl Script {
         self.net.settle(|from, to| cuts.contains(&(from, to)));
     }
 
-    /// Longer than any election timeout passes; whoever led and hears nobody is woken first, and gives up.
+    /// Waits out every election timeout, lets a partitioned leader step down, and then wakes `id` first.
     fn elect(&mut self, id: MemberId) {
         self.settle();
         self.net.now = self.net.now.after(400_000);
@@ -233,7 +233,7 @@ impl Script {
 
     fn fly(&mut self, link: &str, count: usize, fate: Fate) {
         let (from, to) = Script::link(link);
-        // Only what is under way now: an answer to a delivered message waits for the next command.
+        // Only messages that are in flight now. Responses to them wait for the next command.
         let is_on_link =
             |flight: &Flight| from.is_none_or(|id| id == flight.from) && to.is_none_or(|id| id == flight.to);
         let mut chosen = Vec::new();
@@ -297,7 +297,7 @@ impl Script {
     }
 }
 
-/// Only told while tracing: how, not what.
+/// Effects that are printed only while tracing.
 fn is_detail(effect: &Effect) -> bool {
     match effect {
         Effect::Write { .. } | Effect::Send { .. } | Effect::Commit { .. } | Effect::Acked { .. } => true,
@@ -339,7 +339,9 @@ fn event_text(event: &RaftEvent) -> String {
         RaftEvent::ConfigCommitted { at, config: _ } => format!("config {}.{} committed", at.term, at.index),
         RaftEvent::Removed { at } => format!("is removed by config {}.{}", at.term, at.index),
         RaftEvent::TransferStarted { to } => format!("starts a transfer to {to}"),
-        RaftEvent::Reverted { held, last_index } => format!("stops for good: it held {held} and ends at {last_index}"),
+        RaftEvent::Reverted { held, last_index } => {
+            format!("halts: it acknowledged {held} and its log ends at {last_index}")
+        }
         RaftEvent::LogReverted { peer, held, last_index } => format!("finds {peer} at {last_index} that held {held}"),
         RaftEvent::SteppedDown { term, why } => format!("stops leading term {term}: {why:?}"),
     }
@@ -432,7 +434,7 @@ fn progress(net: &Net, id: MemberId) -> String {
     text
 }
 
-/// Runs one script and returns it with what happened.
+/// Runs a script and returns it with its actual output.
 pub fn run(script: &str) -> String {
     let mut state = Script::new();
     let mut result = String::new();
