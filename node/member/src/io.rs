@@ -235,6 +235,8 @@ pub enum PeerMessage {
     AppliedTold {
         index: Index,
     },
+    /// The leader's [`quorate_raft::Node::sealed_indexes`]. Sent from cluster version 0.4.
+    SealedIndexes(Vec<(MemberId, Index)>),
 }
 
 /// Why a forwarded write was refused. It has not been executed.

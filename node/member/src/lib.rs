@@ -81,6 +81,7 @@ mod reads;
 pub mod replication;
 mod requests;
 pub mod salvage;
+mod sealed;
 mod stopping;
 
 pub use batches::{BATCH_SIZE_BUCKETS, BatchLimits, BatchSizes};

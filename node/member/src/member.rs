@@ -13,6 +13,7 @@ use crate::io::{MemberEffect, MemberInput, PeerMessage};
 use crate::reads::Reads;
 use crate::replication::{ReplicaQuestions, Watching};
 use crate::requests::{OpenRequests, Request, Retry};
+use crate::sealed::SealedReport;
 use crate::stopping::Stopping;
 
 /// The first token that the member uses for its own requests. Clients' tokens are below it.
@@ -109,6 +110,7 @@ pub struct Member {
     pub(crate) batches: Batches,
     pub(crate) space: Space,
     pub(crate) stopping: Stopping,
+    pub(crate) sealed_report: SealedReport,
     pub(crate) asking: ReplicaQuestions,
     /// The leader's tracking of replicas.
     pub(crate) watching: Watching,
@@ -138,6 +140,7 @@ impl Member {
             batches: Batches::new(settings.batches),
             space: Space::new(settings.space),
             stopping: Stopping::default(),
+            sealed_report: SealedReport::default(),
             asking: ReplicaQuestions::default(),
             watching: Watching::default(),
             applied_asked: None,
@@ -226,6 +229,7 @@ impl Member {
         }
         self.retry_waiting(now, out);
         self.send_batch(now, out);
+        self.report_sealed_indexes(now, out);
         // The passing of time can make a replica count as unreachable.
         self.watching.note_news();
         if self.end_due().is_some_and(|due| now >= due) {
@@ -250,6 +254,7 @@ impl Member {
             PeerMessage::ReplicasAnswer { number, report } => self.on_replicas_answer(Token(number), report, out),
             PeerMessage::AppliedAsked { upto } => self.on_applied_asked(from, upto, out),
             PeerMessage::AppliedTold { index } => self.watching.note_applied(now, from, index),
+            PeerMessage::SealedIndexes(indexes) => self.step_core(now, core::Input::SealedIndexes { indexes }, out),
         }
     }
 

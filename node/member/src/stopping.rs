@@ -1,7 +1,7 @@
 //! Graceful shutdown: the member transfers leadership, disconnects its clients, and finishes their open requests.
 
 use quorate_raft::io as core;
-use quorate_raft::types::{MemberId, Time};
+use quorate_raft::types::Time;
 
 use crate::io::MemberEffect;
 use crate::member::Member;
@@ -33,18 +33,11 @@ impl Member {
         if self.stopping.due.is_some() {
             return out.push(MemberEffect::End);
         }
-        let Some(to) = self.successor() else { return self.send_clients_away(now, out) };
+        let Some(to) = self.node().successor() else { return self.send_clients_away(now, out) };
         let token = self.next_token();
         self.requests.insert(token, Request::HandOver);
         self.stopping.due = Some(now.after(self.settings.election_us + HAND_OVER_US + DRAIN_US));
         self.step_core(now, core::Input::Transfer { token, to }, out);
-    }
-
-    /// The voter that answers and holds the most of this leader's log.
-    fn successor(&self) -> Option<MemberId> {
-        let status = self.node().status();
-        let able = status.progress.iter().filter(|peer| peer.is_active && self.config.voters.contains(&peer.id));
-        able.max_by_key(|peer| (peer.matched, peer.id)).map(|peer| peer.id)
     }
 
     /// Requests are still served until clients have disconnected, because a client would not retry a write that a

@@ -80,6 +80,10 @@ pub enum Input {
     Dropped {
         to: MemberId,
     },
+    /// A leader's [`crate::Node::sealed_indexes`].
+    SealedIndexes {
+        indexes: Vec<(MemberId, Index)>,
+    },
     /// The state machine has applied all entries up to this index.
     Applied {
         index: Index,

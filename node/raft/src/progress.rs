@@ -239,6 +239,11 @@ impl Progress {
         self.inflight_bytes = 0;
     }
 
+    /// The round-trip time of the last heartbeat that the peer answered.
+    pub(crate) fn round_trip_us(&self) -> u64 {
+        self.last_ack.zip(self.acked_sent).map_or(0, |(acked, sent)| acked.since(sent))
+    }
+
     /// Whether the peer has responded within the last `et_us`.
     pub(crate) fn is_active(&self, now: Time, et_us: u64) -> bool {
         self.last_ack.is_some_and(|ack| now.since(ack) <= et_us)

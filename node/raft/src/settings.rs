@@ -158,4 +158,16 @@ impl Settings {
     pub(crate) fn quorum_us(&self) -> u64 {
         self.election_us.1
     }
+
+    /// How long a follower keeps a read that has no read index yet. This only bounds memory: it is as long as a client's
+    /// request timeout, because a follower's round trip may exceed any number of election timeouts.
+    pub(crate) fn read_timeout_us(&self) -> u64 {
+        5_000_000 + self.election_us.1
+    }
+
+    /// How long the voters of a proposed configuration have to acknowledge its barrier. It is shorter than a client's request
+    /// timeout, so that the caller receives a refusal instead of an unknown outcome.
+    pub(crate) fn barrier_timeout_us(&self) -> u64 {
+        3_000_000 + self.et_us()
+    }
 }

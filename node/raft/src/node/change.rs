@@ -1,17 +1,33 @@
-//! Membership changes on the leader: whether one may be made now, and leaving a joint configuration.
+//! The leader's side of membership changes.
 //!
-//! One change at a time, under compare-and-set, never into a configuration that has no live majority. What a change
-//! makes of a configuration is [`crate::membership`]. Source: Ongaro, thesis chapter 4; the rule that a leader waits
-//! for its own term is from the raft-dev list, 2015 ("bug in single-server membership changes").
+//! Changes run one at a time, under compare-and-set. [`crate::membership`] computes the new configuration.
+//!
+//! A configuration takes effect when it is appended, so one whose voters cannot commit it would cost the quorum. Before it
+//! changes the voters, the leader therefore appends a no-op, the *barrier*, and waits until a majority of the new voters has made
+//! it durable. Heartbeats would prove less: a member with a hung disk or a blocked replication connection still answers them.
+//!
+//! Source: Ongaro, thesis chapter 4. The rule that a leader first commits an entry of its own term is from the raft-dev list,
+//! 2015 ("bug in single-server membership changes").
 
 use crate::io::{Change, Effect, Refusal, RequestOutcome, StepDown};
 use crate::membership::{ConfigEntry, changed, left_joint};
 use crate::quorum::worst_half;
-use crate::types::{ConfigId, Index, MemberId, Membership, Payload, Token};
+use crate::types::{ConfigId, Index, MemberId, Membership, Payload, Time, Token};
 use crate::wire::Msg;
 
 use super::leader::Leader;
 use super::{Node, Role};
+
+/// A change of the voters that is waiting for its barrier. It is not in the log yet.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub(super) struct ProposedChange {
+    token: Token,
+    next: Membership,
+    /// The learner that becomes a voter. It must acknowledge the barrier even if the majority does not need it.
+    promoted: Option<MemberId>,
+    barrier: Index,
+    deadline: Time,
+}
 
 /// A change that is in the log and whose caller waits for it to commit.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -37,6 +53,51 @@ impl Node {
                 return out.push(Effect::Resolve { token, outcome });
             }
         }
+        if has_same_voters(self.config(), &next) {
+            return self.append_requested_config(token, next, out);
+        }
+        self.append_payloads([Payload::Noop], out);
+        self.replicate_all(out);
+        let promoted = promotion(change).map(|(id, _)| id);
+        let (barrier, deadline) = (self.log.last_index(), self.now.after(self.settings.barrier_timeout_us()));
+        if let Role::Leader(leader) = &mut self.role {
+            leader.proposed_change = Some(ProposedChange { token, next, promoted, barrier, deadline });
+        }
+    }
+
+    /// Appends or refuses the proposed change, once its barrier has decided which.
+    pub(super) fn advance_change(&mut self, out: &mut Vec<Effect>) {
+        let Role::Leader(leader) = &self.role else { return };
+        let Some(verdict) = leader.proposed_change.as_ref().and_then(|change| self.check_barrier(leader, change))
+        else {
+            return;
+        };
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(ProposedChange { token, next, .. }) = leader.proposed_change.take() else { return };
+        match verdict {
+            Ok(()) => self.append_requested_config(token, next, out),
+            Err(refusal) => out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(refusal) }),
+        }
+    }
+
+    /// Returns `None` while the missing acknowledgements may still arrive.
+    fn check_barrier(&self, leader: &Leader, change: &ProposedChange) -> Option<Result<(), Refusal>> {
+        let has_barrier = |id: MemberId| {
+            let durable = leader.peers.get(&id).map_or(self.durable.index(), |peer| peer.matched);
+            durable >= change.barrier
+        };
+        let check = |counts: &dyn Fn(MemberId) -> bool| {
+            self.check_may_change(leader)?;
+            check_quorum(&change.next, counts)?;
+            change.promoted.filter(|id| !counts(*id)).map_or(Ok(()), |id| Err(Refusal::MemberSilent { id }))
+        };
+        let verdict = check(&has_barrier);
+        let may_succeed =
+            self.now < change.deadline && check(&|id| has_barrier(id) || self.is_live(leader, id)).is_ok();
+        (verdict.is_ok() || !may_succeed).then_some(verdict)
+    }
+
+    fn append_requested_config(&mut self, token: Token, next: Membership, out: &mut Vec<Effect>) {
         let is_joint = next.is_joint();
         self.append_config(next, out);
         let index = self.log.last_index();
@@ -49,17 +110,12 @@ impl Node {
         let Role::Leader(leader) = &self.role else {
             return Err(Refusal::NotLeader { leader: self.leader });
         };
-        if self.is_stalled {
-            return Err(Refusal::DiskStalled);
-        }
-        if let Some(transfer) = &leader.transfer {
-            return Err(Refusal::Transferring { to: transfer.to });
-        }
+        self.check_may_change(leader)?;
         if !leader.is_ready {
             return Err(Refusal::NotReady);
         }
         let newest = self.history.newest();
-        if newest.at.index > self.commit || newest.config.is_joint() {
+        if newest.at.index > self.commit || newest.config.is_joint() || leader.proposed_change.is_some() {
             return Err(Refusal::ChangeInFlight);
         }
         let current = self.committed_config().at;
@@ -68,35 +124,29 @@ impl Node {
         }
         let next = changed(&newest.config, change)?;
         self.check_caught_up(leader, change)?;
-        self.check_live(leader, &newest.config, &next)?;
+        if !has_same_voters(&newest.config, &next) {
+            check_quorum(&next, |id| self.is_live(leader, id))?;
+        }
         Ok(next)
+    }
+
+    fn check_may_change(&self, leader: &Leader) -> Result<(), Refusal> {
+        if self.is_stalled {
+            return Err(Refusal::DiskStalled);
+        }
+        leader.transfer_target().map_or(Ok(()), |to| Err(Refusal::Transferring { to }))
     }
 
     /// A learner is promoted only if it has nearly the whole log and has responded within the election timeout.
     fn check_caught_up(&self, leader: &Leader, change: &Change) -> Result<(), Refusal> {
-        let (id, lag_max) = match change {
-            Change::Promote { id, lag_max } => (*id, *lag_max),
-            Change::Swap { new, lag_max, .. } => (*new, *lag_max),
-            Change::AddLearner { .. } | Change::Demote { .. } | Change::Remove { .. } | Change::UpdateInfo { .. } => {
-                return Ok(());
-            }
-        };
+        let Some((id, lag_max)) = promotion(change) else { return Ok(()) };
         let peer = leader.peers.get(&id).ok_or(Refusal::UnknownMember { id })?;
         if !peer.is_active(self.now, self.settings.et_us()) {
             return Err(Refusal::MemberSilent { id });
         }
-        let behind = self.log.last_index() - peer.matched;
+        // Learners are sent only committed entries.
+        let behind = self.commit.saturating_sub(peer.matched);
         if behind > lag_max { Err(Refusal::LearnerBehind { id, behind, lag_max }) } else { Ok(()) }
-    }
-
-    /// Refuses a change after which no majority would be alive and nearly up to date.
-    fn check_live(&self, leader: &Leader, before: &Membership, next: &Membership) -> Result<(), Refusal> {
-        let is_vote_kept = before.voters == next.voters && before.voters_outgoing == next.voters_outgoing;
-        if is_vote_kept {
-            return Ok(());
-        }
-        let (live_after, quorum_after) = worst_half(next, |id| self.is_live(leader, id));
-        if live_after < quorum_after { Err(Refusal::QuorumAtRisk { live_after, quorum_after }) } else { Ok(()) }
     }
 
     fn is_live(&self, leader: &Leader, id: MemberId) -> bool {
@@ -175,9 +225,49 @@ impl Node {
         self.step_down(StepDown::Removed, out);
     }
 
-    pub(super) fn fail_change(pending: Option<PendingChange>, out: &mut Vec<Effect>) {
-        if let Some(pending) = pending {
-            out.push(Effect::Resolve { token: pending.token, outcome: RequestOutcome::Unknown });
+    /// Answers the caller of a change when leadership ends.
+    pub(super) fn fail_changes(leader: &mut Leader, out: &mut Vec<Effect>) {
+        if let Some(ProposedChange { token, .. }) = leader.proposed_change.take() {
+            out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(Refusal::NotLeader { leader: None }) });
+        }
+        if let Some(PendingChange { token, .. }) = leader.change.take() {
+            out.push(Effect::Resolve { token, outcome: RequestOutcome::Unknown });
         }
     }
+
+    /// After losing its quorum, the former leader truncates a configuration that it appended and could not commit. A voter may
+    /// have failed just after the barrier, and the previous configuration may still have a quorum.
+    ///
+    /// This is safe because the entries are of this member's own term, it did not commit them, and it has not acknowledged them to
+    /// a later leader. To the other members it is the same as a crash before the entries reached this disk.
+    pub(super) fn withdraw_uncommitted_config(&mut self, out: &mut Vec<Effect>) {
+        let ConfigEntry { at, config: next } = self.history.newest();
+        if at.index <= self.commit || at.term != self.hard.term {
+            return;
+        }
+        // In these cases every quorum of `next` is also a quorum of `previous`, so going back cannot make an election harder.
+        let previous = &self.history.at(at.index - 1).config;
+        let is_stricter = next.is_joint() || (!previous.is_joint() && previous.voters.len() % 2 == 1);
+        if is_stricter && !has_same_voters(previous, next) {
+            self.truncate_to(at.index - 1, out);
+        }
+    }
+}
+
+/// The learner that a change promotes, and how many entries it may be behind.
+fn promotion(change: &Change) -> Option<(MemberId, u64)> {
+    match change {
+        Change::Promote { id, lag_max } | Change::Swap { new: id, lag_max, .. } => Some((*id, *lag_max)),
+        Change::AddLearner { .. } | Change::Demote { .. } | Change::Remove { .. } | Change::UpdateInfo { .. } => None,
+    }
+}
+
+fn has_same_voters(one: &Membership, other: &Membership) -> bool {
+    one.voters == other.voters && one.voters_outgoing == other.voters_outgoing
+}
+
+/// Requires the members for which `counts` holds to form a quorum of `config`.
+fn check_quorum(config: &Membership, counts: impl Fn(MemberId) -> bool) -> Result<(), Refusal> {
+    let (live_after, quorum_after) = worst_half(config, counts);
+    if live_after < quorum_after { Err(Refusal::QuorumAtRisk { live_after, quorum_after }) } else { Ok(()) }
 }

@@ -57,7 +57,10 @@ impl Node {
         self.schedule_election();
         self.leader = None;
         let votes = BTreeMap::from([(self.settings.id, true)]);
-        self.role = Role::PreCandidate { votes };
+        // Votes that are only late, behind a slow disk or link, can still win the current term. Discarding them would start one
+        // term after another for as long as a vote takes longer than the election timeout.
+        let term_votes = self.term_votes().map(std::mem::take);
+        self.role = Role::PreCandidate { votes, term_votes };
         out.push(Effect::Event(RaftEvent::BecamePreCandidate { term: self.hard.term }));
         let msg = Msg::PreVote { term: self.hard.term + 1, last: self.log.last() };
         self.ask_voters(&msg, None, out);
@@ -84,6 +87,7 @@ impl Node {
     fn ask_voters(&self, msg: &Msg, after: Option<WriteSeq>, out: &mut Vec<Effect>) {
         let config = self.config();
         for to in config.voters.union(&config.voters_outgoing).filter(|id| **id != self.settings.id) {
+            self.send_sealed_index(*to, after, out);
             out.push(Effect::Send { to: *to, msg: msg.clone(), after });
         }
     }
@@ -94,6 +98,11 @@ impl Node {
         // While the voter's term is not durable, it could not send a real vote either.
         let is_able = !self.refuses_votes() && self.is_term_safe();
         let is_granted = term > self.hard.term && self.is_up_to_date(last) && is_able;
+        // Two pre-candidates that grant each other's requests would both campaign and split the vote, so one gives way.
+        let is_outranked = (last, from) > (self.log.last(), self.settings.id);
+        if is_granted && is_outranked && matches!(self.role, Role::PreCandidate { .. }) {
+            self.role = Role::Follower;
+        }
         let term = if is_granted { term } else { self.hard.term };
         self.send(from, Msg::PreVoteReply { term, granted: is_granted }, out);
     }
@@ -165,7 +174,7 @@ impl Node {
             return self.enter_term(term, None, out);
         }
         let is_mine = if granted { term == self.hard.term + 1 } else { true };
-        if let Role::PreCandidate { votes } = &mut self.role
+        if let Role::PreCandidate { votes, .. } = &mut self.role
             && is_mine
         {
             votes.insert(from, granted);
@@ -174,7 +183,7 @@ impl Node {
     }
 
     fn count_pre_votes(&mut self, out: &mut Vec<Effect>) {
-        let Role::PreCandidate { votes } = &self.role else { return };
+        let Role::PreCandidate { votes, .. } = &self.role else { return };
         // A vote that was granted in the meantime may not be durable yet. The next timeout then tries again.
         if tally(self.config(), votes) == Tally::Won && self.is_term_safe() {
             self.campaign(false, out);
@@ -185,11 +194,20 @@ impl Node {
         if term > self.hard.term {
             return self.enter_term(term, None, out);
         }
-        if let Role::Candidate { votes } = &mut self.role
-            && term == self.hard.term
+        if term == self.hard.term
+            && let Some(votes) = self.term_votes()
         {
             votes.insert(from, granted);
             self.count_votes(out);
+        }
+    }
+
+    /// The votes received so far, if this member can still win the current term.
+    fn term_votes(&mut self) -> Option<&mut BTreeMap<MemberId, bool>> {
+        match &mut self.role {
+            Role::Candidate { votes } => Some(votes),
+            Role::PreCandidate { term_votes, .. } => term_votes.as_mut(),
+            Role::Follower | Role::Leader(_) => None,
         }
     }
 
@@ -205,7 +223,9 @@ impl Node {
     }
 
     fn count_votes(&mut self, out: &mut Vec<Effect>) {
-        let Role::Candidate { votes } = &self.role else { return };
+        let (Role::Candidate { votes } | Role::PreCandidate { term_votes: Some(votes), .. }) = &self.role else {
+            return;
+        };
         if tally(self.config(), votes) == Tally::Won {
             self.become_leader(out);
         }

@@ -32,8 +32,7 @@ impl Node {
         if is_new {
             out.push(Effect::Event(RaftEvent::BecameFollower { term, leader: Some(from) }));
             self.settle_transfer(from, out);
-            self.requeue_forwarded();
-            self.ask_leader(out);
+            self.request_read_index(out);
         }
         true
     }
@@ -118,7 +117,7 @@ impl Node {
         entries.iter().take_while(fits).count()
     }
 
-    fn truncate_to(&mut self, index: Index, out: &mut Vec<Effect>) {
+    pub(super) fn truncate_to(&mut self, index: Index, out: &mut Vec<Effect>) {
         assert!(index >= self.commit, "nothing committed is ever truncated");
         self.log.truncate_to(index);
         let seq = self.durable.truncate(index);
@@ -156,7 +155,7 @@ impl Node {
         let is_term_safe = self.durable.is_hard_state_written();
         let durable = if is_term_safe { received.min(self.durable.index()) } else { 0 };
         self.answer_heartbeat(from, round, received, durable, out);
-        self.ask_again(out);
+        self.repeat_read_index(out);
     }
 
     fn answer_heartbeat(&self, to: MemberId, round: u64, received: Index, durable: Index, out: &mut Vec<Effect>) {
@@ -172,7 +171,7 @@ impl Node {
     }
 
     /// Advances the commit index, but not beyond the part of the log that is known to match the leader's.
-    fn follow_matched_commit(&mut self, commit: Index, out: &mut Vec<Effect>) {
+    pub(super) fn follow_matched_commit(&mut self, commit: Index, out: &mut Vec<Effect>) {
         self.follow_commit(commit.min(self.matched_in_term), out);
     }
 

@@ -15,7 +15,7 @@ use crate::quorum::reached;
 use crate::types::{Entry, Index, LogPosition, MemberId, Payload, Term, Time, Token};
 use crate::wire::Msg;
 
-use super::change::PendingChange;
+use super::change::{PendingChange, ProposedChange};
 use super::reads::ReadOrigin;
 use super::transfer::LeadershipTransfer;
 use super::{NEVER, Node, Role};
@@ -48,6 +48,7 @@ pub(super) struct Leader {
     pub(super) transfer: Option<LeadershipTransfer>,
     /// A transfer was started in this term, whether or not it succeeded.
     pub(super) has_transferred: bool,
+    pub(super) proposed_change: Option<ProposedChange>,
     pub(super) change: Option<PendingChange>,
 }
 
@@ -95,6 +96,7 @@ impl Node {
             rounds_with_reads: VecDeque::new(),
             transfer: None,
             has_transferred: false,
+            proposed_change: None,
             change: None,
         }));
         self.leader = Some(self.settings.id);
@@ -129,7 +131,7 @@ impl Node {
         for (_, token) in std::mem::take(&mut leader.pending) {
             out.push(Effect::Resolve { token, outcome: RequestOutcome::Unknown });
         }
-        Self::fail_change(leader.change.take(), out);
+        Self::fail_changes(&mut leader, out);
         self.fail_reads(&mut leader, out);
         if let Some(transfer) = leader.transfer.take() {
             self.end_transfer(transfer, out);
@@ -281,9 +283,11 @@ impl Node {
         let Role::Leader(leader) = &self.role else { return };
         let heard = self.quorum_heard(leader);
         if self.now.since(heard) > self.settings.quorum_us() {
-            return self.step_down(StepDown::QuorumLost, out);
+            self.step_down(StepDown::QuorumLost, out);
+            return self.withdraw_uncommitted_config(out);
         }
         self.expire_transfer(out);
+        self.advance_change(out);
         let (now, quorum_due) = (self.now, heard.after(self.settings.quorum_us() + 1));
         let Role::Leader(leader) = &mut self.role else { return };
         leader.quorum_due = quorum_due.max(now.after(1));
@@ -367,6 +371,9 @@ impl Node {
     pub(super) fn replicate(&mut self, to: MemberId, out: &mut Vec<Effect>) {
         let (term, commit, window) = (self.hard.term, self.commit, self.settings.inflight_bytes_max);
         let (now, et_us) = (self.now, self.settings.et_us());
+        // A learner gets only committed entries. It never campaigns, so if it had the newest log, it could block an election
+        // by refusing its vote to a candidate whose configuration counts it as a voter.
+        let limit = if self.config().is_voter(to) { self.log.last_index() } else { commit };
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to).filter(|peer| peer.reverted.is_none()) else { return };
         while peer.is_ready(window) {
@@ -379,7 +386,7 @@ impl Node {
                 }
                 return;
             };
-            let last = if peer.has_window_space(window) { self.log.last_index() } else { prev.index };
+            let last = if peer.has_window_space(window) { limit } else { prev.index };
             let entries = self.log.slice(peer.next, last, self.settings.max_append_bytes);
             let is_probe = matches!(peer.state, ReplicationState::Probe { .. });
             if entries.is_empty() && !is_probe {
@@ -407,7 +414,7 @@ impl Node {
         true
     }
 
-    fn peer_mut(&mut self, id: MemberId) -> Option<&mut Progress> {
+    pub(super) fn peer_mut(&mut self, id: MemberId) -> Option<&mut Progress> {
         match &mut self.role {
             Role::Leader(leader) => leader.peers.get_mut(&id),
             Role::Follower | Role::PreCandidate { .. } | Role::Candidate { .. } => None,
@@ -431,16 +438,10 @@ impl Node {
         if peer.note_matched(matched) {
             out.push(Effect::Acked { peer: from, durable: matched });
             self.maybe_commit(out);
+            self.advance_change(out);
             self.maybe_send_timeout_now(from, out);
         }
         self.seal(from);
-    }
-
-    /// What is durable there and committed stays there in every later term; an uncommitted tail may be truncated.
-    fn seal(&mut self, id: MemberId) {
-        let Some(matched) = self.peer_mut(id).map(|peer| peer.matched) else { return };
-        let sealed = self.sealed.entry(id).or_default();
-        *sealed = (*sealed).max(matched.min(self.commit));
     }
 
     pub(super) fn on_append_reject(

@@ -8,6 +8,7 @@ mod follower;
 mod leader;
 mod model_checking;
 mod reads;
+mod sealed;
 mod transfer;
 
 use std::collections::BTreeMap;
@@ -86,8 +87,14 @@ pub struct Node {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 enum Role {
     Follower,
-    PreCandidate { votes: BTreeMap<MemberId, bool> },
-    Candidate { votes: BTreeMap<MemberId, bool> },
+    /// `term_votes` are the votes of the current term, if this member was a candidate in it and timed out.
+    PreCandidate {
+        votes: BTreeMap<MemberId, bool>,
+        term_votes: Option<BTreeMap<MemberId, bool>>,
+    },
+    Candidate {
+        votes: BTreeMap<MemberId, bool>,
+    },
     Leader(Box<Leader>),
 }
 
@@ -231,6 +238,7 @@ impl Node {
             Input::DiskStalled => self.on_disk_stalled(out),
             Input::PeerGone { peer } => self.on_peer_gone(peer),
             Input::Dropped { to } => self.suspect_loss(to),
+            Input::SealedIndexes { indexes } => self.on_sealed_indexes(&indexes),
             Input::Applied { index } => self.on_applied(index, out),
             Input::Persisted { meta } => self.on_persisted(&meta, out),
             Input::SnapshotSent { to, index, ok } => self.on_snapshot_sent(to, index, ok, out),
@@ -272,7 +280,10 @@ impl Node {
     }
 
     fn on_msg(&mut self, from: MemberId, msg: Msg, out: &mut Vec<Effect>) {
-        if msg.term() > TERM_MAX || self.reject_removed_sender(from, &msg, out) {
+        if msg.term() > TERM_MAX
+            || self.reject_removed_sender(from, &msg, out)
+            || self.reject_reverted_candidate(from, &msg, out)
+        {
             return;
         }
         match msg {
@@ -317,19 +328,11 @@ impl Node {
         }
         self.count_own_vote(out);
         self.maybe_commit(out);
+        self.advance_change(out);
     }
 
     fn on_write_failed(&mut self, out: &mut Vec<Effect>) {
         self.stop(StepDown::DiskFailed, out);
-    }
-
-    /// A leader knows better what was durable here. One whose word is late says nothing of a log that holds it.
-    fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
-        let last_index = self.log.last_index();
-        if last_index < held {
-            self.stop(StepDown::LogReverted, out);
-            out.push(Effect::Event(RaftEvent::Reverted { held, last_index }));
-        }
     }
 
     /// Stops permanently. Waiting requests are resolved, and nothing more is sent or written.
@@ -476,6 +479,7 @@ impl Node {
     fn note_removed(&mut self, at: ConfigId, out: &mut Vec<Effect>) {
         if !self.is_removed {
             self.is_removed = true;
+            self.fail_forwarded(out);
             out.push(Effect::Event(RaftEvent::Removed { at }));
         }
     }
@@ -642,6 +646,7 @@ fn refuse_stopped(input: Input, out: &mut Vec<Effect>) {
         | Input::DiskStalled
         | Input::PeerGone { .. }
         | Input::Dropped { .. }
+        | Input::SealedIndexes { .. }
         | Input::Applied { .. }
         | Input::Persisted { .. }
         | Input::SnapshotSent { .. }

@@ -101,7 +101,9 @@ impl Node {
             |votes: &BTreeMap<MemberId, bool>| votes.iter().map(|(id, granted)| (name(*id), *granted)).collect();
         node.role = match &self.role {
             Role::Follower => Role::Follower,
-            Role::PreCandidate { votes: old } => Role::PreCandidate { votes: votes(old) },
+            Role::PreCandidate { votes: old, term_votes } => {
+                Role::PreCandidate { votes: votes(old), term_votes: term_votes.as_ref().map(votes) }
+            }
             Role::Candidate { votes: old } => Role::Candidate { votes: votes(old) },
             Role::Leader(leader) => {
                 let mut leader = leader.clone();

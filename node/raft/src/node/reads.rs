@@ -8,6 +8,8 @@
 //!
 //! Source: Ongaro, thesis §6.4.
 
+use std::collections::VecDeque;
+
 use crate::io::{Effect, ReadMode, Refusal, RequestOutcome};
 use crate::quorum::reached;
 use crate::types::{Index, MemberId, Term, Time, Token};
@@ -23,23 +25,19 @@ pub(super) enum ReadOrigin {
     Remote { member: MemberId, ctx: u64 },
 }
 
-/// Reads of a follower that wait for an index from the leader. One request is under way; later reads wait for the next.
+/// A follower's reads that are waiting for a read index from the leader.
+///
+/// Requests are numbered. A response resolves every read that arrived before its request was sent, so a late response is
+/// still useful and a lost one is covered by the next.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct ForwardedReads {
-    /// Number of the last request. It starts at random, so that the answer to a request of an earlier process run is not
-    /// taken for one of this run.
-    ctx: u64,
-    asked: Option<ReadRequest>,
-    waiting: Vec<WaitingRead>,
-}
-
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct ReadRequest {
-    ctx: u64,
-    at: Time,
-    /// All of its reads accept a lease.
-    lease: bool,
-    reads: Vec<WaitingRead>,
+    /// Added to request numbers on the wire. It is random, so that a response to an earlier process matches no request.
+    ctx_base: u64,
+    /// The number of requests sent so far, and when the last was sent.
+    sent: u64,
+    sent_at: Time,
+    /// In order of arrival.
+    reads: VecDeque<WaitingRead>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -47,21 +45,21 @@ struct WaitingRead {
     token: Token,
     mode: ReadMode,
     deadline: Time,
+    /// The number of the first request that is sent after this read arrived.
+    first_request: u64,
 }
 
 impl ForwardedReads {
     pub(super) fn new(seed: u64) -> ForwardedReads {
-        ForwardedReads { ctx: seed.rotate_left(32), asked: None, waiting: Vec::new() }
+        ForwardedReads { ctx_base: seed.rotate_left(32), sent: 0, sent_at: Time(0), reads: VecDeque::new() }
     }
 
     pub(super) fn deadline(&self) -> Time {
-        let asked = self.asked.as_ref().and_then(|asked| asked.reads.first());
-        // Deadlines ascend in each list: every read gets the same time to live.
-        asked.into_iter().chain(self.waiting.first()).map(|read| read.deadline).min().unwrap_or(NEVER)
+        self.reads.front().map_or(NEVER, |read| read.deadline)
     }
 
-    fn count(&self) -> usize {
-        self.waiting.len() + self.asked.as_ref().map_or(0, |asked| asked.reads.len())
+    fn awaits_response(&self) -> bool {
+        self.reads.front().is_some_and(|read| read.first_request <= self.sent)
     }
 }
 
@@ -73,20 +71,20 @@ impl Node {
         if self.is_leader() {
             return self.queue_read(ReadOrigin::Local(token), mode, out);
         }
-        if self.forwarded.count() >= self.settings.reads_waiting_max {
+        if self.forwarded.reads.len() >= self.settings.reads_waiting_max {
             let refusal = Refusal::TooManyReads { limit: self.settings.reads_waiting_max };
             return out.push(Effect::Resolve { token, outcome: RequestOutcome::Refused(refusal) });
         }
-        let deadline = self.now.after(self.settings.election_us.1);
-        self.forwarded.waiting.push(WaitingRead { token, mode, deadline });
-        self.ask_leader(out);
+        let deadline = self.now.after(self.settings.read_timeout_us());
+        self.forwarded.reads.push_back(WaitingRead { token, mode, deadline, first_request: self.forwarded.sent + 1 });
+        self.request_read_index_if_idle(out);
     }
 
     /// Whether a new read would wait for an outstanding confirmation and then share the next one.
     pub fn is_confirming_reads(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => !leader.rounds_with_reads.is_empty() && !self.holds_lease(),
-            _ => self.forwarded.asked.is_some(),
+            _ => self.forwarded.awaits_response(),
         }
     }
 
@@ -227,44 +225,38 @@ impl Node {
 
     // The follower's side.
 
-    /// Sends the waiting reads as one question, unless one is under way or nobody leads.
-    pub(super) fn ask_leader(&mut self, out: &mut Vec<Effect>) {
+    /// Sends one request for all waiting reads, if there are any and a leader is known.
+    pub(super) fn request_read_index(&mut self, out: &mut Vec<Effect>) {
         let Some(leader) = self.leader.filter(|leader| *leader != self.settings.id) else { return };
-        if self.forwarded.asked.is_some() || self.forwarded.waiting.is_empty() {
+        let forwarded = &mut self.forwarded;
+        if forwarded.reads.is_empty() {
             return;
         }
-        self.forwarded.ctx = self.forwarded.ctx.wrapping_add(1);
-        let ctx = self.forwarded.ctx;
-        let reads = std::mem::take(&mut self.forwarded.waiting);
-        let lease = reads.iter().all(|read| read.mode == ReadMode::Lease);
-        self.forwarded.asked = Some(ReadRequest { ctx, at: self.now, lease, reads });
+        forwarded.sent += 1;
+        forwarded.sent_at = self.now;
+        let ctx = forwarded.ctx_base.wrapping_add(forwarded.sent);
+        let lease = forwarded.reads.iter().all(|read| read.mode == ReadMode::Lease);
         self.send(leader, Msg::ReadIndex { term: self.hard.term, ctx, lease }, out);
     }
 
-    /// A question may have been lost: asks again, with the same number, after a heartbeat without an answer.
-    pub(super) fn ask_again(&mut self, out: &mut Vec<Effect>) {
-        let (now, patience) = (self.now, self.settings.heartbeat_us);
-        if let (Some(leader), Some(asked)) = (self.leader, &mut self.forwarded.asked)
-            && now.since(asked.at) >= patience
-        {
-            asked.at = now;
-            let msg = Msg::ReadIndex { term: self.hard.term, ctx: asked.ctx, lease: asked.lease };
-            self.send(leader, msg, out);
+    /// Reads that arrive while a request is outstanding share the next request.
+    fn request_read_index_if_idle(&mut self, out: &mut Vec<Effect>) {
+        if !self.forwarded.awaits_response() {
+            self.request_read_index(out);
         }
     }
 
-    /// Another leader: the question under way is asked anew, under a new number.
-    pub(super) fn requeue_forwarded(&mut self) {
-        if let Some(asked) = self.forwarded.asked.take() {
-            let later = std::mem::replace(&mut self.forwarded.waiting, asked.reads);
-            self.forwarded.waiting.extend(later);
+    /// Sends another request after a heartbeat interval without a response. This replaces a lost message. On a slow link it
+    /// also keeps new reads from waiting for two round trips.
+    pub(super) fn repeat_read_index(&mut self, out: &mut Vec<Effect>) {
+        if self.now.since(self.forwarded.sent_at) >= self.settings.heartbeat_us {
+            self.request_read_index(out);
         }
     }
 
-    /// This member leads now and answers its own reads.
+    /// Called on becoming the leader, which confirms its own reads.
     pub(super) fn adopt_forwarded(&mut self, out: &mut Vec<Effect>) {
-        self.requeue_forwarded();
-        for read in std::mem::take(&mut self.forwarded.waiting) {
+        for read in std::mem::take(&mut self.forwarded.reads) {
             self.queue_read(ReadOrigin::Local(read.token), read.mode, out);
         }
     }
@@ -277,34 +269,34 @@ impl Node {
         index: Option<Index>,
         out: &mut Vec<Effect>,
     ) {
-        let is_answer = term == self.hard.term && self.leader == Some(from);
-        let Some(asked) = self.forwarded.asked.take_if(|asked| is_answer && asked.ctx == ctx) else { return };
-        for read in asked.reads {
+        let request = ctx.wrapping_sub(self.forwarded.ctx_base);
+        // An index is valid even if this member has timed out on its leader since: only the term's leader sends one.
+        let is_from_leader = index.is_some() || self.leader == Some(from);
+        if term != self.hard.term || !is_from_leader || self.is_leader() || request > self.forwarded.sent {
+            return;
+        }
+        if let Some(index) = index {
+            // The index is committed. Waiting to be told so could take another round trip.
+            self.follow_matched_commit(index, out);
+        }
+        while let Some(read) = self.forwarded.reads.pop_front_if(|read| read.first_request <= request) {
             out.push(match index {
                 Some(index) => Effect::ReadAt { token: read.token, index },
                 None => refused_read(read.token, self.leader),
             });
         }
-        self.ask_leader(out);
+        self.request_read_index_if_idle(out);
     }
 
     pub(super) fn expire_forwarded(&mut self, out: &mut Vec<Effect>) {
-        let (now, leader) = (self.now, self.leader);
-        let asked = self.forwarded.asked.as_mut().map(|asked| &mut asked.reads);
-        for reads in asked.into_iter().chain([&mut self.forwarded.waiting]) {
-            for read in reads.extract_if(.., |read| read.deadline <= now) {
-                out.push(refused_read(read.token, leader));
-            }
+        let now = self.now;
+        while let Some(read) = self.forwarded.reads.pop_front_if(|read| read.deadline <= now) {
+            out.push(refused_read(read.token, self.leader));
         }
-        self.forwarded.asked.take_if(|asked| asked.reads.is_empty());
-        self.ask_leader(out);
     }
 
     pub(super) fn fail_forwarded(&mut self, out: &mut Vec<Effect>) {
-        self.requeue_forwarded();
-        for read in std::mem::take(&mut self.forwarded.waiting) {
-            out.push(refused_read(read.token, None));
-        }
+        out.extend(self.forwarded.reads.drain(..).map(|read| refused_read(read.token, None)));
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::io::{Effect, RaftEvent, Refusal, RequestOutcome, StepDown};
 use crate::progress::Progress;
-use crate::types::{Index, MemberId, Time, Token};
+use crate::types::{MemberId, Time, Token};
 use crate::wire::Msg;
 
 use super::{Node, Role};
@@ -47,9 +47,20 @@ impl Node {
         if let Some(transfer) = &leader.transfer {
             return Err(Refusal::Transferring { to: transfer.to });
         }
-        let is_able = self.config().is_voter(to)
-            && leader.peers.get(&to).is_some_and(|peer| peer.is_active(self.now, self.settings.et_us()));
+        let is_able = leader.peers.get(&to).is_some_and(|peer| self.could_lead(to, peer));
         if is_able { Ok(()) } else { Err(Refusal::BadTransferee { to }) }
+    }
+
+    /// A voter whose round trip exceeds the check-quorum timeout would depose this leader and then fail to lead.
+    fn could_lead(&self, id: MemberId, peer: &Progress) -> bool {
+        self.config().is_voter(id)
+            && peer.is_active(self.now, self.settings.et_us())
+            && peer.round_trip_us() <= self.settings.quorum_us()
+    }
+
+    /// The best target for a leadership transfer, even if it must catch up first. `None` unless this member is the leader.
+    pub fn successor(&self) -> Option<MemberId> {
+        self.best_peer(|id, _| self.config().voters.contains(&id))
     }
 
     pub(super) fn start_transfer(&mut self, token: Option<Token>, to: MemberId, out: &mut Vec<Effect>) {
@@ -113,15 +124,15 @@ impl Node {
 
     /// The best target among the allowed voters that have every committed entry.
     pub(super) fn best_transferee(&self, is_allowed: impl Fn(MemberId) -> bool) -> Option<MemberId> {
+        self.best_peer(|id, peer| is_allowed(id) && peer.matched >= self.commit)
+    }
+
+    /// Prefers peers that can finish an election within the election timeout, and among those the longest log.
+    fn best_peer(&self, is_allowed: impl Fn(MemberId, &Progress) -> bool) -> Option<MemberId> {
         let Role::Leader(leader) = &self.role else { return None };
-        let is_able = |id: MemberId, peer: &Progress| {
-            self.config().is_voter(id)
-                && is_allowed(id)
-                && peer.is_active(self.now, self.settings.et_us())
-                && peer.matched >= self.commit
-        };
-        let able = leader.peers.iter().filter(|(id, peer)| is_able(**id, peer));
-        able.max_by_key(|(id, peer)| -> (Index, MemberId) { (peer.matched, **id) }).map(|(id, _)| *id)
+        let able = leader.peers.iter().filter(|(id, peer)| self.could_lead(**id, peer) && is_allowed(**id, peer));
+        let best = able.max_by_key(|(id, peer)| (peer.round_trip_us() <= self.settings.et_us(), peer.matched, **id));
+        best.map(|(id, _)| *id)
     }
 
     /// Ends a transfer after stepping down. Held proposals were never appended, so they are refused.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_member::{ForwardRefusal, PeerMessage, ReplicationDemand, ReplicationReport};
+use quorate_raft::types::MemberId;
 
 use super::PeerFrameError;
 use super::fields::{u8_of, u64_of};
@@ -66,6 +67,10 @@ pub(super) fn put_message(message: &PeerMessage, out: &mut BytesMut) {
             out.put_u8(22);
             out.put_u64_le(*index);
         }
+        PeerMessage::SealedIndexes(indexes) => {
+            out.put_u8(44);
+            indexes.iter().flat_map(|(id, index)| [id.0, *index]).for_each(|word| out.put_u64_le(word));
+        }
     }
 }
 
@@ -96,6 +101,10 @@ pub(super) fn message(kind: u8, body: &mut Bytes) -> Result<PeerMessage, PeerFra
         },
         21 => PeerMessage::AppliedAsked { upto: u64_of(body)? },
         22 => PeerMessage::AppliedTold { index: u64_of(body)? },
+        44 => {
+            let indexes = (0..body.len() / 16).map(|_| Ok((MemberId(u64_of(body)?), u64_of(body)?)));
+            PeerMessage::SealedIndexes(indexes.collect::<Result<_, PeerFrameError>>()?)
+        }
         other => return Err(PeerFrameError::Kind(other)),
     })
 }

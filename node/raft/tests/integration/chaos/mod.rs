@@ -220,7 +220,11 @@ impl Chaos {
 
     fn disturb(&mut self) {
         let (one, other) = (self.member(), self.member());
-        match self.dice.below(7) {
+        match self.dice.below(8) {
+            7 => {
+                let indexes = self.net.member(one).node.as_ref().map(quorate_raft::Node::sealed_indexes);
+                self.net.step(other, Input::SealedIndexes { indexes: indexes.unwrap_or_default() });
+            }
             0 => self.cuts.push((one, other)),
             1 => self.cuts.extend([(one, other), (other, one)]),
             2 | 3 => self.cuts.clear(),
@@ -297,7 +301,8 @@ impl Chaos {
             assert_eq!(node.applied, status.commit, "{member} caught up\n{}", self.net.summary());
             self.net.read(*member, ReadMode::Index);
         }
-        self.net.run(400_000, |_, _| false);
+        // A member outside the configuration has no leader, so its reads end only with their timeout.
+        self.net.run(5_400_000, |_, _| false);
         assert_eq!(self.net.unanswered_since_boot(), 0, "every caller got an answer");
         self.net.check_refused();
     }

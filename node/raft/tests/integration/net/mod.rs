@@ -133,6 +133,7 @@ pub struct Member {
     staged: Option<Engine>,
     pub installing: Option<SnapshotMeta>,
     boots: u64,
+    was_wiped: bool,
     /// It has no space for a snapshot.
     pub is_full: bool,
     /// How much faster its clock runs than the test's, in parts per million.
@@ -181,6 +182,8 @@ pub struct Net {
     pub now: Time,
     pub members: BTreeMap<MemberId, Member>,
     pub flights: Vec<Flight>,
+    /// Links that lose appends and deliver everything else.
+    pub blocked: Vec<(MemberId, MemberId)>,
     pub truth: Truth,
     /// The effects since the trace was last taken.
     pub trace: Vec<(MemberId, Effect)>,
@@ -196,6 +199,7 @@ impl Net {
             now: Time(0),
             members: BTreeMap::new(),
             flights: Vec::new(),
+            blocked: Vec::new(),
             truth: Truth::default(),
             trace: Vec::new(),
             seed,
@@ -220,6 +224,7 @@ impl Net {
             staged: None,
             installing: None,
             boots: 0,
+            was_wiped: false,
             is_full: false,
             rate_ppm: 0,
         };
@@ -296,6 +301,7 @@ impl Net {
         let member = self.member_mut(id);
         assert!(member.node.is_none(), "only the disk of a member that is down can be exchanged");
         member.disk.recovered = Recovered { snapshot: first.clone(), incarnation: INCARNATION, ..Recovered::default() };
+        member.was_wiped = true;
         member.engine = Engine::new(&first);
         member.persisted = member.engine.clone();
     }
@@ -454,6 +460,7 @@ impl Net {
         let Flight { from, to, packet } = flight;
         let is_up = self.members.get(&to).is_some_and(|member| member.node.is_some());
         match packet {
+            Packet::Msg(Msg::Append { .. }) if self.blocked.contains(&(from, to)) => {}
             Packet::Msg(msg) if is_up => self.step(to, Input::Msg { from, msg }),
             Packet::Msg(_) => {}
             Packet::Snapshot(term, engine) => {
@@ -520,6 +527,9 @@ impl Net {
             }
             Effect::Install { meta } => self.member_mut(id).installing = Some(meta),
             Effect::Event(RaftEvent::BecameLeader { term }) => self.check_new_leader(id, term),
+            Effect::Event(RaftEvent::Reverted { .. }) => {
+                assert!(self.member(id).was_wiped, "member {id} halts although it lost nothing");
+            }
             Effect::Event(_) => {}
         }
     }

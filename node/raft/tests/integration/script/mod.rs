@@ -19,12 +19,15 @@
 //! | `propose 1 a b`, `read 1`, `read 1 lease` | commands as one batch; a linearizable read |
 //! | `clock 2 25000` | member 2's clock runs that many parts per million faster, from the start on |
 //! | `change 1 add 4`, `promote 4 lag=0`, `demote 3`, `remove 3`, `swap 4 3`, `rename 3 x` | with `expect=term.index` |
+//! | `request 1 remove 3` | like `change`, which also replicates the barrier of a change of voters, even across cut links |
+//! | `share 1` | passes the sealed indexes of leader 1 to every member that it can reach |
 //! | `transfer 1 2`, `gone 2 1` | member 1 hands over to 2; member 2 lost its connection to 1 |
 //! | `dropped 1 2` | the transport of member 1 had no room for an append to 2 |
 //! | `crash 1 [n]`, `start 1 [setting=value..]` | the oldest n writes survive the crash |
 //! | `full 3`, `room 3` | member 3 takes no snapshot, and takes them again |
 //! | `wipe 1` | the disk of a member that is down is emptied |
 //! | `cut 1 2`, `cut 1->2`, `isolate 1`, `heal` | links that lose everything |
+//! | `block 1->2` | the link loses only appends, until `heal` |
 //! | `stall 1`, `fail 1` | a flush hangs, a write fails |
 //! | `show`, `log 1`, `config 1`, `progress 1`, `inbox` | prints |
 //! | `trace on`, `trace off` | prints messages and writes too, not only events and answers |
@@ -36,7 +39,9 @@ use bytes::Bytes;
 use quorate_raft::Settings;
 use quorate_raft::io::{Change, Effect, Input, RaftEvent, ReadMode};
 use quorate_raft::settings::LeaseSettings;
-use quorate_raft::types::{ConfigId, Entry, MemberId, MemberInfo, Membership, Payload, Record, SnapshotMeta, Time};
+use quorate_raft::types::{
+    ConfigId, Entry, MemberId, MemberInfo, Membership, Payload, Record, SnapshotMeta, Time, Token,
+};
 use quorate_raft::wire::Msg;
 
 use crate::net::{self, Flight, Net, Packet, bootstrap, id};
@@ -164,7 +169,18 @@ impl Script {
                 self.net.members.get_mut(&member(rest[0])).expect("a member").is_full = words[0] == "full";
             }
             "wipe" => self.net.wipe(member(rest[0])),
-            "change" => self.change(rest),
+            "request" => drop(self.request_change(rest)),
+            "change" => {
+                let token = self.request_change(rest);
+                self.pass_barrier(member(rest[0]), token);
+            }
+            "share" => {
+                let leader = member(rest[0]);
+                let indexes = self.net.member(leader).node().sealed_indexes();
+                for id in self.net.up().into_iter().filter(|id| !self.cuts.contains(&(leader, *id))) {
+                    self.net.step(id, Input::SealedIndexes { indexes: indexes.clone() });
+                }
+            }
             "transfer" => drop(self.net.transfer(member(rest[0]), member(rest[1]))),
             "gone" => self.net.step(member(rest[0]), Input::PeerGone { peer: member(rest[1]) }),
             "dropped" => self.net.step(member(rest[0]), Input::Dropped { to: member(rest[1]) }),
@@ -180,7 +196,14 @@ impl Script {
                 self.cuts
                     .extend(others.iter().flat_map(|other| [(member(rest[0]), *other), (*other, member(rest[0]))]));
             }
-            "heal" => self.cuts.clear(),
+            "block" => {
+                let (from, to) = Script::link(rest[0]);
+                self.net.blocked.push((from.expect("a sender"), to.expect("a receiver")));
+            }
+            "heal" => {
+                self.cuts.clear();
+                self.net.blocked.clear();
+            }
             "stall" => self.net.step(member(rest[0]), Input::DiskStalled),
             "fail" => self.net.step(member(rest[0]), Input::WriteFailed),
             "trace" => self.is_traced = rest[0] == "on",
@@ -259,7 +282,29 @@ impl Script {
         }
     }
 
-    fn change(&mut self, words: &[&str]) {
+    /// Flushes and delivers until the leader has answered the change or appended its configuration.
+    fn pass_barrier(&mut self, leader: MemberId, token: Token) {
+        let is_waiting = |net: &Net| {
+            !net.truth.outcomes.contains_key(&token) && !net.member(leader).node().status().is_change_in_flight
+        };
+        while is_waiting(&self.net) {
+            // The leader's disk comes last, so that everything else has happened when the configuration is appended.
+            self.net.up().into_iter().filter(|id| *id != leader).for_each(|id| self.net.flush(id, usize::MAX));
+            let flights = &self.net.flights;
+            match flights.iter().position(|flight| flight.to != leader).or((!flights.is_empty()).then_some(0)) {
+                Some(next) => {
+                    let flight = self.net.flights.remove(next);
+                    self.net.deliver(flight);
+                }
+                None => {
+                    assert!(!self.net.member(leader).writes.is_empty(), "the barrier cannot be replicated");
+                    self.net.flush(leader, usize::MAX);
+                }
+            }
+        }
+    }
+
+    fn request_change(&mut self, words: &[&str]) -> Token {
         let (options, words): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| word.contains('='));
         let option = |name: &str| options.iter().find_map(|text| text.strip_prefix(name)?.strip_prefix('='));
         let lag_max = option("lag").map_or(0, number);
@@ -280,7 +325,7 @@ impl Script {
             }
             other => panic!("no change is called {other:?}"),
         };
-        self.net.change(leader, expect, change);
+        self.net.change(leader, expect, change)
     }
 
     fn print_after(&mut self, text: impl Fn(&Net) -> String) {

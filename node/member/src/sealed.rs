@@ -1,0 +1,37 @@
+//! Distributes the leader's sealed indexes, so that the other members can detect a shortened log after the leader has failed.
+
+use quorate_raft::types::{Index, MemberId, Time};
+use quorate_state::ClusterVersion;
+
+use crate::io::{MemberEffect, PeerMessage};
+use crate::member::Member;
+
+/// The shortest time between two reports.
+const INTERVAL_US: u64 = 25_000;
+/// An unchanged report is repeated after this time, for members that missed it or have restarted.
+const REPEAT_US: u64 = 1_000_000;
+
+/// The last report that this member sent.
+#[derive(Debug, Default)]
+pub(crate) struct SealedReport {
+    indexes: Vec<(MemberId, Index)>,
+    sent_at: Time,
+}
+
+impl Member {
+    /// Called on every tick. It sets no deadline of its own, because a leader ticks for its heartbeats.
+    pub(crate) fn report_sealed_indexes(&mut self, now: Time, out: &mut Vec<MemberEffect>) {
+        let age_us = now.since(self.sealed_report.sent_at);
+        if age_us < INTERVAL_US || !self.node().is_leader() || self.overview.cluster_version() < ClusterVersion::V0_4 {
+            return;
+        }
+        let indexes = self.node().sealed_indexes();
+        if indexes == self.sealed_report.indexes && age_us < REPEAT_US {
+            return;
+        }
+        for to in self.config.members.keys().filter(|id| **id != self.node().id()) {
+            out.push(MemberEffect::Tell { to: *to, message: PeerMessage::SealedIndexes(indexes.clone()) });
+        }
+        self.sealed_report = SealedReport { indexes, sent_at: now };
+    }
+}

@@ -1,0 +1,70 @@
+//! Detects a member whose log has lost acknowledged entries, for example because it runs on an older copy of its disk.
+//!
+//! A member's *sealed index* is the highest index that is both committed and known to be durable on that member. Committed
+//! entries are never truncated, so a log that ends below its sealed index has lost data. Such a member must not vote, because
+//! it could help to elect a leader that lacks a committed entry.
+//!
+//! The leader tracks sealed indexes and the caller distributes them, so that they outlive the leader. They are checked in
+//! every heartbeat response and on both sides of an election. They are kept only in memory.
+
+use crate::io::{Effect, RaftEvent, StepDown};
+use crate::types::{Index, MemberId, WriteSeq};
+use crate::wire::Msg;
+
+use super::{Node, Role};
+
+impl Node {
+    /// The sealed index of each member, to be passed to the other members as [`crate::io::Input::SealedIndexes`]. Empty unless this
+    /// member is the leader.
+    pub fn sealed_indexes(&self) -> Vec<(MemberId, Index)> {
+        let Role::Leader(leader) = &self.role else { return Vec::new() };
+        let durable = leader.peers.iter().map(|(id, peer)| (*id, peer.matched));
+        let durable = durable.chain([(self.settings.id, self.durable.index())]);
+        durable.map(|(id, index)| (id, index.min(self.commit).max(self.sealed_index(id)))).collect()
+    }
+
+    /// A sealed index never decreases, so a report is valid whatever its age or term.
+    pub(super) fn on_sealed_indexes(&mut self, indexes: &[(MemberId, Index)]) {
+        for (id, index) in indexes {
+            let sealed = self.sealed.entry(*id).or_default();
+            *sealed = (*sealed).max(*index);
+        }
+    }
+
+    fn sealed_index(&self, id: MemberId) -> Index {
+        self.sealed.get(&id).copied().unwrap_or(0)
+    }
+
+    /// Raises a peer's sealed index after an acknowledgement. Uncommitted entries are left out, because they may be truncated.
+    pub(super) fn seal(&mut self, id: MemberId) {
+        let Some(matched) = self.peer_mut(id).map(|peer| peer.matched) else { return };
+        self.on_sealed_indexes(&[(id, matched.min(self.commit))]);
+    }
+
+    /// Tells a member its sealed index, so that it halts if its log is shorter. A candidate sends this ahead of each vote request.
+    pub(super) fn send_sealed_index(&self, to: MemberId, after: Option<WriteSeq>, out: &mut Vec<Effect>) {
+        let held = self.sealed_index(to);
+        if held > 0 {
+            out.push(Effect::Send { to, msg: Msg::YourLogReverted { term: self.hard.term, held }, after });
+        }
+    }
+
+    /// Rejects a vote request from a log that ends below the candidate's sealed index, and returns whether it did.
+    pub(super) fn reject_reverted_candidate(&self, from: MemberId, msg: &Msg, out: &mut Vec<Effect>) -> bool {
+        let (Msg::PreVote { last, .. } | Msg::Vote { last, .. }) = msg else { return false };
+        let is_reverted = last.index < self.sealed_index(from);
+        if is_reverted {
+            self.send_sealed_index(from, None, out);
+        }
+        is_reverted
+    }
+
+    /// Halts if the log ends below `held`. Only this member can decide that, since the sender may have seen a delayed message.
+    pub(super) fn on_log_reverted(&mut self, held: Index, out: &mut Vec<Effect>) {
+        let last_index = self.log.last_index();
+        if last_index < held {
+            self.stop(StepDown::LogReverted, out);
+            out.push(Effect::Event(RaftEvent::Reverted { held, last_index }));
+        }
+    }
+}
