@@ -1,131 +1,179 @@
-//! When leases expire. Pure: it is told the time, the term and the state, and says which leases to end.
+//! Decides when leases expire, given the time, the term and the state.
 //!
-//! Only a leader runs it, and calls [`Lessor::look`] before everything else, each time with a proof that it still leads.
-//! Three rules keep a lease from ending early:
+//! Only the leader runs the countdowns. It confirms its leadership and calls [`Lessor::look`] before every other call. Three rules
+//! keep a lease from expiring early:
 //!
-//! - a leader begins with the full time to live of every lease, as it does not know what others were promised before, unless the log
-//!   says that nobody renewed it;
-//! - time counts only as far as the leader could hear renewals: however long it was paused, a look moves the clock by a
-//!   second at most;
-//! - an expiry that was handed out is never taken back by a renewal. It may have reached the log.
+//! - A new leader does not know about earlier renewals, so it starts from the full TTL unless the log records a remainder.
+//! - Time counts only while the leader could receive renewals. After a pause of any length, the clock advances by at most a second.
+//! - A renewal never cancels an expiry that has been issued, because that expiry may already be in the log.
 //!
-//! # What the next leader knows
+//! # Remainders
 //!
-//! Clients renew a lease after a third of its time, and that costs no entry of the log. What is left of a lease that was not renewed for
-//! half of its time is noted in the log, and again after each eighth ([`Lessor::note`]): its client is probably gone, and it would live on
-//! and on if leaders changed often. Of long leases it is noted every five minutes, whoever renews them. Once something was noted, or may have been, a renewal counts only when the log has taken that
-//! back ([`Renewal::command`]): else the next leader would end a lease that was renewed. The commands are numbered, so it does not matter
-//! in which order they get there ([`quorate_state::LeaseRemainders`]).
+//! If every leader restarted the countdowns, frequent leader changes would keep abandoned leases alive forever. The leader
+//! therefore records the remaining time of a lease in the log ([`Lessor::note`]) in two cases:
+//!
+//! - The lease has not been renewed for half of its TTL, or for five minutes. Clients normally renew after a third of the TTL, so
+//!   their renewals write nothing.
+//! - The lease is from an earlier term and has not been renewed in this one. The first record is written after a quarter of the
+//!   previous term's duration, and then whenever the current term has grown by a quarter. Most of each term therefore counts,
+//!   however short the terms are, and a single failover of a stable cluster writes nothing.
+//!
+//! Once a remainder may be in the log, a renewal is acknowledged only after the log has cleared it ([`Renewal::command`]).
+//! Otherwise the next leader could expire a lease that was renewed. The commands are numbered, so they can reach the log in any
+//! order ([`quorate_state::LeaseRemainders`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::types::{Index, Term, Time};
 use quorate_state::{
-    Catalog, Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX,
+    Catalog, ClusterVersion, Command, Feature, Lease, LeaseRemainder, LeaseRemainders, Leases, Overview, REMAINDERS_MAX,
 };
 
 const SECOND_US: u64 = 1_000_000;
-/// Most time that passes for leases between two looks.
+/// The most that the clock advances between two calls of [`Lessor::look`].
 const STEP_US_MAX: u64 = SECOND_US;
-/// An expiry that has not taken effect by then was lost on its way to the log, and is handed out again.
+/// An expiry that has not taken effect after this time is assumed lost and is issued again.
 const LOST_AFTER_US: u64 = 10 * SECOND_US;
-/// Nothing is noted of shorter leases: their clients renew them late, and they are soon over in any case.
+/// Shorter leases are recorded only after a leader change, because their clients often renew them late.
 const NOTED_TTL_MIN: u64 = 5;
-/// Longest time that nothing is noted of a lease.
+/// The longest time before a remainder is recorded.
 const NOTE_US_MAX: u64 = 300 * SECOND_US;
+/// The bounds of [`Lessor::check_interval_us`].
+const CHECK_INTERVAL_US: (u64, u64) = (20_000, 500_000);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Countdown {
     lease: Lease,
-    /// By the lessor's own clock.
+    /// On the lessor's clock, like `note_us`.
     ends_us: u64,
     is_expiring: bool,
-    /// When what is left is noted next.
+    /// The lease is from an earlier term and has not been renewed in this one.
+    is_carried_over: bool,
+    /// When the remainder is recorded next.
     note_us: u64,
-    /// The last command that noted it. The log may say so, or will.
+    /// The number of the last command that recorded a remainder, which is or may come to be in the log.
     noted: Option<u64>,
 }
 
-/// What is left of a lease, in seconds.
+/// The remaining and the granted time of a lease, in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseTime {
     pub remaining: i64,
     pub granted: i64,
 }
 
-/// A lease has its full time again.
+/// The result of renewing a lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Renewal {
     pub time: LeaseTime,
-    /// Nobody may be told before this has taken effect. Then [`Lessor::renewed`] wants to know.
+    /// If present, it must be applied and passed to [`Lessor::renewed`] before the renewal is acknowledged.
     pub command: Option<LeaseRemainders>,
 }
 
 /// # Invariants
-/// - Every lease of `leases` has one countdown, and each countdown stands once in `due`, and at most once in `unnoted`.
+/// - Every lease in `leases` has one countdown. Each countdown is in `due` exactly once and in `unnoted` at most once.
 #[derive(Default, Debug)]
 pub struct Lessor {
-    /// In which this member leads.
+    /// The term in which this member leads.
     term: Term,
-    /// The state last looked at.
+    /// The last term that this member followed, and when it first saw that term's leader.
+    followed: Option<(Term, Time)>,
+    /// How long the previous term lasted, as far as this member saw it.
+    previous_term_us: u64,
+    /// The applied index of the newest state seen, which `leases` and `catalog` are from.
     applied: Index,
     leases: Leases,
     catalog: Catalog,
+    version: ClusterVersion,
     looked: Time,
+    /// Starts at zero in each term.
     clock_us: u64,
     countdowns: BTreeMap<i64, Countdown>,
+    /// Lease IDs by `ends_us`.
     due: BTreeSet<(u64, i64)>,
-    /// What is left of these is noted at that time.
+    /// Lease IDs by `note_us`.
     unnoted: BTreeSet<(u64, i64)>,
-    /// Every member knows such notes.
-    may_note: bool,
-    /// Commands about what is left, in this term.
+    /// The number of remainder commands issued in this term.
     commands: u64,
 }
 
 impl Lessor {
-    /// Takes note of the time and of leases that came and went. False if this leadership has passed: nothing may be said.
+    /// Advances the clock and picks up granted and revoked leases. Returns false if `term` is over, in which case the caller
+    /// must not act as the leader.
     pub fn look(&mut self, now: Time, term: Term, overview: &Overview) -> bool {
         if term < self.term {
             return false;
         }
         if term > self.term {
-            *self = Lessor { term, looked: now, ..Lessor::default() };
+            let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
+            *self = Lessor { term, previous_term_us, looked: now, ..Lessor::default() };
         }
         self.clock_us += now.since(self.looked).min(STEP_US_MAX);
         self.looked = self.looked.max(now);
-        // Callers overtake each other; what an older state lacks is not gone.
+        // Callers can arrive out of order, and a lease that an older state lacks has not been revoked.
         if overview.applied_index() > self.applied {
-            self.applied = overview.applied_index();
+            let is_first = std::mem::replace(&mut self.applied, overview.applied_index()) == 0;
             self.catalog = overview.catalog().clone();
-            self.may_note = overview.require(Feature::LeaseRemainders).is_ok();
+            self.version = overview.cluster_version();
             let before = std::mem::replace(&mut self.leases, overview.leases().clone());
             for (id, lease) in overview.leases().changes_since(&before) {
                 self.stop(id);
-                lease.into_iter().for_each(|lease| self.start(id, lease, overview.catalog().lease_remainder(id)));
+                let remainder = overview.catalog().lease_remainder(id);
+                lease.into_iter().for_each(|lease| self.start(id, lease, remainder, is_first));
             }
         }
         true
     }
 
-    /// This member does not lead, or no more than in `term`: lets go of everything that is not of a later one. Who still acts for a term
-    /// that has ended is told so by [`Lessor::look`].
-    pub fn rest(&mut self, term: Term) {
-        if self.term <= term && (!self.leases.is_empty() || self.applied > 0) {
-            *self = Lessor { term: self.term + 1, ..Lessor::default() };
+    /// Whether [`Lessor::look`] has been called in this term. Leases in the first state that it sees count as carried over.
+    pub fn has_started(&self, term: Term) -> bool {
+        self.term == term && self.applied > 0
+    }
+
+    /// How long the leader should wait before it checks for expiries and remainders again. The interval is short early in a
+    /// term, so that short terms make progress too.
+    pub fn check_interval_us(term_age_us: u64) -> u64 {
+        (term_age_us / 8).clamp(CHECK_INTERVAL_US.0, CHECK_INTERVAL_US.1)
+    }
+
+    /// Records that this member has followed the leader of `term` from `since`.
+    pub fn follow(&mut self, term: Term, since: Time) {
+        if self.followed.is_none_or(|(followed, _)| followed < term) {
+            self.followed = Some((term, since));
         }
     }
 
-    /// `left`: seconds, by the word of an earlier leader.
-    fn start(&mut self, id: i64, lease: Lease, left: Option<u64>) {
+    /// Drops the countdowns because this member does not lead `term`, unless they belong to a later term. [`Lessor::look`] then
+    /// rejects callers that still act for an ended term.
+    pub fn rest(&mut self, term: Term) {
+        if self.term <= term && (!self.leases.is_empty() || self.applied > 0) {
+            *self = Lessor { term: self.term + 1, followed: self.followed, ..Lessor::default() };
+        }
+    }
+
+    /// `remainder` is the value that an earlier leader recorded.
+    fn start(&mut self, id: i64, lease: Lease, remainder: Option<u64>, is_carried_over: bool) {
         let ttl = lease.ttl.unsigned_abs();
-        let ends_us = self.clock_us.saturating_add(left.unwrap_or(ttl).min(ttl).saturating_mul(SECOND_US));
-        let wait_us = if left.is_some() { between_notes_us(ttl) } else { part_us(ttl, 2) };
-        let noted = left.map(|_| 0);
-        let note_us = self.clock_us.saturating_add(wait_us);
-        self.countdowns.insert(id, Countdown { lease, ends_us, is_expiring: false, note_us, noted });
+        let left_us = remainder.map_or(u64::MAX, LeaseRemainder::to_micros).min(ttl.saturating_mul(SECOND_US));
+        let ends_us = self.clock_us.saturating_add(left_us);
+        let mut wait_us = if remainder.is_some() { between_notes_us(ttl) } else { part_us(ttl, 2) };
+        if is_carried_over {
+            // A term may be too short to record every lease. Varying their order keeps the same ones from always being last.
+            let shuffle_us = (id.cast_unsigned() ^ self.term).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 54;
+            wait_us = wait_us.min((self.previous_term_us / 4).max(self.note_interval_min_us()) - shuffle_us);
+        }
+        let (note_us, noted) = (self.clock_us.saturating_add(wait_us), remainder.map(|_| 0));
+        self.countdowns.insert(id, Countdown { lease, ends_us, is_expiring: false, is_carried_over, note_us, noted });
         self.due.insert((ends_us, id));
         self.plan_note(id);
+    }
+
+    fn records_millis(&self) -> bool {
+        self.version >= ClusterVersion::V0_4
+    }
+
+    fn note_interval_min_us(&self) -> u64 {
+        if self.records_millis() { CHECK_INTERVAL_US.0 } else { SECOND_US }
     }
 
     fn stop(&mut self, id: i64) -> Option<Countdown> {
@@ -137,7 +185,8 @@ impl Lessor {
 
     fn plan_note(&mut self, id: i64) {
         let countdown = &self.countdowns[&id];
-        if countdown.lease.ttl.unsigned_abs() >= NOTED_TTL_MIN && countdown.note_us < countdown.ends_us {
+        let is_recorded = countdown.is_carried_over || countdown.lease.ttl.unsigned_abs() >= NOTED_TTL_MIN;
+        if is_recorded && countdown.note_us < countdown.ends_us {
             self.unnoted.insert((countdown.note_us, id));
         }
     }
@@ -146,11 +195,11 @@ impl Lessor {
         self.countdowns.get(&id).filter(|countdown| !countdown.is_expiring)
     }
 
-    /// Gives a lease its full time again. None if there is no such lease, or if it is about to end or predates a restore.
+    /// Restarts a lease's countdown. Returns `None` if the lease does not exist, is expiring, or predates a restore.
     pub fn renew(&mut self, id: i64) -> Option<Renewal> {
         let Countdown { lease, noted, .. } = *self.live(id).filter(|live| !self.catalog.is_inherited(live.lease))?;
         self.stop(id);
-        self.start(id, lease, None);
+        self.start(id, lease, None, false);
         if let Some(countdown) = self.countdowns.get_mut(&id) {
             countdown.noted = noted;
         }
@@ -164,14 +213,14 @@ impl Lessor {
         LeaseRemainders { term: self.term, number: self.commands, remainders }
     }
 
-    /// The command of a renewal has taken effect. False if the lease has ended all the same.
+    /// Reports that a renewal's command has been applied. Returns false if the lease has ended anyway.
     pub fn renewed(&mut self, command: &LeaseRemainders) -> bool {
         let is_of_term = command.term == self.term;
         command.remainders.iter().all(|renewed| {
             let is_meant =
                 |countdown: &&mut Countdown| countdown.lease.granted_at == renewed.granted_at && !countdown.is_expiring;
             let Some(countdown) = self.countdowns.get_mut(&renewed.id).filter(is_meant) else { return false };
-            // A later note stands.
+            // A remainder that was recorded after this command still has to be cleared.
             countdown.noted = countdown.noted.filter(|noted| !is_of_term || *noted > command.number);
             true
         })
@@ -184,7 +233,7 @@ impl Lessor {
         Some(LeaseTime { remaining: i64::try_from(left).unwrap_or(i64::MAX), granted: countdown.lease.ttl })
     }
 
-    /// The commands that end leases nobody renewed in time, the oldest first, at most so many. They hold in this term only.
+    /// Returns up to `most` commands that expire overdue leases, oldest first. They are valid only in this term.
     pub fn expire(&mut self, most: usize) -> Vec<Command> {
         let mut commands = Vec::new();
         while commands.len() < most
@@ -192,7 +241,7 @@ impl Lessor {
             && ends_us <= self.clock_us
         {
             self.due.pop_first();
-            let countdown = self.countdowns.get_mut(&id).expect("what is due counts down");
+            let countdown = self.countdowns.get_mut(&id).expect("every lease in `due` has a countdown");
             countdown.is_expiring = true;
             countdown.ends_us = self.clock_us + LOST_AFTER_US;
             self.due.insert((countdown.ends_us, id));
@@ -202,24 +251,31 @@ impl Lessor {
         commands
     }
 
-    /// Notes what is left of leases that were not renewed for long, for the leader after this one. One command at most, whatever happens:
-    /// the others wait for the next look.
+    /// Returns a command that records the remainders that are due. Those that do not fit wait for the next call.
     pub fn note(&mut self) -> Option<Command> {
-        if !self.may_note {
+        if self.version < Feature::LeaseRemainders.since() {
             return None;
         }
+        let (records_millis, early_us) = (self.records_millis(), (self.clock_us / 4).max(self.note_interval_min_us()));
         let mut remainders = Vec::new();
         while remainders.len() < REMAINDERS_MAX
             && let Some((note_us, id)) = self.unnoted.first().copied()
             && note_us <= self.clock_us
         {
             self.unnoted.pop_first();
-            let countdown = self.countdowns.get_mut(&id).expect("what is noted counts down");
+            let countdown = self.countdowns.get_mut(&id).expect("every lease in `unnoted` has a countdown");
             let Lease { ttl, granted_at } = countdown.lease;
             countdown.noted = Some(self.commands + 1);
-            countdown.note_us = self.clock_us.saturating_add(between_notes_us(ttl.unsigned_abs()));
-            // Rounded up: a lease may end late, never early.
-            let seconds = countdown.ends_us.saturating_sub(self.clock_us).div_ceil(SECOND_US).max(1);
+            let usual_us = between_notes_us(ttl.unsigned_abs());
+            let wait_us = if countdown.is_carried_over { usual_us.min(early_us) } else { usual_us };
+            countdown.note_us = self.clock_us.saturating_add(wait_us);
+            // Rounded up, because a lease may expire late but never early.
+            let left_us = countdown.ends_us.saturating_sub(self.clock_us).max(1);
+            let seconds = if records_millis {
+                LeaseRemainder::tag_millis(left_us.div_ceil(1_000))
+            } else {
+                left_us.div_ceil(SECOND_US)
+            };
             remainders.push(LeaseRemainder { id, granted_at, seconds });
             self.plan_note(id);
         }

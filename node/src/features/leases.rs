@@ -1,8 +1,7 @@
-//! Leases as a member has them: any member takes a question, and only a leader that can prove it leads answers.
+//! Lease renewals and expiry. Any member accepts a request and forwards it to the leader.
 //!
-//! The leader holds the countdowns ([`quorate_member::Lessor`]); what it decides goes through the log like everything else. It
-//! answers only after a majority has confirmed, since the question came, that it still leads: so whoever leads next begins
-//! later than that, and with full countdowns where nothing else is in the log.
+//! The leader holds the countdowns ([`quorate_member::Lessor`]) and proposes expiries through the log. It responds only after a
+//! majority has confirmed its leadership since the request arrived. Any later leader therefore starts its countdowns after that.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,25 +9,27 @@ use std::time::Duration;
 use futures::future::join_all;
 use quorate_member::{LeaseTime, Lessor, Renewal};
 use quorate_raft::RoleName;
+use quorate_raft::types::Term;
 use quorate_state::{Command, Feature};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::handle::{CallError, Handle};
+use crate::replica::leader_watch::KnownLeader;
 use crate::system::clock;
 use crate::transport::frame::LeaseAnswer;
 pub(crate) use crate::transport::frame::LeaseQuestion;
 use crate::transport::{LeaderLink, Local};
 
-/// How often a leader looks for leases that have expired.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// Leases ended with each look: however many expire together, others are served beside it.
-const ENDED_AT_ONCE: usize = 500;
-/// A leader that cannot prove that it leads within this does not answer.
+/// The most leases that expire per check, so that a mass expiry does not hold up other requests.
+const EXPIRIES_PER_CHECK: usize = 500;
+/// The most commands per check that record remainders.
+const REMAINDER_COMMANDS_PER_CHECK: usize = 4;
+/// A leader that cannot confirm its leadership within this time does not respond.
 const PROOF_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Between two tries to find a leader that answers.
+/// The pause between attempts to reach a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The leader's part.
+/// The leader's side.
 #[derive(Debug)]
 pub(crate) struct LeaseKeeper {
     handle: Handle,
@@ -40,10 +41,10 @@ impl LeaseKeeper {
         self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Acts on the countdowns, if a majority confirms after this call that this member leads.
+    /// Runs `act` on the countdowns if a majority confirms, after this call began, that this member is the leader.
     async fn as_leader<T>(&self, act: impl FnOnce(&mut Lessor) -> T) -> Option<T> {
         let term = self.handle.term_led()?;
-        // A view may come by way of another leader, if this one was deposed meanwhile: hence the second look at the term.
+        // If this member was deposed meanwhile, the new leader may have confirmed the read, so the term is checked again.
         let overview = timeout(PROOF_TIMEOUT, self.handle.linearizable_overview()).await.ok()?.ok()?;
         if self.handle.term_led() != Some(term) {
             return None;
@@ -63,8 +64,7 @@ impl LeaseKeeper {
         }
     }
 
-    /// As a rule nothing is written. Only where the log says how little is left of the lease, it must unsay that first. None: this
-    /// member does not lead.
+    /// Writes to the log only if a recorded remainder has to be cleared. Returns `None` if this member is not the leader.
     async fn renew(&self, id: i64) -> Option<LeaseAnswer> {
         let Some(Renewal { time, command }) = self.as_leader(|lessor| lessor.renew(id)).await? else {
             return Some(LeaseAnswer::NotFound);
@@ -76,33 +76,50 @@ impl LeaseKeeper {
         Some(if lives { LeaseAnswer::Lives(time) } else { LeaseAnswer::NotFound })
     }
 
-    /// Ends leases that nobody renewed in time, and notes what is left of those that seem abandoned, whenever this member leads.
+    /// Expires leases and records their remainders whenever this member is the leader. Never returns.
     pub(crate) async fn end_expired(self: Arc<LeaseKeeper>) {
+        let (mut changes, own) = (self.handle.shared.leader.subscribe(), self.handle.identity().member_id);
         loop {
-            sleep(LOOK_EVERY).await;
-            // A follower never leads in its own term, so a leadership that begins in between loses nothing.
-            let following = Some(self.handle.status()).filter(|status| status.raft.role == RoleName::Follower);
-            if let Some(term) = following.map(|status| status.raft.term) {
-                self.lock().rest(term);
-            }
-            if self.handle.term_led().is_none() {
-                continue;
-            }
-            if self.handle.overview().leases().is_empty() {
-                continue;
-            }
-            let decide = |lessor: &mut Lessor| lessor.expire(ENDED_AT_ONCE).into_iter().chain(lessor.note()).collect();
-            let Some(commands) = self.as_leader::<Vec<Command>>(decide).await else { continue };
-            for ended in join_all(commands.iter().map(|command| self.handle.propose(command))).await {
-                if let Err(error) = ended {
-                    tracing::debug!("what became of leases is not in the log yet: {error}");
+            let KnownLeader { leader, since } = *changes.borrow_and_update();
+            let check = async {
+                match leader {
+                    Some((leader, term)) if leader == own => loop {
+                        self.check(term).await;
+                        sleep(Duration::from_micros(Lessor::check_interval_us(clock::now().since(since)))).await;
+                    },
+                    Some((_, term)) => self.lock().follow(term, since),
+                    None => {}
                 }
+                // A follower never leads in its current term, so this cannot discard the countdowns of a term that has just begun.
+                let status = self.handle.status();
+                if status.raft.role == RoleName::Follower {
+                    self.lock().rest(status.raft.term);
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! { () = check => {}, _ = changes.changed() => {} }
+        }
+    }
+
+    async fn check(&self, term: Term) {
+        if self.handle.overview().leases().is_empty() && self.lock().has_started(term) {
+            return;
+        }
+        let decide = |lessor: &mut Lessor| {
+            let mut commands = lessor.expire(EXPIRIES_PER_CHECK);
+            commands.extend(std::iter::from_fn(|| lessor.note()).take(REMAINDER_COMMANDS_PER_CHECK));
+            commands
+        };
+        let Some(commands) = self.as_leader(decide).await else { return };
+        for result in join_all(commands.iter().map(|command| self.handle.propose(command))).await {
+            if let Err(error) = result {
+                tracing::debug!("cannot commit a lease expiry or remainder: {error}");
             }
         }
     }
 }
 
-/// What the services ask.
+/// The interface for the API.
 #[derive(Clone, Debug)]
 pub struct LeaseService(Arc<LeaseServiceInner>);
 
@@ -123,21 +140,27 @@ impl LeaseService {
         &self.0.keeper
     }
 
-    /// The leader's answer, whoever leads. None: there is no such lease, or it is about to end.
+    /// Asks the current leader. Returns `None` if the lease does not exist or is expiring.
     pub(crate) async fn ask(&self, question: LeaseQuestion) -> Result<Option<LeaseTime>, CallError> {
         let handle = &self.0.keeper.handle;
         // A member that has just restarted may not have applied the cluster version yet.
         if handle.overview().require(Feature::Leases).is_err()
             && handle.current_overview().await?.require(Feature::Leases).is_err()
         {
-            // Nobody can have been granted one, and an older leader would not understand the question.
+            // No lease can exist yet, and an older leader would not understand the request.
             return Ok(None);
         }
         let (began, own) = (Instant::now(), handle.identity().member_id);
+        let mut changes = handle.shared.leader.subscribe();
         loop {
-            let answer = match handle.status().raft.leader {
+            let leader = changes.borrow_and_update().leader;
+            let answer = match leader.map(|(leader, _)| leader) {
                 Some(leader) if leader == own => self.0.keeper.answer(question).await,
-                Some(leader) => self.0.leader.ask(leader, question).await.unwrap_or(LeaseAnswer::NotLeading),
+                // A partitioned leader never responds, and waiting out the timeout could cost a short lease.
+                Some(id) => tokio::select! {
+                    answer = self.0.leader.ask(id, question) => answer.unwrap_or(LeaseAnswer::NotLeading),
+                    _ = changes.wait_for(|known| known.leader.is_some_and(|(new, _)| new != id)) => continue,
+                },
                 None => LeaseAnswer::NotLeading,
             };
             match answer {

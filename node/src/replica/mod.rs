@@ -7,6 +7,7 @@ pub(crate) mod driver;
 pub(crate) mod findings;
 pub mod handle;
 pub(crate) mod journal;
+pub(crate) mod leader_watch;
 pub(crate) mod log_thread;
 pub(crate) mod repair;
 mod shared;

@@ -13,6 +13,7 @@ use tokio::sync::broadcast;
 
 use super::findings::AuditFindings;
 use super::journal::SharedJournal;
+use super::leader_watch::LeaderWatch;
 use super::status::{Identity, KeyChanges, NodeStatus};
 use super::transaction_news::TransactionNews;
 use super::waiters::{REQUESTS_WAITING_MAX, Waiters};
@@ -31,6 +32,7 @@ pub(crate) struct Shared {
     /// Reads the newest state.
     pub state: StateReader,
     pub status: ArcSwap<NodeStatus>,
+    pub leader: LeaderWatch,
     pub events: broadcast::Sender<Arc<EventBatch>>,
     /// Whatever events there were up to this revision have been sent, or came in a snapshot and never will be.
     pub revision_told: AtomicI64,
@@ -101,6 +103,7 @@ impl Shared {
             activated: volume.join("activated"),
             state,
             status: ArcSwap::from_pointee(status),
+            leader: LeaderWatch::default(),
             events: broadcast::channel(1).0,
             revision_told: AtomicI64::new(0),
             transactions: broadcast::channel(1).0,

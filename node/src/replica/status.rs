@@ -40,6 +40,11 @@ impl NodeStatus {
             inputs: 0,
         }
     }
+
+    /// False if a missing leader is not why this member refuses clients.
+    pub(crate) fn can_have_leader(&self) -> bool {
+        self.is_activated && !self.raft.is_removed
+    }
 }
 
 /// What never changes while a member runs.

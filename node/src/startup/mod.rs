@@ -39,6 +39,7 @@ use crate::mailbox::inbox::Inbox;
 use crate::replica::disk;
 use crate::replica::findings::AuditFindings;
 use crate::replica::handle::{EVENT_BATCHES_BUFFERED, Handle, Identity, NodeStatus, Shared};
+use crate::replica::leader_watch::LeaderWatch;
 use crate::replica::status::KeyChanges;
 use crate::replica::waiters::Waiters;
 use crate::replica::{driver, repair};
@@ -305,6 +306,7 @@ impl Origin<'_> {
             activated,
             state,
             status: ArcSwap::from_pointee(NodeStatus::at_start(node.status(), clock::now().0, is_activated)),
+            leader: LeaderWatch::default(),
             events: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,
             revision_told: AtomicI64::new(0),
             transactions: tokio::sync::broadcast::channel(EVENT_BATCHES_BUFFERED).0,

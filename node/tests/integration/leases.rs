@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::{Cluster, Member, until};
+use futures::StreamExt;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::mvccpb::KeyValue;
@@ -134,22 +135,59 @@ async fn no_lease_ends_early_and_all_end_while_leaders_are_killed() {
 }
 
 #[tokio::test]
-async fn abandoned_leases_end_though_no_leader_lives_as_long_as_they_do() {
-    const LEADER_LIVES: Duration = Duration::from_secs(5);
-    let mut cluster = Cluster::start(3, &[]);
+async fn abandoned_leases_expire_although_no_leader_lasts_half_their_ttl() {
+    let cluster = Cluster::start(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
-    let granted = futures::future::join_all((1..=1_000).map(|id| grant(&cluster.members[0], id, 8))).await;
+    let granted = futures::future::join_all((1..=200).map(|id| grant(&cluster.members[0], id, 3))).await;
     assert!(granted.iter().all(Result::is_ok), "{granted:?}");
-    for _ in 0..12 {
+    until("all leases have expired", || async {
         let leader = cluster.leader().await;
-        tokio::time::sleep(LEADER_LIVES).await;
-        if list(&cluster.members[leader]).await == Some(0) {
-            return;
-        }
-        cluster.members[leader].kill();
-        cluster.run(leader, "existing");
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        let next = cluster.members[(leader + 1) % 3].maintenance().status(pb::StatusRequest {}).await.ok()?;
+        let target_id = next.into_inner().header?.member_id;
+        cluster.members[leader].maintenance().move_leader(pb::MoveLeaderRequest { target_id }).await.ok()?;
+        (list(&cluster.members[leader]).await == Some(0)).then_some(())
+    })
+    .await;
+}
+
+fn requiring_leader<T>(message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("a valid header"));
+    request
+}
+
+#[tokio::test]
+async fn streams_waits_and_repeatable_writes_end_when_the_leader_is_lost() {
+    let mut cluster = Cluster::start(3, &[]);
+    for id in [1, 2] {
+        until("a lease is granted", || async { grant(&cluster.members[0], id, 600).await.ok() }).await;
     }
-    panic!("{:?} leases are left", list(&cluster.members[0]).await);
+    let leader = cluster.leader().await;
+    let survivor = &cluster.members[leader];
+    lock(survivor, 1).await.expect("the task ends").expect("the lock is free");
+    let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]).chain(futures::stream::pending());
+    let renewed = LeaseClient::new(channel(survivor)).lease_keep_alive(requiring_leader(renewals)).await;
+    let mut renewed = renewed.expect("the stream opens").into_inner();
+    renewed.message().await.expect("the lease is renewed");
+    let election = requiring_leader(LeaderRequest { name: "election".into() });
+    let observed = ElectionClient::new(channel(survivor)).observe(election).await;
+    let mut observed = observed.expect("the stream opens").into_inner();
+    let mut locks = LockClient::new(channel(survivor));
+    let request = requiring_leader(LockRequest { name: "l".into(), lease: 2 });
+    let waiting = tokio::spawn(async move { locks.lock(request).await });
+    in_line(survivor, 2).await;
+
+    (1..3).for_each(|offset| cluster.members[(leader + offset) % 3].kill());
+    let mut put = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
+    put.metadata_mut().insert("quorate-request-id", "1.1".parse().expect("a valid header"));
+    let failed = cluster.members[leader].kv().put(put).await.expect_err("there is no quorum");
+    assert_ne!(failed.message(), "etcdserver: request timed out", "the put does not wait for the request timeout");
+    assert_eq!(failed.code(), Code::Unavailable, "{failed:?}");
+    let ended = async { [renewed.message().await.err(), observed.message().await.err(), waiting.await.unwrap().err()] };
+    for error in tokio::time::timeout(Duration::from_secs(60), ended).await.expect("all three end") {
+        assert_eq!(error.expect("an error").message(), "etcdserver: no leader");
+    }
 }
 
 fn lock(member: &Member, lease: i64) -> JoinHandle<Result<Response<LockResponse>, Status>> {

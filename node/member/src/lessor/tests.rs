@@ -68,29 +68,65 @@ fn stale_terms_and_states_are_ignored() {
     assert!(lessor.look(at(2), 3, &before));
 }
 
-/// Looks every half second while leaders change, and carries out what they decide. Gives when each lease ended, in seconds.
-fn ends_under(leader_seconds: u64, machine: &mut Machine, upto: u64) -> Vec<u64> {
-    let (mut lessor, mut ended) = (Lessor::default(), Vec::new());
-    for half in 0..2 * upto {
-        let term = 1 + half / (2 * leader_seconds);
-        assert!(lessor.look(at(5 * half), term, &machine.overview()));
-        for command in lessor.expire(500).into_iter().chain(lessor.note()) {
-            let is_end = matches!(command, Command::LeaseExpire { .. });
-            assert!(apply(machine, term, &command));
-            ended.extend(is_end.then_some(half / 2));
+/// Runs leaders that each last `term_ms`, and renews lease `renewed` every third of its TTL. Returns when each lease expired.
+fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>, until_ms: u64) -> Vec<(i64, u64)> {
+    let (mut expired, mut renew_us) = (Vec::new(), 0);
+    for term in 1..=until_ms.div_ceil(term_ms) {
+        // Each leader has just restarted, so only the log connects it to the previous one.
+        let (mut lessor, began_us, mut age_us) = (Lessor::default(), (term - 1) * term_ms * 1_000, 0);
+        while age_us < term_ms * 1_000 {
+            let now = Time(began_us + age_us);
+            assert!(lessor.look(now, term, &machine.overview()));
+            if let Some((id, ttl)) = renewed.filter(|_| now.0 >= renew_us) {
+                renew_us = now.0 + ttl * SECOND_US / 3;
+                if let Some(command) = lessor.renew(id).expect("a renewed lease does not expire").command {
+                    assert!(
+                        apply(machine, term, &Command::LeaseRemainders(command.clone())) && lessor.renewed(&command)
+                    );
+                }
+            }
+            for command in lessor.expire(500).into_iter().chain(lessor.note()) {
+                assert!(apply(machine, term, &command));
+                if let Command::LeaseExpire { id, .. } = command {
+                    expired.push((id, now.0 / 1_000));
+                }
+            }
+            age_us += Lessor::check_interval_us(age_us);
         }
     }
-    ended
+    expired
 }
 
 #[test]
-fn time_passes_for_abandoned_leases_however_often_leaders_change() {
-    for leader_seconds in [5, 7] {
-        let ended = ends_under(leader_seconds, &mut machine(&[8, 8, 9]), 40);
-        assert!(ended.len() == 3 && ended.iter().all(|seconds| (8..16).contains(seconds)), "{ended:?}");
+fn abandoned_leases_expire_and_renewed_ones_survive_however_often_leaders_change() {
+    for term_ms in [50, 300, 900, 3_000, 7_000] {
+        for ttl in [1, 4, 12, 60] {
+            let ttl_ms = ttl.unsigned_abs() * 1_000;
+            let expired = expiries_ms(term_ms, &mut machine(&[ttl, ttl]), Some((2, ttl_ms / 1_000)), 2 * ttl_ms);
+            let is_timely = matches!(expired[..], [(1, at_ms)] if (ttl_ms..=ttl_ms * 3 / 2).contains(&at_ms));
+            assert!(is_timely, "terms of {term_ms} ms, TTL {ttl} s: {expired:?}");
+        }
     }
-    let steady = ends_under(1_000, &mut machine(&[60]), 100);
-    assert_eq!(steady, [60]);
+}
+
+#[test]
+fn remainders_are_whole_seconds_before_cluster_version_0_4() {
+    let mut machine = Machine::new();
+    assert!(apply(&mut machine, 1, &Command::ClusterVersion(ClusterVersion::new(0, 3))));
+    assert!(apply(&mut machine, 1, &Command::LeaseGrant { id: 1, ttl: 12 }));
+    assert_eq!(expiries_ms(3_000, &mut machine, None, 6_000), []);
+    assert_eq!(machine.overview().catalog().lease_remainder(1), Some(8));
+}
+
+#[test]
+fn one_failover_of_a_stable_cluster_records_no_remainders() {
+    let (view, mut lessor) = (machine(&[6]).overview(), Lessor::default());
+    lessor.follow(1, at(0));
+    for tenths in 600..625 {
+        assert!(lessor.look(at(tenths), 2, &view));
+        assert_eq!(lessor.note(), None);
+    }
+    assert_eq!(lessor.renew(1).expect("the lease exists").command, None);
 }
 
 #[test]
@@ -112,6 +148,7 @@ fn every_later_leader_continues_from_the_remainder() {
 #[test]
 fn timely_renewals_write_no_entries() {
     let (view, mut lessor) = (machine(&[6; 100]).overview(), Lessor::default());
+    assert!(lessor.look(at(0), 1, &machine(&[]).overview()));
     for half in 0..100 {
         assert!(lessor.look(at(5 * half), 1, &view));
         assert_eq!((lessor.expire(9), lessor.note()), (Vec::new(), None));
@@ -122,7 +159,7 @@ fn timely_renewals_write_no_entries() {
     // All clients stop at once, and one entry records all remainders.
     assert!((100..106).all(|half| lessor.look(at(5 * half), 1, &view)));
     let Some(Command::LeaseRemainders(noted)) = lessor.note() else { panic!("they are abandoned") };
-    assert_eq!((noted.remainders.len(), noted.remainders[0].seconds), (100, 3));
+    assert_eq!((noted.remainders.len(), LeaseRemainder::to_micros(noted.remainders[0].seconds)), (100, 3 * SECOND_US));
     assert!(lessor.renew(7).expect("it lives").command.is_some());
 }
 

@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::middleware::budgeted::ClientContext;
 use crate::api::middleware::compression::MessageEncoding;
+use crate::api::middleware::leader_loss::long_grace;
 use crate::api::request::status;
 use crate::api::response::StreamedResponse;
 use crate::api::response::chunked::ChunkedBody;
@@ -109,7 +110,6 @@ struct Session {
     requests: Streaming<pb::WatchRequest>,
     has_requests: bool,
     needs_leader: bool,
-    without_leader_since: Option<Instant>,
     sink: Arc<Sink>,
     watchers: BTreeMap<WatcherKey, StreamWatcher>,
     keys: BTreeMap<i64, WatcherKey>,
@@ -161,7 +161,6 @@ impl Session {
             requests,
             has_requests: true,
             needs_leader,
-            without_leader_since: None,
             sink: Arc::default(),
             watchers: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -252,13 +251,9 @@ impl Session {
         })
     }
 
-    fn lacks_leader(&mut self) -> bool {
-        if !self.needs_leader || self.api.handle().status().raft.leader.is_some() {
-            self.without_leader_since = None;
-            return false;
-        }
-        let since = *self.without_leader_since.get_or_insert_with(Instant::now);
-        since.elapsed() >= self.api.handle().leaderless_patience()
+    fn lacks_leader(&self) -> bool {
+        self.needs_leader
+            && self.api.handle().shared.leader.is_lost_for(long_grace(self.api.options().election_timeout))
     }
 
     // Requests.

@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 
 use crate::api::middleware::authentication::PlainHttp;
 use crate::api::middleware::calls::{CallCounts, CountedAnswer, code_in};
+use crate::api::middleware::leader_loss::LeaderLoss;
 use crate::api::middleware::{gateway, quarantine};
 use crate::api::request::headers;
 use crate::replica::handle::Shared;
@@ -139,9 +140,13 @@ impl Service<Request<Body>> for Gated {
         let (uri, calls, shared) = (request.uri().clone(), self.calls.clone(), self.shared.clone());
         let call = calls.begin(uri.path());
         let sent = request.headers().get(headers::SESSION).and_then(|token| token.to_str().ok()?.parse().ok());
+        let leader_loss = LeaderLoss::of(uri.path(), request.headers(), shared.election_timeout);
         let answering = self.routes.call(request);
         Box::pin(async move {
-            let mut answer = answering.await?;
+            let mut answer = match leader_loss {
+                Some(leader_loss) => leader_loss.guard(&shared, answering).await?,
+                None => answering.await?,
+            };
             if let Some(known) = reworded(answer.headers(), &uri, &calls) {
                 answer = known.into_http();
             }

@@ -9,6 +9,7 @@ mod direct;
 pub(crate) mod gate;
 pub(crate) mod gateway;
 mod inbound;
+pub(crate) mod leader_loss;
 mod outbound;
 pub(crate) mod quarantine;
 pub(crate) mod schema;

@@ -111,6 +111,7 @@ impl Driver {
         let raft = self.member.node().status();
         counts.elections.look(now, raft.term);
         counts.lags.look(now, &raft);
+        let leader = raft.leader.map(|leader| (leader, raft.term));
         self.out.shared.status.store(Arc::new(NodeStatus {
             raft,
             at_us: now.0,
@@ -123,5 +124,6 @@ impl Driver {
             batch_sizes: self.member.batch_sizes(),
             inputs: counts.inputs,
         }));
+        self.out.shared.leader.update(now, leader);
     }
 }

@@ -1,20 +1,20 @@
-//! What was left of leases that nobody had renewed for long, so that the next leader goes on from there and not from their whole time.
+//! The remaining time of leases, recorded so that the next leader continues their countdowns instead of restarting them.
 //!
-//! A leader notes it, and takes the note back before it acknowledges a renewal. Its commands may overtake each other on their way to the
-//! log, so each has a number: a note that comes after something was taken back by a later command is ignored. To take a note back is right
-//! at any time. Both hold in the term of their leader only.
+//! A leader records a remainder, and clears it before it acknowledges a renewal. Its commands can reach the log out of order, so
+//! they are numbered: a record is ignored if a later command has already cleared a remainder. Clearing is always safe. Both are
+//! valid only in the term of their leader.
 
 use bytes::{Bytes, BytesMut};
 
 use super::codec::{DecodeError, get_i64, get_len, get_u64, put_i64, put_u64};
 
-/// Most leases of one command: a few tens of kilobytes.
+/// The most leases in one command, which then has a few tens of kilobytes.
 pub const REMAINDERS_MAX: usize = 1_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaseRemainders {
     pub term: u64,
-    /// Rises with each command of a leader.
+    /// Increases with each command of the term.
     pub number: u64,
     pub remainders: Vec<LeaseRemainder>,
 }
@@ -22,10 +22,25 @@ pub struct LeaseRemainders {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeaseRemainder {
     pub id: i64,
-    /// Tells which lease is meant, as ids are used again.
+    /// Identifies the lease, because IDs can be reused.
     pub granted_at: u64,
-    /// 0: it was renewed, and its whole time is left.
+    /// Whole seconds, or milliseconds tagged by [`LeaseRemainder::tag_millis`]. Zero clears the remainder after a renewal.
     pub seconds: u64,
+}
+
+impl LeaseRemainder {
+    const MILLIS_TAG: u64 = 1 << 63;
+
+    /// Encodes a remainder in milliseconds, which leaders do from cluster version 0.4. The state stores the value as it is.
+    pub fn tag_millis(millis: u64) -> u64 {
+        LeaseRemainder::MILLIS_TAG | millis
+    }
+
+    /// Converts a stored remainder of either unit to microseconds.
+    pub fn to_micros(stored: u64) -> u64 {
+        let unit_us = if stored & LeaseRemainder::MILLIS_TAG == 0 { 1_000_000 } else { 1_000 };
+        (stored & !LeaseRemainder::MILLIS_TAG).saturating_mul(unit_us)
+    }
 }
 
 impl LeaseRemainders {

@@ -1,0 +1,135 @@
+//! Ends calls early on a member that has lost its leader, so that their clients move to another member.
+//!
+//! This applies to calls that require a leader, and to writes with a request ID, which are safe to send again. Any other
+//! call waits for the request timeout, because its client may prefer a late result to an unknown outcome.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use http::{HeaderMap, Response};
+use http_body::Frame;
+use http_body_util::{BodyStream, StreamBody};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::api::request::{headers, status};
+use crate::replica::handle::{CallError, Shared};
+
+/// Calls that change nothing.
+const READS: [&str; 6] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Lease/LeaseLeases",
+    "/v3electionpb.Election/Leader",
+];
+/// Calls that leave their queue when they are cancelled.
+const QUEUED: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
+/// Streams that can be idle indefinitely. A key watch ends itself, because its frames can split a message.
+const IDLE_STREAMS: [&str; 4] = [
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/v3electionpb.Election/Observe",
+    "/quorate.v1.Transactions/Watch",
+    "/quorate.v1.Archive/ReadLog",
+];
+
+/// How long a call that is cheap to repeat waits for a new leader.
+fn short_grace(election_timeout: Duration) -> Duration {
+    (election_timeout * 3 / 4).max(Duration::from_millis(400))
+}
+
+/// How long streams and other calls wait. Ending them costs their clients more, so this outlasts several failed elections.
+pub(crate) fn long_grace(election_timeout: Duration) -> Duration {
+    (election_timeout * 3).max(Duration::from_secs(1))
+}
+
+/// What happens to one call if the leader is lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct LeaderLoss {
+    grace: Duration,
+    may_have_effect: bool,
+    is_idle_stream: bool,
+}
+
+impl LeaderLoss {
+    /// `None` if the call keeps waiting.
+    pub(super) fn of(path: &str, metadata: &HeaderMap, election_timeout: Duration) -> Option<LeaderLoss> {
+        let has_request_id = metadata.contains_key(headers::REQUEST_ID);
+        if !has_request_id && metadata.get("hasleader").is_none_or(|value| value != "true") {
+            return None;
+        }
+        let (is_read, is_idle_stream) = (READS.contains(&path), IDLE_STREAMS.contains(&path));
+        let grace = if has_request_id || is_read { short_grace } else { long_grace }(election_timeout);
+        Some(LeaderLoss {
+            grace,
+            may_have_effect: !(is_read || is_idle_stream || QUEUED.contains(&path)),
+            is_idle_stream,
+        })
+    }
+
+    /// Runs the call, or cancels it when the grace period ends.
+    pub(super) async fn guard(
+        self,
+        shared: &Arc<Shared>,
+        call: impl Future<Output = Result<Response<Body>, Infallible>>,
+    ) -> Result<Response<Body>, Infallible> {
+        if shared.leader.is_lost_for(self.grace) && shared.status.load().can_have_leader() {
+            return Ok(status::no_leader().into_http());
+        }
+        let response = tokio::select! {
+            biased;
+            response = call => response?,
+            () = shared.leader.lost_for(self.grace) => return Ok(self.error().into_http()),
+        };
+        let is_open = self.is_idle_stream && !response.headers().contains_key(Status::GRPC_STATUS);
+        Ok(if is_open { response.map(|body| self.guard_stream(shared.clone(), body)) } else { response })
+    }
+
+    fn error(self) -> Status {
+        if self.may_have_effect { status::of_call(CallError::Unknown) } else { status::no_leader() }
+    }
+
+    fn guard_stream(self, shared: Arc<Shared>, body: Body) -> Body {
+        let lost = Box::pin(async move { shared.leader.lost_for(self.grace).await });
+        let frames = stream::unfold(Some((BodyStream::new(body), lost)), move |open| async move {
+            let (mut frames, mut lost) = open?;
+            tokio::select! {
+                biased;
+                frame = frames.next() => Some((frame?, Some((frames, lost)))),
+                () = &mut lost => {
+                    let mut trailers = HeaderMap::new();
+                    Some((self.error().add_header(&mut trailers).map(|()| Frame::trailers(trailers)), None))
+                }
+            }
+        });
+        Body::new(StreamBody::new(frames.fuse()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn only_calls_that_opt_in_end_early_and_only_those_without_effect_report_no_leader() {
+        let (put, range, lock) = ("/etcdserverpb.KV/Put", READS[0], QUEUED[0]);
+        for (path, header, value, expected) in [
+            (put, "user-agent", "true", None),
+            (put, "hasleader", "false", None),
+            (put, headers::REQUEST_ID, "7.1", Some((400, true))),
+            (put, "hasleader", "true", Some((1_000, true))),
+            (range, "hasleader", "true", Some((400, false))),
+            (lock, "hasleader", "true", Some((1_000, false))),
+        ] {
+            let mut metadata = HeaderMap::new();
+            metadata.insert(header, HeaderValue::from_static(value));
+            let loss = LeaderLoss::of(path, &metadata, Duration::from_millis(150));
+            assert_eq!(loss.map(|loss| (loss.grace.as_millis(), loss.may_have_effect)), expected, "{path} {header}");
+        }
+    }
+}

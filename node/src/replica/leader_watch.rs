@@ -1,0 +1,59 @@
+//! Lets tasks wait for changes of the leader, as this member sees them.
+
+use std::time::Duration;
+
+use quorate_raft::types::{MemberId, Term, Time};
+use tokio::sync::watch;
+
+use crate::system::clock;
+
+/// The leader and its term, or none, and since when that has been so.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct KnownLeader {
+    pub leader: Option<(MemberId, Term)>,
+    pub since: Time,
+}
+
+impl KnownLeader {
+    /// How much of `grace` remains, or `None` if there is a leader.
+    fn grace_left(self, grace: Duration) -> Option<Duration> {
+        self.leader.is_none().then(|| grace.saturating_sub(Duration::from_micros(clock::now().since(self.since))))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LeaderWatch(watch::Sender<KnownLeader>);
+
+impl LeaderWatch {
+    pub(crate) fn update(&self, now: Time, leader: Option<(MemberId, Term)>) {
+        self.0.send_if_modified(|known| {
+            let is_changed = known.leader != leader;
+            if is_changed {
+                *known = KnownLeader { leader, since: now };
+            }
+            is_changed
+        });
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<KnownLeader> {
+        self.0.subscribe()
+    }
+
+    pub(crate) fn is_lost_for(&self, grace: Duration) -> bool {
+        self.0.borrow().grace_left(grace) == Some(Duration::ZERO)
+    }
+
+    /// Returns once this member has had no leader for `grace` without interruption.
+    pub(crate) async fn lost_for(&self, grace: Duration) {
+        let mut changes = self.subscribe();
+        loop {
+            let left = changes.borrow_and_update().grace_left(grace);
+            match left {
+                // Boxed, because almost every call finds a leader and should not carry a timer.
+                Some(left) if Box::pin(tokio::time::timeout(left, changes.changed())).await.is_err() => return,
+                Some(_) => {}
+                None => drop(changes.changed().await),
+            }
+        }
+    }
+}
