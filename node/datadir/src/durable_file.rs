@@ -6,10 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 /// All that a member makes in its data directory.
-const OWN_NAMES: [&str; 13] = [
+const OWN_NAMES: [&str; 14] = [
     "log",
     "snap",
     "peers",
+    "starts",
     "promise",
     "activated",
     "halted",

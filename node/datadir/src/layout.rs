@@ -6,6 +6,7 @@ use std::path::Path;
 pub const LOG: &str = "log";
 pub const CHECKPOINTS: &str = "snap";
 pub const PEERS: &str = "peers";
+pub const STARTS: &str = "starts";
 pub const HALTED: &str = "halted";
 pub const CLUSTER_VERSION: &str = "cluster-version";
 pub const REGISTERS: &str = "registers";
@@ -14,8 +15,8 @@ pub const HAS_REGISTERS: &str = "has-registers";
 pub const FORCED: &str = "forced";
 
 /// What belongs to one incarnation. A recovery sets these aside.
-pub(crate) const HISTORY_FILES: [&str; 7] =
-    [LOG, CHECKPOINTS, PEERS, HALTED, CLUSTER_VERSION, REGISTERS, HAS_REGISTERS];
+pub(crate) const HISTORY_FILES: [&str; 8] =
+    [LOG, CHECKPOINTS, PEERS, STARTS, HALTED, CLUSTER_VERSION, REGISTERS, HAS_REGISTERS];
 
 /// Whether the creation of a log was completed in this directory.
 pub fn has_log(data_dir: &Path) -> io::Result<bool> {

@@ -1,13 +1,14 @@
-//! Which process may speak for a member: the rule its peers judge a data directory by.
+//! Detects stale and duplicated data directories.
 //!
-//! Each start of a data directory raises its generation and draws a nonce, and the directory remembers the starts before
-//! it. A lower generation than one seen before is an old copy; another nonce at the generation that was seen, now or among
-//! the earlier starts, is a second copy, or a member that lost its disk and begins anew under its old id. Neither may vote:
-//! what it promised is forgotten. Peers keep what they saw durably, before they listen.
+//! Each start of a data directory increments its generation and draws a nonce, and the directory remembers its earlier starts.
+//! Peers durably record the newest start that they know of before they accept messages, and they share these records.
+//!
+//! A generation below the recorded one means an old copy. A different nonce at the recorded generation means a second copy, or a
+//! member that lost its disk and restarted under its old ID. Neither may vote, because it may have lost votes and acknowledgements.
 
-use quorate_log::{Boot, Lineage};
+use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 
-/// Why a peer is not who it says.
+/// Why a peer's data directory is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(
@@ -22,17 +23,21 @@ pub enum IdentityError {
     Duplicate { generation: u64 },
 }
 
-/// Judges what a member tells of itself, with the starts `before` this one, against the newest start of it that was seen.
+/// Whether `seen` is older than all of a full lineage. The member must then look up that start in its own longer history.
+pub fn is_beyond_lineage(seen: Boot, before: &Lineage) -> bool {
+    before.boots().nth(LINEAGE_MAX - 1).is_some_and(|oldest| seen.generation < oldest.generation)
+}
+
+/// Checks a member's current start (`told`) and its earlier starts (`before`) against the newest start on record (`seen`).
 ///
 /// # Errors
-/// The peer is refused. Not every copy shows: one taken after the last start that was seen passes, and so does one whose
-/// starts before are forgotten ([`LINEAGE_MAX`]).
+/// If the directory is a copy. A copy passes if it was taken after `seen`, or if `before` lacks that generation.
 pub fn check_identity(seen: Option<Boot>, told: Boot, before: &Lineage) -> Result<(), IdentityError> {
     let Some(seen) = seen else { return Ok(()) };
     if seen.generation > told.generation {
         return Err(IdentityError::StaleCopy { told: told.generation, seen: seen.generation });
     }
-    // A start whose slot was damaged is missing in the lineage: that says nothing.
+    // A missing generation proves nothing, because a start whose metadata slot was damaged is not in the lineage.
     let then = if seen.generation == told.generation { Some(told) } else { before.at(seen.generation) };
     match then {
         Some(then) if then.nonce != seen.nonce => Err(IdentityError::Duplicate { generation: seen.generation }),

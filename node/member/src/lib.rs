@@ -89,7 +89,7 @@ pub use carried::{CarriedError, SessionToken, fence_text, parse_fence, parse_req
 pub use cluster_version::PeerVersions;
 pub use consistency::{Consistency, ReadDefaults, ReadLevel, ReadWish};
 pub use disk_space::{DiskSpaceReports, GrowthLimits, OwnSpace};
-pub use identity::{IdentityError, check_identity};
+pub use identity::{IdentityError, check_identity, is_beyond_lineage};
 pub use io::{CallError, ChangeAnswer, ForwardRefusal, MemberEffect, MemberInput, PeerMessage};
 pub use lessor::{LeaseTime, Lessor, Renewal};
 pub use member::{Member, MemberSettings, NextLook, OWN_TOKENS, Patience};

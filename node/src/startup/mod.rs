@@ -17,7 +17,7 @@ use anyhow::{Context, Result, bail};
 use arc_swap::ArcSwap;
 use quorate_datadir::checkpoints::{Snapshots, Unreadable};
 use quorate_datadir::vote_promise::VotePromise;
-use quorate_datadir::{checkpoints, durable_file, layout, versions};
+use quorate_datadir::{checkpoints, durable_file, layout, starts, versions};
 use quorate_member::{BatchLimits, Member, MemberInput, MemberSettings, OWN_TOKENS, Patience};
 use quorate_raft::settings::LeaseSettings;
 use quorate_raft::types::{MemberId, SnapshotMeta};
@@ -365,13 +365,15 @@ impl Origin<'_> {
             peer_urls: self.args.initial_advertise_peer_urls.clone(),
         };
         let newest = node.status().committed_config;
+        let own_starts =
+            starts::load_and_extend(&self.args.data_dir, &hello.before).context("cannot record earlier starts")?;
         Ok(Local {
             hello,
             inbox: inbox.clone(),
             snapshots: shared.snapshots.clone(),
             addresses: Mutex::default(),
             members: Mutex::new((newest.at, newest.config.clone())),
-            identities: Identities::open(self.args.data_dir.join(layout::PEERS))?,
+            identities: Identities::open(self.args.data_dir.join(layout::PEERS))?.with_own_starts(own_starts),
             versions: Arc::default(),
             traffic: shared.traffic.clone(),
             peer_restarts: transport::PeerRestarts::default(),

@@ -1,7 +1,10 @@
-//! What this member remembers about the data directories of others, durably.
+//! This member's durable record of the other members' data directories.
 //!
-//! The rule is [`quorate_member::check_identity`]'s. An old copy is refused. Two directories of one member are both told to halt, now
-//! and for ever: nobody can know which of them keeps the member's promises, so the member comes back under a new id.
+//! [`quorate_member::check_identity`] has the rule. An old copy is refused. If a member has two directories, both are told to halt
+//! permanently, because it is unknown which of them has the member's votes and acknowledgements.
+//!
+//! A member passes its record to each peer that connects to it. A new member therefore knows about earlier starts before it
+//! answers its first heartbeat, and so before it can be promoted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -11,17 +14,18 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Context, Result};
 use arc_swap::ArcSwap;
 use quorate_datadir::durable_file;
-use quorate_log::Boot;
-use quorate_member::{IdentityError, check_identity};
+use quorate_log::{Boot, Lineage};
+use quorate_member::{IdentityError, check_identity, is_beyond_lineage};
 use quorate_raft::types::MemberId;
+use quorate_state::ClusterVersion;
 
 use super::Hello;
 
-/// Why a peer is not welcome.
+/// Why a peer's connection is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused {
     pub why: String,
-    /// The peer must stop: it may not even go on with others.
+    /// The peer must halt, instead of continuing with other members.
     pub halts: bool,
 }
 
@@ -31,26 +35,58 @@ impl From<String> for Refused {
     }
 }
 
-/// One line per member: id, generation, nonce, all in hexadecimal, and `halted` for one that was seen twice; the last
-/// line is a checksum of those above.
+/// The newest start of a member that a peer knows of.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KnownStart {
+    pub member: MemberId,
+    pub boot: Boot,
+    pub is_halted: bool,
+}
+
+/// The file has one line per member: its ID, generation and nonce in hexadecimal, and `halted` if it has two data directories.
+/// The last line is a checksum of the others.
 #[derive(Debug)]
 pub(crate) struct Identities {
     file: PathBuf,
-    /// Read for every frame that comes, so nobody waits here for a disk.
+    /// Read for every incoming frame, so it must not be locked during a disk write.
     seen: ArcSwap<PeersSeen>,
     /// Held while a change is made durable.
     noting: Mutex<()>,
+    /// The nonces of this member's own earlier starts, by generation.
+    own_starts: BTreeMap<u64, u64>,
 }
 
+/// Only `boots` and `halted` are stored.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct PeersSeen {
     boots: BTreeMap<MemberId, Boot>,
     /// Members with two data directories.
     halted: BTreeSet<MemberId>,
+    /// The lineage that each member presented with its entry in `boots`.
+    lineages: BTreeMap<MemberId, Arc<Lineage>>,
+    /// Starts that peers reported and the member's next hello must account for. They do not replace its entry in `boots`, because
+    /// the reporting peer may have admitted a copy.
+    reported: BTreeSet<(MemberId, Boot)>,
+}
+
+impl PeersSeen {
+    fn starts_of(&self, member: MemberId) -> impl Iterator<Item = Boot> {
+        let reported = self.reported.iter().filter(move |(id, _)| *id == member).map(|(_, boot)| *boot);
+        self.boots.get(&member).copied().into_iter().chain(reported)
+    }
+
+    fn add_report(&mut self, KnownStart { member, boot, is_halted }: KnownStart) {
+        let known = *self.boots.entry(member).or_insert(boot);
+        let checked = self.lineages.get(&member).map(|before| check_identity(Some(boot), known, before));
+        if is_halted || matches!(checked, Some(Err(IdentityError::Duplicate { .. }))) {
+            self.halted.insert(member);
+        } else if boot != known && checked != Some(Ok(())) {
+            self.reported.insert((member, boot));
+        }
+    }
 }
 
 impl Identities {
-    /// Reads what an earlier run noted.
     pub(crate) fn open(file: PathBuf) -> Result<Identities> {
         let seen = match std::fs::read_to_string(&file) {
             Ok(text) => parse(&text).with_context(|| {
@@ -62,55 +98,112 @@ impl Identities {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => PeersSeen::default(),
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
         };
-        Ok(Identities { file, seen: ArcSwap::from_pointee(seen), noting: Mutex::default() })
+        Ok(Identities {
+            file,
+            seen: ArcSwap::from_pointee(seen),
+            noting: Mutex::default(),
+            own_starts: BTreeMap::new(),
+        })
     }
 
-    /// Members that have introduced themselves at some time: they have had a data directory.
+    pub(crate) fn with_own_starts(self, own_starts: BTreeMap<u64, u64>) -> Identities {
+        Identities { own_starts, ..self }
+    }
+
+    pub(crate) fn own_nonce_at(&self, generation: u64) -> Option<u64> {
+        self.own_starts.get(&generation).copied()
+    }
+
+    /// Members that are known to have had a data directory.
     pub(crate) fn started(&self) -> Vec<MemberId> {
         self.seen.load().boots.keys().copied().collect()
     }
 
-    /// Whether nothing more may be taken from this member: two data directories speak for it.
-    pub(crate) fn is_halted(&self, member: MemberId) -> bool {
-        self.seen.load().halted.contains(&member)
+    pub(crate) fn known_starts(&self) -> Vec<KnownStart> {
+        let seen = self.seen.load();
+        let known = |(member, boot): (&MemberId, &Boot)| KnownStart {
+            member: *member,
+            boot: *boot,
+            is_halted: seen.halted.contains(member),
+        };
+        seen.boots.iter().map(known).collect()
     }
 
-    /// Notes who introduces itself, durably, before it is welcomed. May block on the disk.
+    /// Whether a connection that was admitted at `generation` must now be closed.
+    pub(crate) fn is_revoked(&self, member: MemberId, generation: u64) -> bool {
+        let seen = self.seen.load();
+        seen.halted.contains(&member) || seen.starts_of(member).any(|boot| boot.generation > generation)
+    }
+
+    /// The recorded start of this peer, if the hello's lineage is too short to cover it and the peer can be asked about it.
+    pub(crate) fn start_to_verify(&self, hello: &Hello) -> Option<Boot> {
+        let known = self.seen.load().boots.get(&hello.member).copied();
+        known.filter(|known| hello.version >= ClusterVersion::V0_4 && is_beyond_lineage(*known, &hello.before))
+    }
+
+    /// Checks a peer's start and records it durably. May block on the disk.
     pub(crate) fn admit(&self, hello: &Hello) -> Result<(), Refused> {
         let _noting = self.noting.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = self.seen.load_full();
-        let told = Boot { generation: hello.generation, nonce: hello.boot_nonce };
-        let known = seen.boots.get(&hello.member).copied();
-        if seen.halted.contains(&hello.member) {
-            let generation = known.map_or(0, |boot| boot.generation);
+        let (member, told) = (hello.member, Boot { generation: hello.generation, nonce: hello.boot_nonce });
+        if seen.halted.contains(&member) {
+            let generation = seen.boots.get(&member).map_or(0, |boot| boot.generation);
             return Err(Refused { why: IdentityError::Duplicate { generation }.to_string(), halts: true });
         }
+        if let Some(Boot { generation, .. }) = self.start_to_verify(hello) {
+            return Err(format!("its start at generation {generation} has not been verified yet").into());
+        }
         let mut next = PeersSeen::clone(&seen);
-        let judged = match check_identity(known, told, &hello.before) {
-            Ok(()) if known == Some(told) => return Ok(()),
-            Ok(()) => {
-                next.boots.insert(hello.member, told);
-                Ok(())
-            }
-            Err(twin @ IdentityError::Duplicate { .. }) => {
-                next.halted.insert(hello.member);
-                // Nothing more is taken from either, also while this is being written.
-                self.seen.store(Arc::new(next.clone()));
-                Err(Refused { why: twin.to_string(), halts: true })
-            }
-            Err(old @ IdentityError::StaleCopy { .. }) => return Err(old.to_string().into()),
+        let checked =
+            match seen.starts_of(member).try_for_each(|known| check_identity(Some(known), told, &hello.before)) {
+                Ok(()) => {
+                    next.boots.insert(member, told);
+                    next.lineages.insert(member, Arc::new(hello.before));
+                    next.reported.retain(|(id, _)| *id != member);
+                    Ok(())
+                }
+                Err(duplicate @ IdentityError::Duplicate { .. }) => {
+                    next.halted.insert(member);
+                    // Stop accepting messages from both directories before the write has finished.
+                    self.seen.store(Arc::new(next.clone()));
+                    Err(Refused { why: duplicate.to_string(), halts: true })
+                }
+                Err(stale @ IdentityError::StaleCopy { .. }) => return Err(stale.to_string().into()),
+            };
+        self.replace(seen, next)?;
+        checked
+    }
+
+    /// Adds a peer's record to this one. May block on the disk, but only if there is something new.
+    pub(crate) fn merge(&self, starts: &[KnownStart]) -> Result<(), String> {
+        let merged = |seen: &PeersSeen| {
+            let mut next = seen.clone();
+            starts.iter().for_each(|start| next.add_report(*start));
+            next
         };
-        if let Err(error) = durable_file::write_durably(&self.file, print(&next).as_bytes()) {
-            // The next attempt judges anew.
+        let seen = self.seen.load_full();
+        if merged(&seen) == *seen {
+            return Ok(());
+        }
+        let _noting = self.noting.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.load_full();
+        let next = merged(&seen);
+        self.replace(seen, next)
+    }
+
+    /// The caller holds `noting`. If the write fails, `seen` stays in effect, so that the next attempt writes again.
+    fn replace(&self, seen: Arc<PeersSeen>, next: PeersSeen) -> Result<(), String> {
+        let is_stored = next.boots == seen.boots && next.halted == seen.halted;
+        if !is_stored && let Err(error) = durable_file::write_durably(&self.file, print(&next).as_bytes()) {
             self.seen.store(seen);
-            return Err(format!("cannot note its generation in {}: {error}", self.file.display()).into());
+            return Err(format!("cannot record a member's generation in {}: {error}", self.file.display()));
         }
         self.seen.store(Arc::new(next));
-        judged
+        Ok(())
     }
 }
 
-/// Reads a file as it stands and with its checksum put right; what is read is written the same again.
+/// For fuzzing: parses the text as it is and with a corrected checksum, and checks that the result survives a round trip.
 #[doc(hidden)]
 pub(crate) fn reread_identities(text: &str) {
     let _ = parse(text);
@@ -158,8 +251,6 @@ fn parse(text: &str) -> Result<PeersSeen> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_state::ClusterVersion;
-
     use super::*;
     use crate::transport::ConnectionPurpose;
 
@@ -180,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_disk_and_an_old_copy_are_refused_even_by_a_later_run() {
+    fn an_old_copy_is_refused_after_a_restart() {
         let dir = std::env::temp_dir().join(format!("quorate-identities-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a temporary directory");
         let file = dir.join("peers");
@@ -199,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_hangs_while_one_member_is_noted_keeps_nobody_from_hearing_the_others() {
+    fn a_hung_write_does_not_block_messages_from_other_members() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let identities = Arc::new(Identities::open(file.clone()).expect("nothing there yet"));
@@ -212,7 +303,7 @@ mod tests {
         while identities.noting.try_lock().is_ok() {
             std::thread::yield_now();
         }
-        assert!(!identities.is_halted(MemberId(9)) && identities.started().is_empty());
+        assert!(!identities.is_revoked(MemberId(9), 1) && identities.started().is_empty());
         assert!(is_done.try_recv().is_err(), "it is not welcome before it is noted");
         // The pipe cannot be flushed, which is an error and no more.
         drop(std::fs::File::open(&pipe).expect("somebody writes"));
@@ -221,16 +312,49 @@ mod tests {
         identities.admit(&hello(1, 50)).expect("the next try is as good as the first");
     }
 
+    fn report(generation: u64, nonce: u64) -> [KnownStart; 1] {
+        [KnownStart { member: MemberId(7), boot: Boot { generation, nonce }, is_halted: false }]
+    }
+
     #[test]
-    fn two_directories_of_one_member_are_both_halted_for_ever() {
+    fn a_new_member_refuses_an_old_copy_that_only_its_peers_can_recognize() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |name: &str| Identities::open(dir.path().join(name)).unwrap();
+        open("informed").merge(&report(3, 51)).unwrap();
+        assert!(!open("informed").admit(&hello(2, 60)).unwrap_err().halts);
+        // The copy connects before the report arrives.
+        let late = open("late");
+        late.admit(&hello(2, 60)).unwrap();
+        late.merge(&report(3, 51)).unwrap();
+        assert!(late.is_revoked(MemberId(7), 2) && late.admit(&hello(2, 60)).is_err());
+        let diverged = open("diverged");
+        diverged.admit(&Hello { before: Lineage::of([Boot { generation: 3, nonce: 60 }]), ..hello(4, 61) }).unwrap();
+        diverged.merge(&report(3, 60)).unwrap();
+        assert!(!diverged.is_revoked(MemberId(7), 4), "an outdated report of the same directory is harmless");
+        diverged.merge(&report(3, 51)).unwrap();
+        assert!(diverged.is_revoked(MemberId(7), 4));
+    }
+
+    #[test]
+    fn a_report_does_not_vouch_for_a_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let identities = Identities::open(dir.path().join("peers")).unwrap();
+        identities.admit(&hello(3, 51)).unwrap();
+        identities.merge(&report(4, 61)).unwrap();
+        let copy = Hello { before: Lineage::of([Boot { generation: 3, nonce: 60 }]), ..hello(4, 61) };
+        assert!(identities.admit(&copy).unwrap_err().halts);
+    }
+
+    #[test]
+    fn both_directories_of_one_member_are_halted_permanently() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let first = Identities::open(file.clone()).expect("nothing there yet");
         first.admit(&hello(3, 51)).expect("the one");
-        assert!(!first.is_halted(MemberId(7)));
+        assert!(!first.is_revoked(MemberId(7), 3));
         let twin = first.admit(&hello(3, 52)).expect_err("the other");
         assert!(twin.halts, "{twin:?}");
-        assert!(first.is_halted(MemberId(7)), "what comes over open connections counts no more");
+        assert!(first.is_revoked(MemberId(7), 3), "open connections are closed");
         assert!(first.admit(&hello(3, 51)).expect_err("the one too").halts);
         let later = Identities::open(file).expect("readable");
         for boot in [(3, 51), (3, 52), (4, 53)] {

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::sync::mpsc;
 
-use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello};
+use super::frame::{ConnectionPurpose, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::shared::SharedSocket;
 use super::{ConnectionLine, FrameWriter, Local, Queued, Refused};
 use crate::config::urls::authority;
@@ -52,10 +52,22 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWriteExt + Unpin), frame
 
 /// Connects and introduces this member; an error says why the other side does not want it.
 pub(super) async fn connect(urls: &[String], plane: &Plane, hello: &Hello) -> Result<Stream> {
+    connect_as(urls, plane, Caller { hello, local: None }).await
+}
+
+/// This side of a handshake.
+#[derive(Clone, Copy)]
+struct Caller<'a> {
+    hello: &'a Hello,
+    /// Present on control and bulk connections, whose handshake can include [`IdentityMessage`]s.
+    local: Option<&'a Arc<Local>>,
+}
+
+async fn connect_as(urls: &[String], plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("no address is known");
     for url in urls {
         let connected = match addresses(url).await {
-            Ok(addresses) => connect_any(url, addresses, plane, hello).await,
+            Ok(addresses) => connect_any(url, addresses, plane, caller).await,
             Err(error) => Err(error),
         };
         match connected {
@@ -75,10 +87,10 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
 
 /// Tries each address of a URL. A name that leads to all members leads to this one, too, and often to it first: that it
 /// takes a connection and never answers must not keep it from the others.
-async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, hello: &Hello) -> Result<Stream> {
+async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("its name has no address");
     for address in addresses {
-        match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, plane, hello)).await {
+        match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, plane, caller)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => last = error,
             Err(_) => last = anyhow::anyhow!("no answer within {} s", CONNECT_TIMEOUT.as_secs()),
@@ -99,11 +111,11 @@ pub(super) fn tune(stream: &TcpStream) -> std::io::Result<()> {
 #[error("refused: {}", .0.why)]
 struct RefusedByPeer(Refused);
 
-async fn dial(url: &str, address: SocketAddr, plane: &Plane, hello: &Hello) -> Result<Stream> {
-    match introduced(url, address, plane, plane.mode, hello).await {
+async fn dial(url: &str, address: SocketAddr, plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
+    match introduced(url, address, plane, plane.mode, caller).await {
         // Who does not speak TLS yet closes the connection without an answer to the first message of the handshake.
         Err(error) if plane.mode == Mode::Preferred && is_no_tls(&error) => {
-            introduced(url, address, plane, Mode::Disabled, hello).await
+            introduced(url, address, plane, Mode::Disabled, caller).await
         }
         introduced => introduced,
     }
@@ -120,7 +132,7 @@ fn is_no_tls(error: &anyhow::Error) -> bool {
 #[error("TLS: {0}")]
 pub(crate) struct NoTls(#[source] pub io::Error);
 
-async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, hello: &Hello) -> Result<Stream> {
+async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, caller: Caller<'_>) -> Result<Stream> {
     let authority = authority(url)?;
     let stream = TcpStream::connect(address).await?;
     tune(&stream)?;
@@ -131,11 +143,23 @@ async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, h
             plane.secured(stream, host).await?.map_err(NoTls)?
         }
     };
-    write_frame(&mut stream, &Frame::Hello(Box::new(hello.clone()))).await?;
-    match read_frame(&mut stream).await? {
-        Frame::Welcome { refusal: None } => Ok(stream),
-        Frame::Welcome { refusal: Some(why) } => Err(RefusedByPeer(why).into()),
-        _ => bail!("it did not answer the hello"),
+    write_frame(&mut stream, &Frame::Hello(Box::new(caller.hello.clone()))).await?;
+    loop {
+        match (read_frame(&mut stream).await?, caller.local) {
+            (Frame::Welcome { refusal: None }, _) => return Ok(stream),
+            (Frame::Welcome { refusal: Some(why) }, _) => return Err(RefusedByPeer(why).into()),
+            (Frame::Identity(IdentityMessage::KnownStarts(starts)), Some(local)) => {
+                let local = local.clone();
+                tokio::task::spawn_blocking(move || local.identities.merge(&starts))
+                    .await?
+                    .map_err(anyhow::Error::msg)?;
+            }
+            (Frame::Identity(IdentityMessage::NonceRequest { generation }), Some(local)) => {
+                let nonce = local.identities.own_nonce_at(generation);
+                write_frame(&mut stream, &Frame::Identity(IdentityMessage::NonceResponse { nonce })).await?;
+            }
+            _ => bail!("unexpected response to the hello"),
+        }
     }
 }
 
@@ -154,7 +178,7 @@ pub(super) async fn keep(
     while !queued.is_closed() {
         let urls = local.urls_of(to);
         let connected = tokio::select! {
-            connected = connect(&urls, &local.plane, &hello) => connected,
+            connected = connect_as(&urls, &local.plane, Caller { hello: &hello, local: Some(&local) }) => connected,
             // Its name may lead elsewhere by now.
             () = restarts.next() => {
                 pause = BACKOFF.0;
@@ -288,7 +312,13 @@ mod tests {
             write_frame(&mut stream, &Frame::Welcome { refusal: None }).await.expect("it listens");
         });
         let hello = Hello::of_nobody(ConnectionPurpose::Members, 0);
-        let told = connect_any("http://members:2380", addresses, &Plane::plain(Role::Peer), &hello).await;
+        let told = connect_any(
+            "http://members:2380",
+            addresses,
+            &Plane::plain(Role::Peer),
+            Caller { hello: &hello, local: None },
+        )
+        .await;
         assert!(told.is_ok(), "{:?}", told.err());
     }
 }

@@ -5,14 +5,16 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use quorate_log::{Boot, Lineage};
 use quorate_member::{MemberInput, ReadLevel};
 use quorate_raft::frame as envelope;
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::MemberId;
+use quorate_state::ClusterVersion;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello};
+use super::frame::{ConnectionPurpose, FRAME_HEADER_BYTES, Frame, Hello, IdentityMessage};
 use super::link::{read_frame, tune, write_frame};
 use super::{Local, NO_TOKEN, Refused, audits, leases, registers, repairs, snapshots};
 use crate::mailbox::channels::{DriverInput, PeerInput};
@@ -64,7 +66,11 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
         }
     };
     let first = tokio::time::timeout(HELLO_TIMEOUT, read_frame(&mut stream)).await.context("no hello")??;
-    let Frame::Hello(hello) = first else { bail!("the first frame is not a hello") };
+    let Frame::Hello(mut hello) = first else { bail!("the first frame is not a hello") };
+    let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
+    if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
+        hello.before = Lineage::of([ask_for_start(&mut stream, recorded).await?]);
+    }
     let checked = {
         let (local, hello) = (local.clone(), hello.clone());
         // Noting an identity flushes a file.
@@ -76,9 +82,12 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
         write_frame(&mut stream, &Frame::Welcome { refusal: Some(refused) }).await?;
         bail!(why);
     }
+    if hello.purpose == ConnectionPurpose::Control && hello.version >= ClusterVersion::V0_4 {
+        share_known_starts(&mut stream, local, hello.member).await?;
+    }
     write_frame(&mut stream, &Frame::Welcome { refusal: None }).await?;
     local.learn_urls_if_unknown(hello.member, &hello.peer_urls);
-    if matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk) {
+    if is_link {
         local.peer_restarts.note(hello.member, hello.boot_nonce);
     }
     match hello.purpose {
@@ -93,14 +102,29 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
         }
         ConnectionPurpose::Control => {
             let _known = local.versions.connected(hello.member, hello.version);
-            messages(&mut stream, local, hello.member).await
+            messages(&mut stream, local, &hello).await
         }
         ConnectionPurpose::Bulk => {
-            let ended = messages(&mut stream, local, hello.member).await;
+            let ended = messages(&mut stream, local, &hello).await;
             local.inbox.tell(MemberInput::PeerGone { peer: hello.member });
             ended
         }
     }
+}
+
+/// Asks the caller for its own start at the recorded generation. If it has no record of it, that is not held against it.
+async fn ask_for_start(stream: &mut Stream, recorded: Boot) -> Result<Boot> {
+    write_frame(stream, &Frame::Identity(IdentityMessage::NonceRequest { generation: recorded.generation })).await?;
+    let response = tokio::time::timeout(HELLO_TIMEOUT, read_frame(stream)).await.context("no nonce in time")??;
+    let Frame::Identity(IdentityMessage::NonceResponse { nonce }) = response else { bail!("expected a nonce") };
+    Ok(Boot { nonce: nonce.unwrap_or(recorded.nonce), ..recorded })
+}
+
+async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) -> Result<()> {
+    let (_, config) = local.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let mut starts = local.identities.known_starts();
+    starts.retain(|start| start.member != to && !config.removed.contains(&start.member));
+    write_frame(stream, &Frame::Identity(IdentityMessage::KnownStarts(starts))).await
 }
 
 /// Identity: same cluster, same incarnation, not an old or second copy of a data directory.
@@ -161,7 +185,8 @@ async fn members(stream: &mut Stream, local: &Local) -> Result<()> {
     write_frame(stream, &answer).await
 }
 
-async fn messages(stream: &mut Stream, local: &Local, from: MemberId) -> Result<()> {
+async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<()> {
+    let from = hello.member;
     let traffic = local.traffic.of(from);
     let mut stream = tokio::io::BufReader::with_capacity(64 << 10, traffic.counted(stream));
     let room = Arc::new(Semaphore::new(WAITING_KIB_MAX as usize));
@@ -180,8 +205,8 @@ async fn messages(stream: &mut Stream, local: &Local, from: MemberId) -> Result<
                 other => bail!("unexpected frame {other:?}"),
             });
         }
-        if local.identities.is_halted(from) {
-            bail!("two data directories speak for member {from}");
+        if local.identities.is_revoked(from, hello.generation) {
+            bail!("member {from} has another data directory, or has started again");
         }
         let kib = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX).min(WAITING_KIB_MAX);
         let room = room.clone().acquire_many_owned(kib).await?;

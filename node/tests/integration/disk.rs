@@ -1,8 +1,16 @@
 //! What members do when a disk loses or doubles what it was given. Nothing here is a matter of time.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quorate_datadir::{layout, starts};
+use quorate_log::{Log, Options, RealDisk};
+use rustix::process::Signal;
 
 use crate::common::{Cluster, until};
+
+/// Small, because the tests copy whole data directories.
+const SEGMENT_BYTES: u64 = 1 << 20;
 
 fn segment(data_dir: &Path) -> PathBuf {
     data_dir.join("log/wal-0000000000000001.seg")
@@ -105,6 +113,60 @@ async fn a_copy_of_a_data_directory_halts_with_its_original() {
     })
     .await;
     cluster.members[0].put_surely("k2", "the others go on").await;
+}
+
+/// Opens and closes a stopped member's log, as a start does that fails before it reaches any peer.
+fn start_unobserved(data_dir: &Path, nonces: std::ops::Range<u64>) {
+    for boot_nonce in nonces {
+        let disk = RealDisk::open_dir(&data_dir.join(layout::LOG)).expect("the member is stopped");
+        let options = Options { segment_bytes: SEGMENT_BYTES, boot_nonce };
+        let (log, _) = Log::open(disk, options, None).expect("the log is intact");
+        starts::load_and_extend(data_dir, log.lineage()).expect("the directory is writable");
+    }
+}
+
+#[tokio::test]
+async fn many_unobserved_starts_neither_exclude_the_original_nor_hide_a_copy() {
+    let mut cluster = Cluster::start(3, &[&format!("--log-segment-bytes={SEGMENT_BYTES}")]);
+    cluster.members[0].put_surely("k", "v").await;
+    cluster.await_count(2, 1).await;
+    cluster.members[2].kill();
+    let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
+    copy_dir(&original, &copy);
+    start_unobserved(&original, 0..70);
+    cluster.run(2, "new");
+    cluster.members[2].put_surely("k2", "v").await;
+    cluster.members[2].kill();
+    std::fs::remove_dir_all(&original).expect("removable");
+    std::fs::rename(&copy, &original).expect("renamable");
+    start_unobserved(&original, 100..240);
+    cluster.run(2, "new");
+    until("the copy halts", || async { cluster.log(2).contains("two data directories").then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn a_shortened_log_is_detected_after_the_leader_that_knew_its_length_has_failed() {
+    let mut cluster = Cluster::start(3, &[&format!("--log-segment-bytes={SEGMENT_BYTES}")]);
+    let leader = cluster.leader().await;
+    let (reverted, witness) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.members[reverted].put_surely("k", "v").await;
+    // The copy is of the current start, so its generation does not give it away.
+    let (original, copy) = (cluster.data_dir(reverted), cluster.data_dir(reverted).with_extension("copy"));
+    cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
+    copy_dir(&original, &copy);
+    cluster.members[reverted].signal(Signal::CONT).expect("the member runs");
+    // Reports of sealed indexes are not observable, so keep writing for longer than their interval.
+    for _ in 0..30 {
+        cluster.members[reverted].put_surely("k", "v").await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    cluster.await_count(witness, 1).await;
+    cluster.members[reverted].kill();
+    cluster.members[leader].kill();
+    std::fs::remove_dir_all(&original).expect("removable");
+    std::fs::rename(&copy, &original).expect("renamable");
+    cluster.run(reverted, "new");
+    until("the copy halts", || async { cluster.log(reverted).contains("has halted permanently").then_some(()) }).await;
 }
 
 fn copy_dir(from: &Path, to: &Path) {

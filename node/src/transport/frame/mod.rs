@@ -5,6 +5,7 @@
 mod audit;
 mod fields;
 mod handshake;
+mod identity;
 mod lease;
 mod member;
 mod membership;
@@ -26,6 +27,7 @@ pub use audit::{AuditAnswer, AuditQuestion};
 use fields::{u8_of, u64_of};
 use handshake::PROTOCOL;
 pub use handshake::{ConnectionPurpose, Hello};
+pub use identity::IdentityMessage;
 pub use lease::{LeaseAnswer, LeaseQuestion};
 pub(crate) use samples::samples;
 
@@ -43,6 +45,7 @@ pub enum Frame {
     Welcome {
         refusal: Option<Refused>,
     },
+    Identity(IdentityMessage),
     Msgs(Vec<Msg>),
     Peer(PeerMessage),
     EntriesAsked {
@@ -167,6 +170,10 @@ impl Frame {
                 out.put_u8(2);
                 handshake::put_refusal(refusal.as_ref(), out);
             }
+            Frame::Identity(message) => {
+                out.put_u8(45);
+                identity::put_message(message, out);
+            }
             Frame::Msgs(msgs) => {
                 out.put_u8(3);
                 msgs.iter().for_each(|msg| codec::encode(msg, out));
@@ -285,6 +292,7 @@ impl Frame {
                 let number = u64_of(&mut body)?;
                 Frame::RegisterReply { number, reply: Reply::decode(std::mem::take(&mut body))? }
             }
+            45 => Frame::Identity(identity::message(&mut body)?),
             kind => Frame::Peer(member::message(kind, &mut body)?),
         };
         if body.has_remaining() { Err(PeerFrameError::Short) } else { Ok(frame) }

@@ -1,0 +1,63 @@
+//! The complete history of a data directory's starts.
+//!
+//! The log remembers only the last [`LINEAGE_MAX`] starts. Before one drops out, they are all copied to this file, so that the
+//! member can still prove its identity to a peer that last saw it long ago. Each line has a generation, a nonce and a checksum.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use quorate_log::{Boot, LINEAGE_MAX, Lineage};
+
+use crate::durable_file::{checked_line, write_durably};
+use crate::layout;
+
+/// Returns the nonces of earlier starts by generation. Writes the file once in [`LINEAGE_MAX`] starts.
+pub fn load_and_extend(data_dir: &Path, lineage: &Lineage) -> io::Result<BTreeMap<u64, u64>> {
+    let file = data_dir.join(layout::STARTS);
+    let bytes = match std::fs::read(&file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        bytes => bytes?,
+    };
+    // A damaged line is skipped. An unknown start is never held against the member, but a wrong nonce would halt it.
+    let mut starts: BTreeMap<u64, u64> =
+        String::from_utf8_lossy(&bytes).split_inclusive('\n').filter_map(parse).collect();
+    let next_to_drop = lineage.boots().nth(LINEAGE_MAX - 1);
+    let is_unsaved = next_to_drop.is_some_and(|boot| starts.get(&boot.generation) != Some(&boot.nonce));
+    starts.extend(lineage.boots().map(|Boot { generation, nonce }| (generation, nonce)));
+    if is_unsaved {
+        let text: String = starts.iter().map(|(generation, nonce)| line(*generation, *nonce)).collect();
+        write_durably(&file, text.as_bytes())?;
+    }
+    Ok(starts)
+}
+
+fn line(generation: u64, nonce: u64) -> String {
+    checked_line(&format!("{generation:x} {nonce:x}"))
+}
+
+fn parse(text: &str) -> Option<(u64, u64)> {
+    let mut numbers = text.split(' ').map(|word| u64::from_str_radix(word, 16).ok());
+    let (generation, nonce) = (numbers.next()??, numbers.next()??);
+    (line(generation, nonce) == text).then_some((generation, nonce))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_start_is_forgotten_and_a_damaged_line_is_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut lineage = Lineage::default();
+        for generation in 1..=200 {
+            lineage = lineage.after(Boot { generation, nonce: generation + 1_000 });
+            let starts = load_and_extend(dir.path(), &lineage).unwrap();
+            assert!(starts.into_iter().eq((1..=generation).map(|generation| (generation, generation + 1_000))));
+        }
+        let file = dir.path().join(layout::STARTS);
+        std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replacen("1 3e9", "1 3e8", 1)).unwrap();
+        let starts = load_and_extend(dir.path(), &lineage).unwrap();
+        assert_eq!((starts.get(&1), starts.get(&2)), (None, Some(&1_002)));
+    }
+}

@@ -1,0 +1,58 @@
+//! What a member and its caller exchange about data directories, between the hello and the welcome.
+//!
+//! These are sent only to callers whose hello announces version 0.4 or later, on control and bulk connections.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_log::Boot;
+use quorate_raft::types::MemberId;
+
+use super::PeerFrameError;
+use super::fields::{u8_of, u64_of};
+use crate::transport::identities::KnownStart;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum IdentityMessage {
+    /// The sender's record of the other members.
+    KnownStarts(Vec<KnownStart>),
+    /// Asks the caller for the nonce of one of its own starts.
+    NonceRequest { generation: u64 },
+    /// `None` if the caller has no record of that start.
+    NonceResponse { nonce: Option<u64> },
+}
+
+pub(super) fn put_message(message: &IdentityMessage, out: &mut BytesMut) {
+    match message {
+        IdentityMessage::KnownStarts(starts) => {
+            out.put_u8(0);
+            for KnownStart { member, boot, is_halted } in starts {
+                [member.0, boot.generation, boot.nonce].into_iter().for_each(|word| out.put_u64_le(word));
+                out.put_u8(u8::from(*is_halted));
+            }
+        }
+        IdentityMessage::NonceRequest { generation } => {
+            out.put_u8(1);
+            out.put_u64_le(*generation);
+        }
+        IdentityMessage::NonceResponse { nonce } => {
+            out.put_u8(2);
+            nonce.iter().for_each(|nonce| out.put_u64_le(*nonce));
+        }
+    }
+}
+
+pub(super) fn message(body: &mut Bytes) -> Result<IdentityMessage, PeerFrameError> {
+    Ok(match u8_of(body)? {
+        0 => {
+            let mut starts = Vec::new();
+            while body.has_remaining() {
+                let member = MemberId(u64_of(body)?);
+                let boot = Boot { generation: u64_of(body)?, nonce: u64_of(body)? };
+                starts.push(KnownStart { member, boot, is_halted: u8_of(body)? != 0 });
+            }
+            IdentityMessage::KnownStarts(starts)
+        }
+        1 => IdentityMessage::NonceRequest { generation: u64_of(body)? },
+        2 => IdentityMessage::NonceResponse { nonce: body.has_remaining().then(|| u64_of(body)).transpose()? },
+        other => return Err(PeerFrameError::Kind(other)),
+    })
+}
