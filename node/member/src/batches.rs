@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(batches.due(100), Time(0));
         assert_eq!(batches.lacks(Time(10), 1), Some((99, Time(10_000))));
         assert_eq!(batches.lacks(Time(10), 99), None, "the next one completes it");
-        assert_eq!(batches.lacks(Time(10_000), 1), None, "nobody is waited for any longer");
+        assert_eq!(batches.lacks(Time(10_000), 1), None, "the delay has passed");
         let mut alone = Batches::new(BatchLimits { requests_max: 1, delay_max_us: 10_000 });
         (1..=1_000).for_each(|waiting| alone.add(Time(0), waiting));
         assert_eq!(alone.due(1), Time(0));

@@ -102,11 +102,11 @@ mod tests {
         let mut versions = PeerVersions::default();
         assert_eq!(versions.lowest(OWN, [&OWN]), Some(ClusterVersion::SPOKEN));
         versions.connected(MemberId(2), ClusterVersion::new(9, 0));
-        assert_eq!(versions.lowest(OWN, &ALL), None, "the third has said nothing");
+        assert_eq!(versions.lowest(OWN, &ALL), None, "the third version is unknown");
         let third = versions.connected(MemberId(3), OLD);
         assert_eq!(versions.lowest(OWN, &ALL), Some(OLD));
         versions.disconnected(third);
-        assert_eq!(versions.lowest(OWN, &ALL), None, "it may come back as anything");
+        assert_eq!(versions.lowest(OWN, &ALL), None, "it may return with any version");
     }
 
     #[test]

@@ -250,7 +250,7 @@ mod tests {
         let ids = |numbers: &[u64]| numbers.iter().map(|id| MemberId(*id)).collect();
         let config = Membership { voters: ids(&[1, 2, 3]), ..Membership::default() };
         assert!(!reported(&[]).must_refuse_growth(MemberId(1), &config));
-        assert!(!reported(&[3]).must_refuse_growth(MemberId(1), &config), "one follower behind is none that commits");
+        assert!(!reported(&[3]).must_refuse_growth(MemberId(1), &config), "a majority still has space");
         assert!(reported(&[2, 3]).must_refuse_growth(MemberId(1), &config));
         assert!(reported(&[1]).must_refuse_growth(MemberId(1), &config));
         let joint = Membership { voters_outgoing: ids(&[4, 5, 6]), ..config };

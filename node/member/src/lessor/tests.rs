@@ -62,9 +62,9 @@ fn stale_terms_and_states_are_ignored() {
     assert!(lessor.renew(9).is_some(), "it was granted");
     assert!(!lessor.look(at(2), 1, &before));
     lessor.rest(1);
-    assert!(lessor.renew(9).is_some(), "this leadership began after that look at the term");
+    assert!(lessor.renew(9).is_some(), "`rest` was for an earlier term");
     lessor.rest(2);
-    assert!(!lessor.look(at(2), 2, &before), "what still acts for that leadership comes too late");
+    assert!(!lessor.look(at(2), 2, &before), "the term has ended");
     assert!(lessor.look(at(2), 3, &before));
 }
 
@@ -153,14 +153,14 @@ fn timely_renewals_write_no_entries() {
         assert!(lessor.look(at(5 * half), 1, &view));
         assert_eq!((lessor.expire(9), lessor.note()), (Vec::new(), None));
         if half % 5 == 4 {
-            assert!((1..=100).all(|id| lessor.renew(id).expect("it lives").command.is_none()));
+            assert!((1..=100).all(|id| lessor.renew(id).expect("the lease exists").command.is_none()));
         }
     }
     // All clients stop at once, and one entry records all remainders.
     assert!((100..106).all(|half| lessor.look(at(5 * half), 1, &view)));
     let Some(Command::LeaseRemainders(noted)) = lessor.note() else { panic!("they are abandoned") };
     assert_eq!((noted.remainders.len(), LeaseRemainder::to_micros(noted.remainders[0].seconds)), (100, 3 * SECOND_US));
-    assert!(lessor.renew(7).expect("it lives").command.is_some());
+    assert!(lessor.renew(7).expect("the lease exists").command.is_some());
 }
 
 // Random schedules.

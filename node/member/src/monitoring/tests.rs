@@ -33,7 +33,7 @@ fn lag_is_the_age_of_the_oldest_missing_entry() {
     lags.look_at(at(3_000), (1, 30), &peers(&[(2, 30), (3, 20)]));
     assert_eq!((lag(&lags, 2), lag(&lags, 3)), (Some((0, [0, 0])), Some((1_000, [0, 0]))), "entry 21 came at 2 s");
     lags.look_at(at(9_000), (1, 30), &peers(&[(2, 30), (3, 30)]));
-    assert_eq!(lag(&lags, 3), Some((0, [0, 0])), "a cluster that rests leaves nobody behind");
+    assert_eq!(lag(&lags, 3), Some((0, [0, 0])), "an idle cluster has no lag");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn six_elections_in_a_minute_are_a_storm_and_five_are_none() {
         elections.look(at(seconds * 1_000), term);
         (elections.count, elections.storm_count)
     };
-    assert_eq!(look(0, 40), (0, 0), "what was before this process is not known");
+    assert_eq!(look(0, 40), (0, 0), "earlier elections are not counted");
     for term in 41..=45 {
         assert_eq!(look(term - 40, term), (term - 40, 0));
     }

@@ -8,6 +8,7 @@ use quorate_member::{
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::Token;
 use quorate_raft::wire::Msg;
+use quorate_state::{ClusterVersion, Command};
 
 const FIRST: Token = Token(1);
 const SECOND: Token = Token(2);
@@ -21,7 +22,7 @@ fn a_leader_accepts_only_forwards_for_its_own_term() {
     let refused = PeerMessage::ForwardRefused { number: 7, term: term - 1, refusal: ForwardRefusal::NotLeading };
     assert!(told.messages == [(OTHER, refused)], "a forward for term {} in term {term}: {told:?}", term - 1);
     let told = bench.hear(OTHER, forward(8, term));
-    assert!(told.messages.is_empty() && told.appended == 1, "a forward for this very term: {told:?}");
+    assert!(told.messages.is_empty() && told.appended == 1, "a forward for the current term: {told:?}");
 }
 
 #[test]
@@ -31,7 +32,7 @@ fn only_an_entry_of_a_later_term_settles_a_write() {
     let told = bench.write(FIRST, "key", 1);
     assert!(forwards(&told) == [(LEADER, 1, FIRST)], "{told:?}");
     let told = bench.commit_from(LEADER, 1, 2);
-    assert!(forwards(&told).is_empty(), "entries of its own term say nothing about it: {told:?}");
+    assert!(forwards(&told).is_empty(), "entries of the same term do not resolve it: {told:?}");
     bench.follow(OTHER, 2);
     let told = bench.commit_from(OTHER, 2, 1);
     assert!(forwards(&told) == [(OTHER, 2, FIRST)], "it was not executed in term 1, and never will be: {told:?}");
@@ -52,7 +53,7 @@ fn a_refusal_of_an_earlier_attempt_is_ignored() {
     let refused = |term| PeerMessage::ForwardRefused { number: 1, term, refusal: ForwardRefusal::NotLeading };
     let mut told = bench.hear(LEADER, refused(1));
     told.add(bench.pass(100_000));
-    assert!(forwards(&told).is_empty(), "it is under way in term 2: {told:?}");
+    assert!(forwards(&told).is_empty(), "it is in flight in term 2: {told:?}");
     let mut told = bench.hear(OTHER, refused(2));
     told.add(bench.pass(100_000));
     assert!(forwards(&told) == [(OTHER, 2, FIRST)], "it was refused, and is tried again: {told:?}");
@@ -67,7 +68,7 @@ fn a_snapshot_makes_earlier_outcomes_unknown() {
     bench.write(SECOND, "key", 2);
     let told = bench.install(OTHER, 2, 1);
     assert!(told.failed == [(FIRST, CallError::Unknown)], "the snapshot ends in term 1: {told:?}");
-    assert!(forwards(&told).is_empty(), "nobody knows whether it was executed: {told:?}");
+    assert!(forwards(&told).is_empty(), "its outcome is unknown: {told:?}");
     bench.follow(LEADER, 3);
     let told = bench.commit_from(LEADER, 3, 1);
     assert!(forwards(&told) == [(LEADER, 3, SECOND)], "what was sent in term 2 is in no snapshot of term 1: {told:?}");
@@ -85,7 +86,7 @@ fn growth_is_refused_while_no_majority_has_space() {
     assert!(told.failed == [(SECOND, CallError::NoSpace)] && told.appended == 0, "two of three are: {told:?}");
     bench.hear(LEADER, PeerMessage::DiskSpace { is_low: false, is_full: false });
     let told = bench.write(Token(3), "key", 1);
-    assert!(told.appended == 1, "there is room again: {told:?}");
+    assert!(told.appended == 1, "there is space again: {told:?}");
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn staleness_is_measured_from_the_read_index_request() -> Result<(), String> {
     bench.commit_from(LEADER, 1, 3);
     let within_50_ms = |token| MemberInput::Read { token, level: ReadLevel::Within { age_us: 50_000, from: 0 } };
     let told = bench.step(within_50_ms(FIRST));
-    assert!(told.reads.is_empty(), "it has heard nothing yet: {told:?}");
+    assert!(told.reads.is_empty(), "it has no read index yet: {told:?}");
     let [ctx] = told.questions[..] else { return Err(format!("it asks its leader: {told:?}")) };
     bench.pass(40_000);
     let told = bench.step(MemberInput::Msg { from: LEADER, msg: Msg::ReadIndexReply { term: 1, ctx, index: Some(3) } });
@@ -122,9 +123,9 @@ fn a_read_waits_for_what_its_client_has_seen() -> Result<(), String> {
     assert!(told.reads == [(SECOND, 5)], "{told:?}");
     bench.step(read(Token(3), 9));
     let told = bench.pass(5_200_000);
-    let [(Token(3), error)] = &told.failed[..] else { return Err(format!("it does not come in time: {told:?}")) };
+    let [(Token(3), error)] = &told.failed[..] else { return Err(format!("expected a timeout: {told:?}")) };
     assert!(error.to_string() == "timed out waiting for index 9 (applied 5)", "{error}");
-    assert!(bench.member.requests().next().is_none(), "nothing is left of it");
+    assert!(bench.member.requests().next().is_none(), "the request is forgotten");
     Ok(())
 }
 
@@ -166,18 +167,18 @@ fn a_timeout_reports_whether_the_request_may_take_effect() {
     bench.write(FIRST, "key", 1);
     bench.step(MemberInput::Read { token: SECOND, level: ReadLevel::Latest(ReadMode::Index) });
     let told = bench.pass(settings.patience.leaderless_us - 300_000);
-    assert!(told.failed.is_empty(), "somebody may lead soon: {told:?}");
+    assert!(told.failed.is_empty(), "a leader may still be elected: {told:?}");
     let told = bench.pass(600_000);
     assert!(told.failed == [(FIRST, CallError::NoLeader), (SECOND, CallError::NoLeader)], "{told:?}");
     let mut bench = Bench::new(settings);
     bench.follow(LEADER, 1);
     bench.write(FIRST, "key", 1);
     let told = bench.pass(settings.patience.whole_us - 300_000);
-    assert!(told.failed.is_empty(), "it may still be answered, though nobody leads by now: {told:?}");
+    assert!(told.failed.is_empty(), "it may still be answered, although the leader is lost: {told:?}");
     let told = bench.pass(600_000);
     assert!(told.failed == [(FIRST, CallError::Timeout)], "it was sent and may take effect: {told:?}");
-    assert!(!CallError::Timeout.is_certain() && CallError::NoLeader.is_certain(), "and only then that is open");
-    assert!(bench.member.requests().next().is_none(), "nothing is left of it");
+    assert!(!CallError::Timeout.is_certain() && CallError::NoLeader.is_certain(), "only a sent write is in doubt");
+    assert!(bench.member.requests().next().is_none(), "the request is forgotten");
 }
 
 #[test]
@@ -186,7 +187,7 @@ fn a_caller_that_gives_up_is_forgotten() {
     bench.write(FIRST, "key", 1);
     bench.step(MemberInput::GiveUp { token: FIRST });
     let told = bench.follow(LEADER, 1);
-    assert!(forwards(&told).is_empty(), "nobody waits for it: {told:?}");
+    assert!(forwards(&told).is_empty(), "its caller gave up: {told:?}");
     bench.write(SECOND, "key", 1);
     bench.step(MemberInput::GiveUp { token: SECOND });
     let refusal = ForwardRefusal::NotLeading;
@@ -207,9 +208,9 @@ fn a_new_leader_charges_its_unapplied_entries_to_the_quota() {
     bench.step(MemberInput::Space(OwnSpace { quota_bytes, ..OwnSpace::default() }));
     bench.elect();
     let told = bench.write(FIRST, "key", VALUE_BYTES);
-    assert!(told.appended == 1, "ten and one fit, and a former leader's word says nothing: {told:?}");
+    assert!(told.appended == 1, "eleven puts fit, and a former leader's report is ignored: {told:?}");
     let told = bench.write(SECOND, "key", VALUE_BYTES);
-    assert!(told.failed == [(SECOND, CallError::NoSpace)], "the ten of its log will come: {told:?}");
+    assert!(told.failed == [(SECOND, CallError::NoSpace)], "the ten inherited puts count: {told:?}");
 }
 
 #[test]
@@ -226,16 +227,27 @@ fn a_stopping_leader_transfers_leadership_before_it_drains() {
     let term = bench.lead();
     bench.write(FIRST, "key", 1);
     let told = bench.step(MemberInput::Stop);
-    assert!(!told.is_over && !told.sends_clients_away, "first somebody else leads: {told:?}");
+    assert!(!told.is_over && !told.sends_clients_away, "the transfer comes first: {told:?}");
     let told = bench.follow(OTHER, term + 1);
     assert!(told.sends_clients_away && !told.is_over, "{told:?}");
     let told = bench.step(MemberInput::ClientsGone);
     assert!(!told.is_over, "a write is in doubt: {told:?}");
     let told = bench.commit_from(OTHER, term + 1, 1);
-    assert!(told.is_over || bench.pass(1_000_000).is_over, "it ends in time whatever becomes of that: {told:?}");
+    assert!(told.is_over || bench.pass(1_000_000).is_over, "it exits even if the write stays in doubt: {told:?}");
     let mut follower = Bench::new(MemberSettings::default());
     follower.follow(LEADER, 1);
     assert!(follower.step(MemberInput::Stop).sends_clients_away);
-    assert!(follower.step(MemberInput::ClientsGone).is_over, "nobody waits for anything");
+    assert!(follower.step(MemberInput::ClientsGone).is_over, "no request is open");
     assert_eq!(OWN, bench.member.node().id());
+}
+
+#[test]
+fn a_leader_shares_sealed_indexes_only_from_cluster_version_0_4() {
+    let mut bench = Bench::new(MemberSettings::default());
+    let term = bench.lead();
+    assert!(bench.pass(60_000).sealed.is_empty(), "an older member would not understand them");
+    bench.propose(FIRST, &Command::ClusterVersion(ClusterVersion::V0_4));
+    bench.acknowledge(OTHER, term, 2);
+    let report = vec![(LEADER, 0), (OTHER, 2), (OWN, 2)];
+    assert_eq!(bench.pass(150_000).sealed, [report.clone(), report], "one for each peer, and no repetition");
 }

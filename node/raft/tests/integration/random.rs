@@ -80,7 +80,7 @@ fn no_schedule_breaks_safety_and_every_healed_group_serves() {
         println!("{count:8} {kind}");
     }
     for rare in MUST_HAPPEN {
-        assert!(seen.contains_key(*rare), "schedules in which no {rare:?} happens prove nothing about it");
+        assert!(seen.contains_key(*rare), "no schedule produced {rare:?}");
     }
 }
 
@@ -94,7 +94,7 @@ fn no_schedule_of_leases_makes_a_read_stale() {
         reads += net.truth.reads_done;
     }
     println!("{reads} reads answered under leases");
-    assert!(reads > 0, "schedules in which nothing is read prove nothing");
+    assert!(reads > 0, "no read was served");
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub const OTHER: MemberId = MemberId(3);
 #[derive(Debug, Default)]
 pub struct Told {
     pub messages: Vec<(MemberId, PeerMessage)>,
+    /// Reports of sealed indexes, which are not included in `messages`.
+    pub sealed: Vec<Vec<(MemberId, Index)>>,
     pub failed: Vec<(Token, CallError)>,
     pub reads: Vec<(Token, Index)>,
     /// The `ctx` of each read index request.
@@ -37,6 +39,7 @@ pub struct Told {
 impl Told {
     pub fn add(&mut self, more: Told) {
         self.messages.extend(more.messages);
+        self.sealed.extend(more.sealed);
         self.failed.extend(more.failed);
         self.reads.extend(more.reads);
         self.questions.extend(more.questions);
@@ -119,6 +122,7 @@ impl Bench {
                 self.written(seq, inputs);
             }
             MemberEffect::Send { msg: Msg::Heartbeat { round, .. }, .. } => self.round = round,
+            MemberEffect::Tell { message: PeerMessage::SealedIndexes(indexes), .. } => told.sealed.push(indexes),
             MemberEffect::Tell { to, message } => told.messages.push((to, message)),
             MemberEffect::Fail { token, error } => told.failed.push((token, error)),
             MemberEffect::ReadAt { token, index } => told.reads.push((token, index)),

@@ -496,7 +496,7 @@ impl Net {
                 let member = self.member_mut(id);
                 assert!(
                     member.writes.iter().any(|(waiting, _)| *waiting == seq),
-                    "a message waits for a write under way"
+                    "a message waits only for a pending write"
                 );
                 member.waiting.push((seq, to, msg));
             }
@@ -670,7 +670,7 @@ impl Net {
                 return;
             }
         }
-        panic!("the group does not come to rest at {:?}", self.now);
+        panic!("the group does not become idle at {:?}", self.now);
     }
 
     /// Advances time by `micros`, handling each deadline.
