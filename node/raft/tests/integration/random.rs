@@ -1,4 +1,4 @@
-//! No random schedule breaks a promise. `RAFT_SEED=n` replays one, `RAFT_SEEDS=n` runs that many.
+//! Checks safety and liveness under random schedules. `RAFT_SEED=n` replays one, and `RAFT_SEEDS=n` runs that many.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
     }
 }
 
-/// What must have happened somewhere, or the schedules are too tame.
+/// Effects that some schedule must produce, or the schedules cover too little.
 const MUST_HAPPEN: &[&str] = &[
     "Write TruncateTo",
     "Write SnapshotMark",
@@ -80,7 +80,7 @@ fn no_schedule_breaks_safety_and_every_healed_group_serves() {
         println!("{count:8} {kind}");
     }
     for rare in MUST_HAPPEN {
-        assert!(seen.contains_key(*rare), "schedules in which no {rare:?} happens prove nothing about it");
+        assert!(seen.contains_key(*rare), "no schedule produced {rare:?}");
     }
 }
 
@@ -94,7 +94,7 @@ fn no_schedule_of_leases_makes_a_read_stale() {
         reads += net.truth.reads_done;
     }
     println!("{reads} reads answered under leases");
-    assert!(reads > 0, "schedules in which nothing is read prove nothing");
+    assert!(reads > 0, "no read was served");
 }
 
 #[test]
