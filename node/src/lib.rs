@@ -1,6 +1,7 @@
-//! The shell of one member: threads, sockets, files. Decisions about consensus are the core's, about data the machine's.
+//! The I/O layer of a member: threads, sockets and files. Consensus logic is in `quorate-raft`, and data logic in
+//! `quorate-state`.
 //!
-//! `driver` is the only loop over the core; see its header for who talks to whom.
+//! `replica::driver` is the only loop that drives the Raft core. Its module documentation describes the threads.
 //!
 //! A module imports only from those before it in this list, which `e2e/tests/tidy.rs` enforces: `system`, `tls`,
 //! `config`, `auth`, `mailbox`, `transport`, `replica`, `features`, `recovery`, `api`, `startup`, `fuzzing`.
@@ -25,23 +26,23 @@ pub use config::args::Args;
 pub use system::ids::hash;
 use system::ids::random;
 
-/// Runs a member until it is told to stop, or until it may not speak any more (an error).
+/// Runs a member until it is asked to stop or a fatal error occurs.
 pub fn run(args: Args) -> Result<()> {
     args.validate()?;
     #[cfg(feature = "jemalloc")]
     system::memory::give_back_early();
     let services = runtime("services", service_threads(std::thread::available_parallelism().map_or(1, usize::from)))?;
-    // Peers have a thread of their own: heartbeats never queue behind clients.
+    // Peer traffic has its own thread, so that heartbeats never queue behind client requests.
     let peers = runtime("peers", 1)?;
     let result = services.block_on(startup::member(args, peers.handle().clone()));
-    // Whatever still runs has nobody left to work for.
+    // The member has stopped, so do not wait for the remaining tasks.
     peers.shutdown_background();
     services.shutdown_background();
     result
 }
 
-/// Half of the cores; the other half is for the threads behind them, which every write needs as much. On two cores, two
-/// threads took a sixth more processor time for a put than one.
+/// Uses half of the cores, leaving the rest for the driver, log and apply threads that every write also needs. On two cores, two
+/// service threads used a sixth more CPU time per put than one.
 fn service_threads(cores: usize) -> usize {
     (cores / 2).clamp(1, 8)
 }
@@ -49,5 +50,5 @@ fn service_threads(cores: usize) -> usize {
 fn runtime(name: &str, threads: usize) -> Result<tokio::runtime::Runtime> {
     let built =
         tokio::runtime::Builder::new_multi_thread().worker_threads(threads).thread_name(name).enable_all().build();
-    built.context("cannot start the threads that serve")
+    built.context("cannot start the async runtime")
 }

@@ -1,5 +1,5 @@
-//! `examples/fencing.rs` on real processes: holders of a lock are frozen past their leases and woken. With the fence the stock is sold once,
-//! without it more than once.
+//! Runs `examples/fencing.rs` on real processes, pausing lock holders past their leases. With the fence each item is sold once;
+//! without it, some are sold more than once.
 
 #[allow(dead_code, reason = "each file of tests uses some of what they share")]
 #[path = "integration/common/mod.rs"]
@@ -12,7 +12,7 @@ use std::process::{Child, Command, Output, Stdio};
 use common::Cluster;
 
 const NAME: &str = "frozen_holders_never_oversell_and_do_without_the_fence";
-/// How often a holder is frozen at least: 100 times or more with this variable.
+/// The minimum number of times that a holder is paused. Set this variable for a longer run.
 const FREEZES: (&str, u64) = ("TEST_FREEZES", 10);
 const SELLERS: u64 = 4;
 const FROZEN_EVERY: u64 = 4;
@@ -22,7 +22,7 @@ fn main() -> anyhow::Result<()> {
     if args.iter().any(|arg| arg == "--endpoint") {
         return inventory::main();
     }
-    // As any test, it is left out when Cargo passes on the name of another one.
+    // Honor Cargo's test name filter, as the standard harness would.
     let mut names = args.iter().filter(|arg| !arg.starts_with('-')).peekable();
     if names.peek().is_none() || names.any(|name| NAME.contains(name.as_str())) {
         tokio::runtime::Runtime::new()?.block_on(frozen_holders_never_oversell_and_do_without_the_fence());
@@ -31,7 +31,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the example, which goes on by itself.
+/// Starts the example in the background.
 fn start(cluster: &Cluster, stock: u64, more: &[&str]) -> Child {
     let endpoint = format!("http://{}", cluster.members[0].client_address());
     Command::new(std::env::current_exe().expect("this program"))
@@ -49,7 +49,7 @@ async fn frozen_holders_never_oversell_and_do_without_the_fence() {
     let (fenced, unfenced) = (Cluster::start(3, &[]), Cluster::start(1, &[]));
     fenced.leader().await;
     unfenced.leader().await;
-    // Each seller may leave before it is frozen for the last time.
+    // Each seller may exit before its last pause.
     let sold_once = start(&fenced, (freezes + SELLERS) * FROZEN_EVERY, &[]);
     let oversold = start(&unfenced, 2 * FROZEN_EVERY, &["--without-fence"]);
     let ended = |output: std::io::Result<Output>| {

@@ -1,7 +1,7 @@
 //! The services of the admin port.
 //!
-//! The port serves the client services with root's rights and no login, so that no change of users locks out the operator. It
-//! does not if that would expose the data to callers whom the client port keeps out.
+//! The port also serves the client services with root permissions and no login, so that no change to users can lock out the
+//! operator. They are omitted if that would expose data to callers that the client port rejects.
 
 use std::io;
 

@@ -34,7 +34,7 @@ impl<T> Default for PasswordQueue<T> {
 }
 
 impl<T> PasswordQueue<T> {
-    /// Returns false if there is no room.
+    /// Returns false if the queue is full.
     pub fn push(&mut self, lane: JobLane, job: T) -> bool {
         let JobLane::Login(name) = lane else {
             let has_room = self.new_passwords.len() < QUEUE_MAX;

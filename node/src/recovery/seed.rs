@@ -46,7 +46,8 @@ impl SeedState {
         }
         let file = BackupFile::open(&directory::resolve(path)?, false)?;
         let living = file.living()?;
-        // A cluster that held only locks has no keys at times, but its revisions must continue. Such a file must be named.
+        // A cluster that is used only for locks can have no keys, but its revisions must still continue. Accept such a backup
+        // only if its file was named explicitly.
         let has_history = living.revision() > 1 && !path.is_dir();
         ensure!(
             has_history || !living.is_empty() || !file.auth().is_empty(),
@@ -77,7 +78,7 @@ impl SeedState {
         warnings.extend(lease_warning(image.leases.len()));
         let plan = RestorePlan { source, stamp: super::stamp()?, bump: None, overwrite: false };
         let version = version_max.max(required_version(extension)?);
-        // Some clients take a lower term for a sign of a stale member.
+        // Some clients treat a lower term as a sign of a stale member.
         let machine = Machine::restored_at(version, image, &plan, last_term.min(u32::MAX.into()) + 1)?;
         Ok(SeedState { machine, warnings, registers: registers.clone() })
     }

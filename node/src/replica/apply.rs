@@ -1,6 +1,6 @@
-//! The apply thread: committed entries into the machine, answers to those who wait, events to those who watch.
+//! The apply thread. It applies committed entries to the state machine, answers waiting callers and publishes watch events.
 //!
-//! Reads hardly wait for it: see [`StateTurn`].
+//! It rarely blocks reads: see [`StateTurn`].
 
 use std::collections::BinaryHeap;
 use std::iter::Peekable;
@@ -31,7 +31,7 @@ use crate::system::clock;
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// A read that waits for an index; the heap gives the lowest first.
+/// A read that waits for an applied index. The order is reversed, so that the heap yields the lowest index first.
 struct ReadAt {
     index: Index,
     sender: oneshot::Sender<Result<(), CallError>>,
@@ -64,23 +64,23 @@ pub(crate) struct Applier {
     checkpoints: Sender<Checkpoint>,
     checkpoint_every: u64,
     checkpointed: Index,
-    /// What changed since.
+    /// The changes since the last checkpoint.
     changes: Vec<Arc<KeyValue>>,
     applied_bytes: u64,
     is_checkpointing: bool,
-    /// Of the latest checkpoint, if only idleness made it due.
+    /// The throttle of the latest checkpoint, if idleness alone triggered it.
     idle_pace: Option<CheckpointPace>,
-    /// A compaction was carried out to its end since the last checkpoint.
+    /// A compaction has completed since the last checkpoint.
     has_compacted: bool,
     /// A restore replaced the keys since the last checkpoint, so a full one is due.
     was_restored: bool,
-    /// An entry came that this program must not apply: it applies nothing any more.
+    /// An entry requires a newer release, so no further entries are applied.
     is_too_old: bool,
-    /// Where the version that was agreed on is kept.
+    /// The directory of the cluster version file.
     dir: PathBuf,
 }
 
-/// What an apply round owes after the state is published.
+/// The responses and notifications to send after the state is published.
 #[derive(Default)]
 struct Owed {
     answers: Vec<(Token, Applied)>,
@@ -148,7 +148,7 @@ impl Applier {
         }
     }
 
-    /// Takes what comes up to the next snapshot.
+    /// Processes the queued inputs up to the next snapshot in one turn.
     fn take_turn(&mut self, state: &mut StateWriter, coming: &mut Peekable<impl Iterator<Item = ApplyInput>>) {
         let (mut turn, mut owed) = (state.turn(), Owed::default());
         let compaction = |machine: &Machine| (machine.compaction_pending(), machine.compact_revision());
@@ -182,7 +182,7 @@ impl Applier {
         let complete_us = journal::unix_us_at(Time(self.shared.current_at_us.load(Ordering::Acquire)));
         self.shared.journal.lock().begin(clock::now(), before, complete_us, &entries);
         for entry in entries {
-            // After a start the core commits again what the engine holds already.
+            // After a restart, the Raft core redelivers entries that the checkpoint already contains.
             if entry.index > turn.machine().applied_index() && !self.is_too_old {
                 self.apply(entry, turn, owed);
             }
@@ -249,8 +249,8 @@ impl Applier {
         }
     }
 
-    /// Publishes the state first: whoever is answered can read what was acknowledged from any view taken later. The driver hears
-    /// of it before the callers do: it must judge what they ask next by this state, as after a compaction that made room.
+    /// Publishes the state, then notifies the driver, then answers the callers. A caller can thus read its own write from any
+    /// later view, and the driver checks its next request against the new state, for example after a compaction freed space.
     fn settle(&mut self, turn: StateTurn<'_>, before: Index, owed: Owed) {
         let published = turn.publish();
         let (overview, index) = (published.overview.clone(), published.overview.applied_index());
@@ -262,12 +262,12 @@ impl Applier {
             self.shared.waiters.answer(token, Ok(applied));
         }
         for batch in owed.batches {
-            // Nobody watches: nothing to do.
+            // Sending fails only if there are no subscribers.
             let _ = self.shared.events.send(Arc::new(batch));
         }
         self.shared.revision_told.store(published.overview.revision(), Ordering::Relaxed);
         for news in owed.transactions {
-            // Nobody waits for it.
+            // Sending fails only if there are no subscribers.
             let _ = self.shared.transactions.send(news);
         }
         self.answer_reads(index);
@@ -275,18 +275,19 @@ impl Applier {
 
     fn answer_reads(&mut self, index: Index) {
         while self.reads.peek().is_some_and(|read| read.index <= index) {
-            let read = self.reads.pop().expect("there is a top");
+            let read = self.reads.pop().expect("the heap is not empty");
             let _ = read.sender.send(Ok(()));
         }
     }
 
-    /// What follows in the log may mean nothing to this program, or something else.
+    /// Records a new cluster version and stops applying if this program does not support it, since later entries could be
+    /// misread.
     fn ends_as_too_old(&mut self, agreed: ClusterVersion, before: ClusterVersion) -> bool {
         if agreed > before
             && let Err(error) = versions::keep(&self.dir, agreed)
         {
-            // The log says it as well, only later.
-            tracing::warn!(%error, "the version that the cluster agreed on is not kept beside the log");
+            // Not fatal: the version is also in the log.
+            tracing::warn!(%error, "cannot write the cluster version file");
         }
         if let Some(why) = versions::why_too_old(agreed) {
             self.stop(why);
@@ -318,7 +319,7 @@ impl Applier {
         let replaced = turn.replace(machine);
         let overview = turn.publish().overview;
         self.shared.revision_told.store(overview.revision(), Ordering::Relaxed);
-        // Giving gigabytes back takes long.
+        // Freeing a large state is slow.
         beside(move || drop(replaced));
         self.term = meta.term;
         self.config = Arc::new(meta.config.clone());
@@ -328,7 +329,7 @@ impl Applier {
         self.applied_bytes = 0;
         // A checkpoint in progress now keeps the replaced state in memory.
         self.idle_pace = None;
-        // Nobody waits for it.
+        // Sending fails only if there are no subscribers.
         let _ = self.shared.transactions.send(TransactionNews::Jumped);
         self.inbox.tell(MemberInput::Installed { overview });
         self.inbox.tell(MemberInput::Persisted { meta });
@@ -346,9 +347,9 @@ impl Applier {
         }
     }
 
-    /// Due after so many entries or bytes: the log to replay at a start, and the log kept in memory, stay within about twice
-    /// that. A checkpoint writes what changed, so many small ones cost no more. One after a compaction lets go of what was
-    /// forgotten, if that is worth it. One after a burst of writes releases their entries.
+    /// Starts a checkpoint after enough entries or bytes, which keeps the log in memory and the replay at startup within about
+    /// twice that amount. Checkpoints are incremental, so frequent small ones cost no more in total. The byte threshold is lower
+    /// after a compaction, to release the compacted data, and when idle, to release the entries of a burst.
     fn maybe_checkpoint(&mut self, state: &StateWriter, is_idle: bool) {
         let index = state.reader().overview().applied_index();
         let is_due = |is_idle| {
@@ -357,7 +358,7 @@ impl Applier {
                 || self.was_restored
         };
         if self.is_checkpointing {
-            // The writes have resumed. They go first until they are a burst of their own.
+            // Writes have resumed. Throttle the idle checkpoint until they add up to another burst.
             if let Some(pace) = self.idle_pace.as_ref().filter(|_| !is_due(true)) {
                 pace.give_way();
             }
@@ -377,7 +378,7 @@ impl Applier {
         let changes = std::mem::take(&mut self.changes);
         let meta = SnapshotMeta { index, term: self.term, config: (*self.config).clone(), config_at: self.config_at };
         let view = View::clone(&state.reader().view());
-        // When the checkpoint thread is gone the process is ending.
+        // Sending fails only if the process is exiting.
         let _ = self.checkpoints.send(Checkpoint { meta, view, since, changes, pace });
     }
 }

@@ -1,4 +1,4 @@
-//! The thread that makes states durable, so that the log behind them can go.
+//! The checkpoint thread. It makes the state durable so that the log can be truncated.
 
 use std::sync::mpsc::{Receiver, Sender};
 
@@ -9,8 +9,8 @@ use crate::mailbox::channels::{ApplyInput, DriverInput};
 use crate::mailbox::inbox::Inbox;
 use crate::replica::shared::Shared;
 
-/// Writes checkpoints in the background. A checkpoint beyond the local durable index waits: the leader may commit
-/// without its own disk, and an engine must not be ahead of its log.
+/// Writes checkpoints in the background. Each waits until the local log is durable up to its index: a leader can commit entries
+/// before its own flush, and a checkpoint must not be ahead of the log.
 pub(crate) fn run(
     snapshots: &Snapshots,
     inputs: &Receiver<Checkpoint>,
@@ -29,7 +29,7 @@ pub(crate) fn run(
         match snapshots.write(checkpoint) {
             Ok(true) => inbox.tell(MemberInput::Persisted { meta }),
             Ok(false) => {}
-            // Nothing was promised about a checkpoint: the log is only kept longer, and the next one is made when due.
+            // Not fatal: the log is kept longer, and the next checkpoint is attempted when due.
             Err(error) if is_shortage(&error) => tracing::error!(
                 index = meta.index,
                 "no room for a checkpoint, so the log grows until there is: free or grow the volume, or raise the limit: {error:#}"

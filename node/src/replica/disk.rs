@@ -1,22 +1,21 @@
-//! What the disk under the log says of itself, for those who let state grow and for people. Numbers only: who decides
-//! is the driver and the services.
+//! Disk and quota status, for admission control and monitoring. The driver and the services act on these values.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_log::VolumeSpace;
 
-/// Shared by the log thread, the scrub and everybody who asks.
+/// Disk status, written by the log thread and the scrubber.
 #[derive(Debug, Default)]
 pub struct DiskHealth {
     free_bytes: AtomicU64,
     reserved_bytes: AtomicU64,
     is_low: AtomicBool,
-    /// This member leads, and nothing that grows may be proposed.
+    /// This member is the leader and rejects writes that add data.
     is_growth_refused: AtomicBool,
-    /// Passes of the scrub over all finished segments, and bytes it has read.
+    /// Number of completed scrub passes over the finished segments.
     pub scrub_passes: AtomicU64,
     pub scrub_bytes: AtomicU64,
-    /// Damage found in finished segments, and how much of it was mended.
+    /// Number of damaged segments found. `rot_mended` counts those that were repaired.
     pub rot_found: AtomicU64,
     pub rot_mended: AtomicU64,
 }
@@ -30,44 +29,44 @@ impl DiskHealth {
             tracing::warn!(
                 free_bytes = space.free_bytes,
                 reserved_bytes = space.reserved_bytes,
-                "the volume is nearly full: a leader refuses puts; deletes, compaction, reads and votes go on"
+                "the volume is nearly full: as leader, this member rejects puts; deletes, compaction, reads and votes continue"
             );
         } else if was_low && !space.is_low {
-            tracing::info!(free_bytes = space.free_bytes, "the volume has room again: puts are taken");
+            tracing::info!(free_bytes = space.free_bytes, "the volume has free space again: puts are accepted");
         }
     }
 
-    /// Free on the volume of the log.
+    /// Free bytes on the log's volume.
     pub fn free_bytes(&self) -> u64 {
         self.free_bytes.load(Ordering::Relaxed)
     }
-    /// Set aside for votes and for what makes room.
+    /// Bytes preallocated for votes and for operations that free space.
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes.load(Ordering::Relaxed)
     }
-    /// Nothing that grows should be promised any more.
+    /// Whether space is too low to accept writes that add data.
     pub fn is_low(&self) -> bool {
         self.is_low.load(Ordering::Relaxed)
     }
-    /// Whether this member, as the leader, refuses what grows.
+    /// Whether this member, as the leader, rejects writes that add data.
     pub fn is_growth_refused(&self) -> bool {
         self.is_growth_refused.load(Ordering::Relaxed)
     }
     pub(crate) fn refuse_growth(&self, refused: bool) {
         self.is_growth_refused.store(refused, Ordering::Relaxed);
     }
-    /// Damage found and not mended: gone only with a repair at the next start, or with the segment.
+    /// Damaged segments that are not repaired. They remain until the next start repairs them or they are removed.
     pub fn rot_open(&self) -> u64 {
         self.rot_found.load(Ordering::Relaxed).saturating_sub(self.rot_mended.load(Ordering::Relaxed))
     }
 }
 
-/// Whether anything may grow, for those who tell people.
+/// Whether the cluster is out of space, for alarms and metrics.
 #[derive(Debug, Default)]
 pub struct Fullness {
-    /// By this member's quota or memory, or, if it leads, by that of another.
+    /// This member's quota or memory is exhausted or, if it is the leader, another member's.
     here: AtomicBool,
-    /// By the word of the leader.
+    /// The leader reports that it is out of space.
     at_leader: AtomicBool,
 }
 

@@ -7,13 +7,13 @@ use quorate_raft::types::{Index, Time};
 
 use crate::system::clock;
 
-/// A violation is told for so long, unless there is another one.
+/// How long the latest violation is reported in the status.
 const TOLD_FOR_US: u64 = 600_000_000;
 
-/// Marks whose hash a member remembers. Reads follow their mark at once.
+/// Number of probe writes whose state hash is kept. A few suffice, because reads follow their probe immediately.
 const HASHES_KEPT: usize = 8;
 
-/// What an audit found that must never be.
+/// A consistency violation that an audit can detect.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ViolationKind {
     Linearizability,
@@ -25,7 +25,7 @@ impl ViolationKind {
     pub const ALL: [ViolationKind; 3] =
         [ViolationKind::Linearizability, ViolationKind::ReadYourWrites, ViolationKind::Divergence];
 
-    /// As metrics call it.
+    /// The metric label value.
     pub fn name(self) -> &'static str {
         match self {
             ViolationKind::Linearizability => "linearizability",
@@ -41,14 +41,14 @@ pub(crate) struct AuditViolation {
     pub text: String,
 }
 
-/// What this member's audits found since its start.
+/// The results of this member's audits since it started.
 #[derive(Debug, Default)]
 pub struct AuditFindings {
     pub checks: AtomicU64,
     last_check: Mutex<Option<Time>>,
     violations: [AtomicU64; ViolationKind::ALL.len()],
     last: Mutex<Option<(Time, String)>>,
-    /// Of the whole state, right after the entry of a mark.
+    /// The state hash right after each recent probe write, by log index.
     hashes: Mutex<Vec<(Index, u64)>>,
 }
 
@@ -57,13 +57,13 @@ impl AuditFindings {
         self.violations[kind as usize].load(Ordering::Relaxed)
     }
 
-    /// The newest violation in words; empty when there was none of late.
+    /// The text of the latest violation, or an empty string if there was none recently.
     pub(crate) fn last(&self, now: Time) -> String {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.as_ref().filter(|(at, _)| now.since(*at) < TOLD_FOR_US).map(|(_, text)| text.clone()).unwrap_or_default()
     }
 
-    /// Since the last audit; [`u64::MAX`] if there was none.
+    /// Time since the last audit, or [`u64::MAX`] if there was none.
     pub(crate) fn age_ms(&self, now: Time) -> u64 {
         let last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
         last.map_or(u64::MAX, |at| now.since(at) / 1_000)

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_claimed_across_an_installed_snapshot() {
+    fn an_installed_snapshot_leaves_a_gap_in_the_journal() {
         let mut journal = ApplyJournal::default();
         journal.retain_entries(Time(0), usize::MAX);
         [(10, 1), (20, 2), (30, 8)].into_iter().for_each(|(now, index)| apply(&mut journal, now, index));

@@ -1,4 +1,4 @@
-//! The only thread that flushes. While one flush is under way the driver fills the next batch.
+//! The thread that writes and flushes the log. During each flush, the driver fills the next batch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,14 +14,14 @@ use crate::mailbox::inbox::Inbox;
 use crate::replica::shared::Shared;
 use crate::system::clock;
 
-/// After this long without a write the tail is sealed with a durable watermark and old segments are tended to.
+/// After this long without a write, the thread seals the log's tail and does background work.
 const QUIET: Duration = Duration::from_millis(500);
-/// The free room is measured this often under load.
+/// Interval for measuring free space under load.
 const MEASURE_EVERY_US: u64 = 500_000;
-/// A batch that found no room is tried again this often: somebody may free some.
+/// Retry interval for a batch that ran out of space.
 const NO_SPACE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Since when the disk is at work, in microseconds of the driver's clock; 0 while it is not.
+/// The start time of the current disk operation, in microseconds of the driver's clock, or 0 if the disk is idle.
 #[derive(Debug, Default)]
 pub struct FlushBegan(AtomicU64);
 
@@ -32,7 +32,7 @@ impl FlushBegan {
     }
 }
 
-/// While it lives the disk is at work.
+/// Marks the disk as busy until it is dropped.
 struct Busy<'a>(&'a FlushBegan);
 
 impl Drop for Busy<'_> {
@@ -41,7 +41,7 @@ impl Drop for Busy<'_> {
     }
 }
 
-/// Appends batches until the driver is gone. Any failure is reported once; nothing is promised afterwards.
+/// Appends batches until the driver exits. A failure is reported once, and no later write is acknowledged.
 pub(crate) fn run<D: Disk>(
     log: Log<D>,
     batches: &Receiver<Vec<(WriteSeq, Record)>>,
@@ -51,7 +51,7 @@ pub(crate) fn run<D: Disk>(
 ) {
     let mut thread = LogThread { log, began, shared, is_sealed: true, measured: Time(0) };
     if let Err(error) = thread.serve(batches, inbox) {
-        // With the operating system's own reason, which a person needs most.
+        // Include the source chain, so that the message has the operating system's error.
         inbox.tell(DriverInput::WriteFailed { error: format!("{:#}", anyhow::Error::from(error)) });
     }
 }
@@ -84,7 +84,7 @@ impl<D: Disk> LogThread<'_, D> {
                 return Ok(());
             }
             inbox.tell(MemberInput::Written { upto });
-            // Behind the answer, so that nobody waits for it but the next batch.
+            // Do this after the acknowledgement, so that it can delay only the next batch.
             let _busy = self.began.begin();
             self.log.prepare_next_segment()?;
             if clock::now().since(self.measured) >= MEASURE_EVERY_US {
@@ -93,7 +93,7 @@ impl<D: Disk> LogThread<'_, D> {
         }
     }
 
-    /// Nothing to write: what is durable is noted as such, and old segments go.
+    /// Idle work: seals the tail, removes or preallocates segments, and measures free space.
     fn rest(&mut self) -> Result<(), LogError> {
         let _busy = self.began.begin();
         if !self.is_sealed {
@@ -110,9 +110,8 @@ impl<D: Disk> LogThread<'_, D> {
         Ok(())
     }
 
-    /// Appends, and on a volume without any room waits for some: nothing of the batch was accepted, so nothing is lost by
-    /// trying again. Meanwhile the watch reports a stall, so a leader hands over; heartbeats and reads go on. False: the
-    /// process is ending.
+    /// Appends a batch, retrying while the volume is full. This is safe because a rejected batch has no effect. Meanwhile `watch`
+    /// reports a stall, so a leader transfers leadership; heartbeats and reads continue. Returns false if the process is exiting.
     fn append(&mut self, batch: &[(WriteSeq, Record)]) -> Result<bool, LogError> {
         let start = clock::now();
         let _busy = self.began.begin();
@@ -126,7 +125,7 @@ impl<D: Disk> LogThread<'_, D> {
                         is_told = true;
                     }
                     self.measure()?;
-                    // A dropped segment that waits for its removal is room.
+                    // Removing an obsolete segment may free enough space.
                     self.log.do_background_work()?;
                     std::thread::sleep(NO_SPACE_PAUSE);
                     if self.shared.is_ending() {
@@ -145,8 +144,8 @@ impl<D: Disk> LogThread<'_, D> {
     }
 }
 
-/// Tells the driver while a piece of work of the disk takes longer than `stall_us`. Again and again, because the driver
-/// minds it only when a write waits, and one may come later; people are told once.
+/// Notifies the driver while a disk operation takes longer than `stall_us`. The notification repeats, because the driver acts
+/// only if a write is waiting, and one may arrive later. The warning is logged once per stall.
 pub(crate) fn watch(began: &FlushBegan, stall_us: u64, inbox: &Inbox) {
     let mut told = 0;
     loop {
@@ -170,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn work_that_hangs_is_reported_for_as_long_as_it_hangs() {
+    fn a_disk_stall_is_reported_repeatedly_while_it_lasts() {
         const LONG: Duration = Duration::from_secs(30);
         let began = Arc::new(FlushBegan::default());
         let (inbox, inputs) = crate::mailbox::inbox::channel();
@@ -178,14 +177,14 @@ mod tests {
             let began = began.clone();
             std::thread::spawn(move || watch(&began, 20_000, &inbox));
         }
-        assert!(inputs.next(Duration::from_millis(100)).is_none(), "a disk at rest is no stall");
+        assert!(inputs.next(Duration::from_millis(100)).is_none(), "an idle disk is not a stall");
         let busy = began.begin();
         for _ in 0..3 {
-            let told = inputs.next(LONG).expect("told while it hangs: a write may have come to wait for it");
+            let told = inputs.next(LONG).expect("the stall is reported again");
             assert!(matches!(told, DriverInput::Member(MemberInput::DiskStalled)));
         }
         drop(busy);
-        // What was told before it ended may still arrive.
+        // Reports that were sent before the stall ended may still arrive.
         while inputs.next(Duration::from_millis(100)).is_some() {}
     }
 }

@@ -1,4 +1,4 @@
-//! When the apply thread asks for a checkpoint.
+//! Tests when the apply thread requests a checkpoint.
 
 use std::path::Path;
 use std::sync::Arc;

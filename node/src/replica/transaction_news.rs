@@ -3,11 +3,11 @@
 use quorate_patterns::TransactionState;
 use quorate_raft::types::Index;
 
-/// About transactions that this cluster coordinates.
+/// A change to the transactions that this cluster coordinates.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum TransactionNews {
-    /// The entry at `at` has brought a record to this state, or left it there.
+    /// After the entry at index `at`, the record is in this state, which may be unchanged.
     Changed { at: Index, number: u64, state: TransactionState },
-    /// A snapshot replaced all records: what had changed is not told one by one.
+    /// A snapshot or restore replaced all records. The individual changes are not reported.
     Jumped,
 }

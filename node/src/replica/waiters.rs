@@ -9,15 +9,15 @@ use tokio::sync::oneshot;
 
 use crate::mailbox::inbox::Inbox;
 
-/// Requests that wait for an answer at one time; more are refused at once.
+/// Maximum number of waiting requests. Further ones are rejected immediately.
 pub(super) const REQUESTS_WAITING_MAX: usize = 100_000;
 
 pub(super) type Answered<T> = oneshot::Receiver<Result<T, CallError>>;
 
 type Awaiting<T> = BTreeMap<Token, oneshot::Sender<Result<T, CallError>>>;
 
-/// Who waits for a write to be applied here. Shared, because the apply thread answers them itself: a way back through the driver
-/// would cost each write two wake-ups. What state a write is in is known to the driver's member alone.
+/// The callers that wait for a write to be applied on this member. The apply thread answers them directly, because a detour
+/// through the driver would cost two wake-ups per write. Only the driver's `Member` tracks a write's progress.
 #[derive(Debug)]
 pub(crate) struct Waiters<T>(Mutex<Awaiting<T>>);
 
@@ -42,7 +42,7 @@ impl<T> Waiters<T> {
         Ok(receiver)
     }
 
-    /// Answers whoever waits. The caller may have given up; nobody else waits for this answer.
+    /// Answers the caller, if it is still waiting.
     pub(crate) fn answer(&self, token: Token, answer: Result<T, CallError>) {
         let sender = self.lock().remove(&token);
         sender.map(|sender| sender.send(answer));
@@ -52,7 +52,7 @@ impl<T> Waiters<T> {
         self.answer(token, Err(error));
     }
 
-    /// The driver is gone, and whoever still waits never reached it.
+    /// Fails the remaining callers after the driver has exited. Their requests never reached it.
     pub(crate) fn end(&self) {
         for sender in std::mem::take(&mut *self.lock()).into_values() {
             let _ = sender.send(Err(CallError::Stopped));
@@ -60,7 +60,7 @@ impl<T> Waiters<T> {
     }
 }
 
-/// Tells the driver when the caller of a write went away before its answer came.
+/// Notifies the driver if a write's caller goes away before the response.
 pub(super) struct GiveUp<'a, T> {
     pub(super) waiters: &'a Waiters<T>,
     pub(super) inbox: &'a Inbox,

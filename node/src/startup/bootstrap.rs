@@ -1,4 +1,4 @@
-//! Who this member is: from its data directory, from the first configuration, or from the cluster it was added to.
+//! Determines the member's identity: from its data directory, by bootstrapping a cluster, or by joining one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,10 +18,10 @@ use crate::replica::repair;
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
-/// What etcd keeps in its data directory.
+/// The subdirectory that identifies an etcd data directory.
 const ETCD_DATA: &str = "member";
 const JOIN_PAUSE: Duration = Duration::from_millis(500);
-/// Before a log that could not be read is tried again; each pause is twice the one before, up to the last.
+/// The first delay before retrying a failed read of the log. It doubles up to the maximum.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 const READ_PAUSE_MAX: Duration = Duration::from_millis(1_600);
 
@@ -31,7 +31,7 @@ pub(crate) struct OpenedDirectory {
     pub recovered: Recovered,
     pub identity: DirectoryOwner,
     pub generation: u64,
-    /// Members known before the log says so: those a joiner was told of.
+    /// The members that a bootstrapping or joining member knows before its log has a configuration.
     pub known: Membership,
 }
 
@@ -40,7 +40,8 @@ fn sorted(urls: &[String]) -> Vec<&str> {
     set.into_iter().collect()
 }
 
-/// The first configuration and the cluster id: the same on every member that was given the same flags.
+/// The member ID, cluster ID and initial configuration. Members with the same flags compute the same cluster ID and
+/// configuration.
 pub(super) fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let token = args.initial_cluster_token.as_str();
@@ -68,7 +69,8 @@ pub(super) fn founded(args: &Args) -> Result<(MemberId, u64, Membership)> {
     Ok((id(own), hash(&parts), config))
 }
 
-/// What is compared when members join. The default says nothing: who runs may have been started without the flag that founded it.
+/// The hash of the cluster token, which is compared on joining. The default token matches any, because a running member may have
+/// been restarted without its original flag.
 pub(crate) fn token_hash(args: &Args) -> u64 {
     match args.initial_cluster_token.as_str() {
         "" | TOKEN_DEFAULT => transport::NO_TOKEN,
@@ -76,7 +78,7 @@ pub(crate) fn token_hash(args: &Args) -> u64 {
     }
 }
 
-/// The addresses of each URL; none if one leads nowhere.
+/// Resolves each URL. Returns `None` if any lookup fails.
 async fn looked_up(urls: &[String]) -> Option<Vec<BTreeSet<SocketAddr>>> {
     let mut found = Vec::new();
     for url in urls {
@@ -85,7 +87,7 @@ async fn looked_up(urls: &[String]) -> Option<Vec<BTreeSet<SocketAddr>>> {
     Some(found)
 }
 
-/// Whether two lists of URLs lead to one member, however they are written: a host has an address, a short name and a long one.
+/// Whether two URL lists resolve to the same member, whether they use IP addresses, short names or full names.
 async fn are_one_place(some: &[String], others: &[String]) -> bool {
     if sorted(some) == sorted(others) {
         return true;
@@ -97,8 +99,9 @@ async fn are_one_place(some: &[String], others: &[String]) -> bool {
     are_among(&some, &others) && are_among(&others, &some)
 }
 
-/// Peer URLs by which the cluster may know this member: those that it announces, then those of --initial-cluster if they are the same
-/// place. Members of the cluster are not looked up: an address that had another member's name a moment ago may be this one's now.
+/// The peer URLs under which the cluster may know this member: the advertised ones, plus its entry in `--initial-cluster` if that
+/// resolves to the same addresses. The URLs of existing members are not resolved, because another member's name may still point
+/// to an address that this member has just been given.
 async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let announced = &args.initial_advertise_peer_urls;
     match members.get(&args.name).filter(|named| *named != announced) {
@@ -107,7 +110,7 @@ async fn own_urls(args: &Args, members: &BTreeMap<String, Vec<String>>) -> Vec<S
     }
 }
 
-/// Opens a damaged log once it was repaired; otherwise nothing was changed, and the error says what is lost.
+/// Repairs and opens a damaged log. If the repair fails, nothing is changed and the error describes the loss.
 async fn mend(
     args: &Args,
     plane: &Plane,
@@ -116,7 +119,7 @@ async fn mend(
     engine: Option<&SnapshotMeta>,
     found: LogError,
 ) -> Result<OpenedDirectory> {
-    // What the log may begin with: the first configuration, or where the engine stands.
+    // Candidate snapshot marks for the repair: the checkpoint's position and the initial configuration.
     let mut hints: Vec<SnapshotMeta> = engine.into_iter().cloned().collect();
     if let Ok((_, _, config)) = founded(args) {
         let config_at = ConfigId { incarnation: FIRST_INCARNATION, term: 0, index: 0 };
@@ -129,7 +132,7 @@ async fn mend(
     let own = &args.initial_advertise_peer_urls;
     let named = parse_cluster(&args.initial_cluster)?.into_values();
     let held = hints.iter().flat_map(|meta| meta.config.members.values().map(|info| info.peer_urls.clone()));
-    // Those named may all be replaced by now.
+    // Also try the join URLs, because all initial members may have been replaced.
     let joined = std::iter::once(args.join_urls.clone());
     let urls: BTreeSet<String> = named.chain(held).chain(joined).flatten().filter(|url| !own.contains(url)).collect();
     let urls: Vec<String> = urls.into_iter().collect();
@@ -138,8 +141,8 @@ async fn mend(
     Ok(opened(log, recovered, Membership::default()))
 }
 
-/// Opens the directory's log, or founds or joins first when it holds none. Tells `lost` why this member can never join, if the
-/// others know that it ran before.
+/// Opens the log, first bootstrapping or joining a cluster if there is none. If the cluster knows that this member has run
+/// before, it cannot join, and the reason is published on `lost`.
 pub(crate) async fn open(
     args: &Args,
     plane: &Plane,
@@ -159,7 +162,7 @@ pub(crate) async fn open(
     }
 }
 
-/// Opens the log. A read that fails is tried again: it may pass, and costs nothing before the log is in use.
+/// Opens the log, retrying read errors. They may be temporary, and retrying is safe before the log is in use.
 async fn read(dir: &Path, options: Options) -> Result<Result<(Log<RealDisk>, Recovered), LogError>> {
     let mut pause = READ_PAUSE;
     loop {
@@ -235,13 +238,13 @@ async fn create(
     Ok(opened(log, recovered, known))
 }
 
-/// Whether two members' URLs have an address in common. The scheme is how it is spoken to, not where it is.
+/// Whether two URL lists share a host and port. The scheme is ignored.
 fn are_of_one(some: &[String], others: &[String]) -> bool {
     let addresses = |urls: &[String]| urls.iter().filter_map(|url| authority(url).ok()).collect::<BTreeSet<String>>();
     !addresses(some).is_disjoint(&addresses(others))
 }
 
-/// Asks the members until one of them has this member in its committed configuration.
+/// Polls the other members until one has this member in its committed configuration.
 async fn join(args: &Args, plane: &Plane, lost: &watch::Sender<String>) -> Result<(DirectoryOwner, Membership)> {
     let members = parse_cluster(&args.initial_cluster)?;
     let named = members.iter().filter(|(name, _)| **name != args.name).flat_map(|(_, urls)| urls.clone());
@@ -280,7 +283,7 @@ async fn join(args: &Args, plane: &Plane, lost: &watch::Sender<String>) -> Resul
                         "no member of the cluster has a peer URL of {urls:?} yet: add it with `etcdctl member add`"
                     );
                 }
-                Ok(_) => why = format!("{url} answered something else"),
+                Ok(_) => why = format!("{url} sent an unexpected response"),
                 Err(error) => why = format!("{error:#}"),
             }
         }
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn every_founder_computes_the_same_cluster() {
+    fn all_initial_members_compute_the_same_cluster() {
         let (a, cluster, config) = founded(&args("a", "http://h:1")).expect("valid flags");
         let (b, same, equal) = founded(&args("b", "http://h:2")).expect("valid flags");
         assert_eq!((cluster, &config), (same, &equal));
@@ -326,7 +329,7 @@ mod tests {
         assert!(!are_of_one(&urls("http://h:1"), &urls("http://h:2")));
     }
 
-    /// A first start in a directory, as one member that has a peer URL by each of two flags.
+    /// Bootstraps a single member, with `named` as its URL in `--initial-cluster` and `announced` as its advertised URL.
     async fn first_start(dir: &Path, named: &str, announced: &str) -> Result<OpenedDirectory> {
         let args = Args::parse_from([
             "quorate-node",
@@ -352,8 +355,8 @@ mod tests {
     #[tokio::test]
     async fn a_name_and_its_address_are_one_member() {
         let dir = tempfile::tempdir().expect("a directory");
-        first_start(dir.path(), "http://localhost:1", "http://127.0.0.1:1").await.expect("it founds a cluster");
-        // Who joins is known by either.
+        first_start(dir.path(), "http://localhost:1", "http://127.0.0.1:1").await.expect("bootstraps");
+        // A joining member matches either URL.
         let members = parse_cluster("a=http://localhost:1").expect("valid");
         let known = own_urls(&args("a", "http://127.0.0.1:1"), &members).await;
         assert_eq!(known, ["http://127.0.0.1:1", "http://localhost:1"]);
@@ -361,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_founded_beside_the_data_of_an_etcd() {
+    async fn bootstrap_rejects_an_etcd_data_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::create_dir(dir.path().join("member")).expect("writable");
         let refused = first_start(dir.path(), "http://h:1", "http://h:1").await.err().expect("refused");
@@ -370,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_nobody_gave_keeps_nobody_out() {
+    fn the_default_cluster_token_is_a_wildcard() {
         let mut args = args("a", "http://h:1");
         assert_eq!(token_hash(&args), transport::NO_TOKEN);
         args.initial_cluster_token = "orders".to_owned();

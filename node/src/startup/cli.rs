@@ -1,4 +1,4 @@
-//! What the program does, from its flags to its exit code.
+//! The entry point: parses flags, sets up logging and returns the exit code.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 use crate::Args;
 use crate::config::args::LogFormat;
 
-/// Runs a member as the command line and the environment say.
+/// Runs a member that is configured by the command line and the environment.
 pub fn main() -> ExitCode {
     quorate_process::prepare();
     let args = Args::of_this_process();

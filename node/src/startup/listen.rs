@@ -1,5 +1,4 @@
-//! Sockets of a member. They are bound before its log is opened, so that an address that is taken is the first thing a person
-//! hears of.
+//! Binds the member's sockets. This happens before the log is opened, so that a port conflict is reported first.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,12 +12,12 @@ use crate::tls::{self, Mode};
 
 /// Connections that the kernel holds until they are accepted.
 const BACKLOG: u32 = 1024;
-/// A name may be known, and an address be given to this machine, only some time after it has started.
+/// How long to retry at startup, since DNS names and local addresses can appear after the process starts.
 const NAME_COMES_WITHIN: Duration = Duration::from_secs(30);
 const ADDRESS_COMES_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Listens on every URL of a flag. A name is listened on at each of its addresses that this machine has.
+/// Listens on every URL of a flag. For a host name, binds each of its addresses that is local.
 pub(crate) async fn bind(flag: &str, urls: &[String], mode: Option<Mode>) -> Result<Vec<(TcpListener, Mode)>> {
     let mut sockets = Vec::new();
     for url in urls {
@@ -27,9 +26,9 @@ pub(crate) async fn bind(flag: &str, urls: &[String], mode: Option<Mode>) -> Res
     Ok(sockets.into_iter().map(|socket| (socket.listener, socket.mode)).collect())
 }
 
-/// What listens already for a flag.
+/// A socket that is already bound for a flag.
 struct BoundSocket {
-    /// As it was asked for.
+    /// The requested address, which may have port 0.
     address: SocketAddr,
     listener: TcpListener,
     mode: Mode,
@@ -38,14 +37,14 @@ struct BoundSocket {
 impl BoundSocket {
     fn is_at(&self, address: SocketAddr) -> bool {
         let is_everywhere = self.address.ip().is_unspecified() && address.ip().is_unspecified();
-        // Port 0 is another one each time.
+        // Port 0 gets a different port each time.
         address.port() != 0
             && self.address.port() == address.port()
             && (self.address.ip() == address.ip() || is_everywhere)
     }
 }
 
-/// Why there is no socket at a URL.
+/// Why a URL could not be bound.
 #[derive(Debug)]
 enum RefusedUrl {
     NoName(io::Error),
@@ -53,7 +52,7 @@ enum RefusedUrl {
 }
 
 impl RefusedUrl {
-    /// How long after a start this may still pass.
+    /// How long after startup this error is retried.
     fn passes_within(&self) -> Duration {
         match self {
             RefusedUrl::NoName(_) => NAME_COMES_WITHIN,
@@ -62,11 +61,13 @@ impl RefusedUrl {
         }
     }
 
-    /// What happened and what helps.
+    /// Describes the error and its remedy.
     fn words(&self) -> String {
         let (address, error) = match self {
             RefusedUrl::NoName(error) => {
-                return format!("its name leads nowhere ({error}); correct it, or give an address such as 0.0.0.0");
+                return format!(
+                    "the host name does not resolve ({error}); correct it, or use an address such as 0.0.0.0"
+                );
             }
             RefusedUrl::Address(address, error) => (address, error),
         };
@@ -76,7 +77,7 @@ impl RefusedUrl {
             }
             ErrorKind::PermissionDenied => "choose a port above 1023, or allow this process the lower ones",
             _ if is_absent(error) => {
-                "no network interface of this machine has this address; 0.0.0.0 is all that there are"
+                "no network interface of this machine has this address; use 0.0.0.0 to listen on all interfaces"
             }
             _ => "choose another address",
         };
@@ -84,7 +85,7 @@ impl RefusedUrl {
     }
 }
 
-/// The machine has no such address, or does not speak its protocol.
+/// Whether the machine lacks the address or does not support its family.
 fn is_absent(error: &io::Error) -> bool {
     let no_protocol = rustix::io::Errno::AFNOSUPPORT.raw_os_error();
     error.kind() == ErrorKind::AddrNotAvailable || error.raw_os_error() == Some(no_protocol)
@@ -114,7 +115,7 @@ async fn bind_name(authority: &str, mode: Mode, sockets: &mut Vec<BoundSocket>) 
     let (mut is_served, mut absent) = (false, None);
     for address in addresses(authority).await.map_err(RefusedUrl::NoName)? {
         if let Some(socket) = sockets.iter_mut().find(|socket| socket.is_at(address)) {
-            // Listed once with http and once with https, it speaks both, as in etcd.
+            // As in etcd, an address that is listed with both http and https serves both.
             if socket.mode != mode {
                 socket.mode = Mode::Preferred;
             }
@@ -136,7 +137,8 @@ async fn bind_name(authority: &str, mode: Mode, sockets: &mut Vec<BoundSocket>) 
     }
 }
 
-/// `localhost` is both loopback addresses, whatever a file or a name server makes of it: a client may take either.
+/// Resolves a host and port. `localhost` always yields both loopback addresses, regardless of the resolver, since clients may use
+/// either.
 async fn addresses(authority: &str) -> io::Result<Vec<SocketAddr>> {
     if let Some(port) = authority.strip_prefix("localhost:").and_then(|port| port.parse().ok()) {
         return Ok(vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]);
@@ -147,15 +149,15 @@ async fn addresses(authority: &str) -> io::Result<Vec<SocketAddr>> {
     if found.is_empty() { Err(io::Error::new(ErrorKind::NotFound, "it has no address")) } else { Ok(found) }
 }
 
-/// As with etcd, `0.0.0.0` and `[::]` both are every address there is, of IPv4 and of IPv6: whoever writes flags need not know which
-/// of them the network has.
+/// As in etcd, `0.0.0.0` and `[::]` each listen on all IPv4 and IPv6 addresses, so the flags need not depend on the network's
+/// family.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     if address.ip().is_unspecified() { everywhere(address.port()) } else { on(address) }
 }
 
 fn everywhere(port: u16) -> io::Result<TcpListener> {
     match on((Ipv6Addr::UNSPECIFIED, port).into()) {
-        // A port that is taken is taken for IPv4, too. Anything else means that this machine has no IPv6.
+        // A port that is in use is in use for IPv4 too. Any other error means that the machine has no IPv6.
         Err(error) if error.kind() != ErrorKind::AddrInUse => on((Ipv4Addr::UNSPECIFIED, port).into()),
         outcome => outcome,
     }
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn localhost_is_every_loopback_address_there_is() {
+    async fn localhost_binds_every_available_loopback_address() {
         let port = free_port().await;
         let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok();
         let addresses = bound(&format!("http://localhost:{port}")).await.expect("free");
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_is_listed_twice_has_one_socket_that_speaks_what_either_url_says() {
+    async fn a_repeated_address_gets_one_socket_that_serves_both_schemes() {
         let port = free_port().await;
         for (others, mode) in [(["http"; 2], Mode::Disabled), (["https"; 2], Mode::Preferred)] {
             let urls = ["http", others[0], others[1]].map(|scheme| format!("{scheme}://127.0.0.1:{port}"));
@@ -214,12 +216,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_cannot_listen_says_where_by_which_flag_and_what_helps() {
+    async fn a_bind_error_names_the_flag_the_address_and_a_remedy() {
         let taken = TcpListener::bind("127.0.0.1:0").await.expect("a port").into_std().expect("a socket");
         let url = format!("http://localhost:{}", taken.local_addr().expect("bound").port());
         let in_use = format!("{:#}", bound(&url).await.expect_err("taken"));
-        // Of a range that is kept for examples.
-        let absent = format!("{:#}", bound("http://192.0.2.1:2379").await.expect_err("nobody has it"));
+        // This address is reserved for documentation.
+        let absent = format!("{:#}", bound("http://192.0.2.1:2379").await.expect_err("the address is not local"));
         for (text, words) in [(in_use, [url.as_str(), "another process"]), (absent, ["192.0.2.1:2379", "0.0.0.0"])] {
             assert!(text.contains("--listen-client-urls") && words.iter().all(|word| text.contains(word)), "{text}");
         }

@@ -54,7 +54,8 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
         "a restore begins with one member: list only this member in --initial-cluster, set --initial-cluster-state new, and \
          add the others with `etcdctl member add`; or start all members empty and run `quorate-backup restore`"
     );
-    // With an ID derived from the flags, a leftover flag and a replaced disk would supersede the living cluster.
+    // Use a random cluster ID. With one derived from the flags, a leftover flag and a replaced disk would supersede the live
+    // cluster.
     install(args, SeedState::read(source, args.version_max())?, crate::random()?.max(1), id)
 }
 
@@ -81,7 +82,7 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> 
         .context("--force-new-cluster")
 }
 
-/// A member reports the configuration only after a quorum has confirmed it.
+/// Fails if the old cluster still has a quorum. A member reports the configuration only after a quorum has confirmed it.
 async fn refuse_live_quorum(args: &Args, plane: &Plane, survivor: &Survivor) -> Result<()> {
     let hello = &Hello::of_nobody(ConnectionPurpose::Members, bootstrap::token_hash(args));
     let others = survivor.config.members.iter().filter(|(id, _)| id.0 != survivor.owner.member_id);

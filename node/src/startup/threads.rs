@@ -1,4 +1,4 @@
-//! The threads of a member, beside those that serve.
+//! Starts the member's dedicated threads: driver, log, apply, checkpoint and monitors.
 
 use std::sync::{Arc, mpsc};
 
@@ -18,7 +18,7 @@ use crate::system::threads::spawn;
 use crate::system::{clock, memory};
 use crate::transport::Peers;
 
-/// What the threads of a member have in common.
+/// The state that these threads share.
 pub(crate) struct Threads<'a> {
     pub args: &'a Args,
     pub inbox: Inbox,

@@ -1,4 +1,4 @@
-//! The leader's auditor asks another member, on a connection of its own for each question: there is one every few seconds.
+//! The auditor's requests to other members. They occur only every few seconds, so each uses a new connection.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ pub(crate) async fn ask_auditor(local: &Arc<Local>, to: MemberId, question: Audi
     let hello = Hello { purpose: ConnectionPurpose::Audit, to, ..local.hello.clone() };
     let mut stream = connect(&local.urls_of(to), &local.plane, &hello).await?;
     write_frame(&mut stream, &Frame::AuditAsked(question)).await?;
-    let Frame::AuditAnswer(answer) = read_frame(&mut stream).await? else { bail!("it answered something else") };
+    let Frame::AuditAnswer(answer) = read_frame(&mut stream).await? else { bail!("unexpected response frame") };
     Ok(answer)
 }
 
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
     let handler = local.handlers.audits.get()?;
-    let Frame::AuditAsked(question) = read_frame(stream).await? else { bail!("it asks otherwise") };
+    let Frame::AuditAsked(question) = read_frame(stream).await? else { bail!("unexpected request frame") };
     write_frame(stream, &Frame::AuditAnswer(handler(question).await)).await
 }

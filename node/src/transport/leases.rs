@@ -1,4 +1,4 @@
-//! Members ask the leader about leases.
+//! Forwards lease requests to the leader.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl Inquiry for AboutLeases {
     }
 }
 
-/// The way to whoever leads.
+/// The connection to the current leader.
 #[derive(Debug)]
 pub(crate) struct LeaderLink {
     local: Arc<Local>,
@@ -54,7 +54,7 @@ impl LeaderLink {
         link.ask(question).await
     }
 
-    /// Connects anew if another one leads, or if the connection has ended.
+    /// Reconnects if the leader has changed or the connection has closed.
     fn link_to(&self, leader: MemberId) -> QuestionLink<AboutLeases> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((to, link)) = &*current
@@ -69,7 +69,7 @@ impl LeaderLink {
     }
 }
 
-/// Answers until the other side has no more questions.
+/// Serves lease requests until the peer closes the connection.
 pub(super) async fn answer(stream: Stream, local: &Local) -> Result<()> {
     let handler = local.handlers.leases.get()?;
     questions::answer::<AboutLeases, _>(stream, |question| async move { Ok(handler(question).await) }).await

@@ -1,5 +1,4 @@
-//! Tells those who dial a member that a new process of it has just introduced itself: the address that they wait for may be
-//! gone, and the pause that they keep is in vain.
+//! Notifies dialers when a peer has restarted, so that they stop waiting for its old address or for their backoff and reconnect.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,12 +7,12 @@ use quorate_raft::types::MemberId;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
-/// News that wait for one who dials. Who missed some looks again at once.
+/// Number of buffered notifications. A dialer that misses some reconnects immediately.
 const WAITING_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct PeerRestarts {
-    /// The newest process heard of each member.
+    /// The boot nonce of each member's latest process.
     boots: Mutex<BTreeMap<MemberId, u64>>,
     news: broadcast::Sender<MemberId>,
 }
@@ -25,11 +24,11 @@ impl Default for PeerRestarts {
 }
 
 impl PeerRestarts {
-    /// Every connection of a member says hello; only the first of a process is news.
+    /// Records a handshake. Only the first one from each process causes a notification.
     pub(super) fn note(&self, member: MemberId, boot_nonce: u64) {
         let before = self.boots.lock().unwrap_or_else(PoisonError::into_inner).insert(member, boot_nonce);
         if before != Some(boot_nonce) {
-            // Nobody may be dialling.
+            // Sending fails only if no dialer is subscribed.
             let _ = self.news.send(member);
         }
     }
@@ -39,7 +38,7 @@ impl PeerRestarts {
     }
 }
 
-/// The peer_restarts of one member.
+/// A subscription to one member's restarts.
 #[derive(Debug)]
 pub(super) struct RestartWatch {
     member: MemberId,
@@ -47,7 +46,7 @@ pub(super) struct RestartWatch {
 }
 
 impl RestartWatch {
-    /// Until a new process of the member has introduced itself. Nothing is lost when it is dropped before.
+    /// Waits until a new process of the member connects. Cancel-safe.
     pub(super) async fn next(&mut self) {
         loop {
             match self.news.recv().await {
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_news_once_and_to_those_who_dial_it() {
+    fn a_restart_notifies_only_that_members_dialers_once() {
         let (one, two) = (MemberId(1), MemberId(2));
         let peer_restarts = PeerRestarts::default();
         let mut restarts = peer_restarts.of(one);
@@ -83,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn who_missed_news_looks_again() {
+    fn a_lagging_subscriber_is_woken_once() {
         let peer_restarts = PeerRestarts::default();
         let mut restarts = peer_restarts.of(MemberId(1));
         (0..=WAITING_MAX as u64).for_each(|nonce| peer_restarts.note(MemberId(2), nonce));

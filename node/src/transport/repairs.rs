@@ -1,4 +1,4 @@
-//! One member asks another for entries that its own disk has lost. Read-only: whoever is of the cluster may ask.
+//! Fetches log entries from a peer to repair a corrupt log. The request is read-only, so any member of the cluster may send it.
 
 use anyhow::{Context, Result, bail};
 use quorate_log::MissingEntries;
@@ -11,12 +11,12 @@ use super::link::{connect, read_frame, write_frame};
 use crate::mailbox::channels::DriverInput;
 use crate::tls::{Plane, Stream};
 
-/// Entries of one answer, in bytes; an entry alone may be larger.
+/// Maximum bytes of entries per response. A single entry may exceed it.
 pub(crate) const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// An answer comes within this, or not at all.
+/// Timeout for one response.
 const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// What the member at `url` holds within the range, in order, without gaps from its first to its last.
+/// Fetches the consecutive entries that the member at `url` has from the start of `range`.
 pub(crate) async fn ask_entries(url: &str, plane: &Plane, hello: &Hello, range: MissingEntries) -> Result<Vec<Entry>> {
     let mut stream = connect(&[url.to_owned()], plane, hello).await?;
     let mut entries: Vec<Entry> = Vec::new();
@@ -24,10 +24,10 @@ pub(crate) async fn ask_entries(url: &str, plane: &Plane, hello: &Hello, range: 
     while first <= range.last {
         write_frame(&mut stream, &Frame::EntriesAsked { first, last: range.last }).await?;
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, read_frame(&mut stream)).await.context("no answer")??;
-        let Frame::Entries(given) = answer else { bail!("it answered something else") };
+        let Frame::Entries(given) = answer else { bail!("unexpected response frame") };
         let Some(last) = given.last() else { break };
         if last.index < first || given.iter().any(|entry| entry.index < range.first || entry.index > range.last) {
-            bail!("it answered with entries nobody asked for");
+            bail!("the peer sent entries outside the requested range");
         }
         first = last.index + 1;
         entries.extend(given);
@@ -35,10 +35,10 @@ pub(crate) async fn ask_entries(url: &str, plane: &Plane, hello: &Hello, range: 
     Ok(entries)
 }
 
-/// Answers until the other side has all it wants.
+/// Serves requests for entries until the peer closes the connection.
 pub(super) async fn answer(stream: &mut Stream, local: &Local) -> Result<()> {
     loop {
-        let Frame::EntriesAsked { first, last } = read_frame(stream).await? else { bail!("it asks otherwise") };
+        let Frame::EntriesAsked { first, last } = read_frame(stream).await? else { bail!("unexpected request frame") };
         let (sender, entries) = oneshot::channel();
         local.inbox.send(DriverInput::Entries { range: MissingEntries { first, last }, sender })?;
         let entries = tokio::time::timeout(ANSWER_TIMEOUT, entries).await.context("the driver does not answer")??;

@@ -1,4 +1,4 @@
-//! A socket that the driver writes to besides the connection's task, one at a time.
+//! A socket that the driver and the connection's task both write to, never at the same time.
 
 use std::io;
 use std::pin::Pin;

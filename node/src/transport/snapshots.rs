@@ -1,9 +1,8 @@
-//! Snapshots between members, each on a connection of its own.
+//! Transfers snapshots between members, each over its own connection.
 //!
-//! The sender announces position and runs; the receiver answers how many whole chunks it has already; chunks follow,
-//! numbered over all runs; the receiver takes none it has not checked, and asks again for one that is damaged. When the
-//! connection breaks, the sender dials again and goes on where the receiver is. Neither side blocks a thread that
-//! carries heartbeats: files are read and written on threads that may wait.
+//! The sender announces the position and the runs, and the receiver replies with the number of chunks that it already has. Chunks
+//! follow, numbered across all runs. The receiver verifies each one and requests a damaged one again. If the connection breaks,
+//! the sender reconnects and resumes. File I/O runs on blocking threads, so it never delays heartbeats.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -26,12 +25,13 @@ use super::{Local, NO_SNAPSHOT};
 use crate::mailbox::channels::DriverInput;
 use crate::mailbox::inbox::Inbox;
 
-/// No progress for this long ends a stream. The receiver needs some seconds to look at what it has, and to load it.
+/// A transfer fails after this long without progress. The receiver needs several seconds to scan its files and to load the
+/// snapshot.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Connections that may break without a single chunk getting through; then the core decides anew.
+/// After this many consecutive connections without progress, the failure is reported to the Raft core.
 const FRUITLESS_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often one chunk may arrive damaged: more is no accident.
+/// Maximum retransmissions of one damaged chunk. More would indicate a persistent fault.
 const ASKED_MAX: u32 = 3;
 
 async fn timely<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -40,12 +40,12 @@ async fn timely<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<
 
 // ---- sending ---------------------------------------------------------------------------------------------------
 
-/// Streams the newest checkpoint; gives its index and how it went.
+/// Sends the newest checkpoint. Returns its index and the result.
 pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index, Result<()>) {
     let hello = Hello { purpose: ConnectionPurpose::Snapshot, to, ..local.hello.clone() };
     let (mut held, mut fruitless) = (0, 0);
     loop {
-        // Anew each time: a newer one often shares its first runs with the one before.
+        // Use the newest checkpoint for each attempt. It often shares its first runs with the previous one.
         let Some(chain) = local.snapshots.newest() else {
             return (NO_SNAPSHOT, Err(anyhow::anyhow!("there is no checkpoint to send yet")));
         };
@@ -63,12 +63,12 @@ pub(super) async fn send(local: &Arc<Local>, to: MemberId, term: Term) -> (Index
         if fruitless >= FRUITLESS_MAX {
             return (index, Err(error));
         }
-        tracing::info!(%to, index, held, "a snapshot is interrupted and goes on: {error:#}");
+        tracing::info!(%to, index, held, "resuming an interrupted snapshot transfer: {error:#}");
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// One connection's worth. `held` becomes the number of chunks the peer says it has: what was sent may not be.
+/// Sends over one connection. Updates `held` to the number of chunks that the peer reports, since sent chunks may have been lost.
 async fn attempt(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     term: Term,
@@ -82,7 +82,7 @@ async fn attempt(
     };
     write_frame(&mut writer, &Frame::SnapshotBegin { term, meta: chain.meta.clone(), runs: chain.runs.clone() })
         .await?;
-    let mut told = timely("the peer does not say what it has", read_frame(&mut reader)).await?;
+    let mut told = timely("the peer did not report its progress", read_frame(&mut reader)).await?;
     loop {
         let from = match told {
             Frame::SnapshotFrom { chunk } => chunk,
@@ -93,7 +93,7 @@ async fn attempt(
         *held = (*held).max(from);
         let mut answer = pin!(read_frame(&mut reader));
         told = loop {
-            // A frame is written whole or the connection is given up, so the answer is looked at in between.
+            // Poll for a response only between frames, because cancelling a write would corrupt the stream.
             if let std::task::Poll::Ready(answer) = futures::poll!(&mut answer) {
                 break answer?;
             }
@@ -101,15 +101,15 @@ async fn attempt(
             (chunks, next) = chunks.next().await?;
             let Some((number, chunk)) = next else {
                 write_frame(&mut writer, &Frame::SnapshotEnd).await?;
-                break timely("the peer does not take the snapshot", answer).await?;
+                break timely("the peer did not accept the snapshot", answer).await?;
             };
             let chunk = Frame::SnapshotChunk { number, chunk };
-            timely("the peer takes no bytes", write_frame(&mut writer, &chunk)).await?;
+            timely("the peer did not read a chunk", write_frame(&mut writer, &chunk)).await?;
         };
     }
 }
 
-/// The chunks of a chain, numbered over all runs. Its files are open, so it may be removed meanwhile.
+/// Reads a chain's chunks, numbered across all runs. It keeps the files open, so the chain may be removed meanwhile.
 #[derive(Debug)]
 struct ChainReader {
     runs: Vec<(RunFile, PathBuf, RunReader)>,
@@ -127,7 +127,7 @@ impl ChainReader {
         Ok(ChainReader { runs, at: 0, number: 0 })
     }
 
-    /// Goes to a chunk at any place.
+    /// Seeks to the chunk with this number.
     async fn seek(mut self, chunk: u64) -> Result<ChainReader> {
         spawn_blocking(move || {
             self.runs.iter_mut().try_for_each(|(_, _, reader)| reader.rewind())?;
@@ -150,7 +150,7 @@ impl ChainReader {
         .await?
     }
 
-    /// The next chunk; one that rotted here is not worth sending.
+    /// Reads the next chunk and verifies it, so that local corruption is not sent.
     async fn next(mut self) -> Result<(ChainReader, Option<(u64, Bytes)>)> {
         spawn_blocking(move || {
             while let Some((_, path, reader)) = self.runs.get_mut(self.at) {
@@ -178,8 +178,8 @@ pub(super) async fn receive(
     inbox: &Inbox,
     from: MemberId,
 ) -> Result<()> {
-    let first = timely("a snapshot does not begin", read_frame(stream)).await?;
-    let Frame::SnapshotBegin { term, meta, runs } = first else { bail!("a snapshot begins otherwise") };
+    let first = timely("the snapshot transfer did not start", read_frame(stream)).await?;
+    let Frame::SnapshotBegin { term, meta, runs } = first else { bail!("unexpected first frame of a snapshot") };
     let index = meta.index;
     let mut incoming = {
         let snapshots = snapshots.clone();
@@ -189,8 +189,8 @@ pub(super) async fn receive(
     let mut asked = 0;
     write_frame(stream, &Frame::SnapshotFrom { chunk: incoming.have() }).await?;
     loop {
-        match timely("no more of the snapshot comes", read_frame(stream)).await? {
-            // What was on its way when this chunk was asked for again.
+        match timely("no snapshot data arrived", read_frame(stream)).await? {
+            // Skip chunks that were in flight when a retransmission was requested.
             Frame::SnapshotChunk { number, .. } if number != incoming.have() => continue,
             Frame::SnapshotChunk { chunk, .. } => {
                 let pushed;
@@ -208,13 +208,13 @@ pub(super) async fn receive(
                     }
                     Err(PushError::Damaged(damage)) => {
                         let chunk = incoming.have();
-                        tracing::warn!(%from, index, chunk, "a chunk of a snapshot is asked for again: {damage}");
+                        tracing::warn!(%from, index, chunk, "requesting a damaged snapshot chunk again: {damage}");
                         asked += 1;
                         write_frame(stream, &Frame::SnapshotFrom { chunk }).await?;
                     }
                 }
             }
-            // The chunk before was asked for again, and the end was on its way.
+            // This end marker was in flight when a retransmission was requested.
             Frame::SnapshotEnd if !incoming.is_complete() => continue,
             Frame::SnapshotEnd => break,
             other => bail!("unexpected frame {other:?} within a snapshot"),
@@ -241,7 +241,7 @@ mod tests {
 
     const PIPE_BYTES: usize = 64;
 
-    /// Carries at most `limit` bytes from sender to receiver, then cuts both off; gives how many it carried.
+    /// Relays at most `limit` bytes from sender to receiver, then disconnects both. Returns the number of bytes relayed.
     async fn carry(sender: DuplexStream, receiver: DuplexStream, limit: u64) -> u64 {
         let (mut from_sender, mut to_sender) = tokio::io::split(sender);
         let (mut from_receiver, mut to_receiver) = tokio::io::split(receiver);
@@ -263,7 +263,7 @@ mod tests {
         carried
     }
 
-    /// One connection over which no more than `limit` bytes pass; gives how many did, and what arrived.
+    /// Runs one connection that breaks after `limit` bytes. Returns the bytes relayed and the snapshot, if it arrived.
     async fn connection(from: &CheckpointedMember, to: &CheckpointedMember, limit: u64) -> (u64, Option<Box<Staged>>) {
         let (near, sender) = duplex(PIPE_BYTES);
         let (far, receiver) = duplex(PIPE_BYTES);
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_cut_anywhere_goes_on_and_sends_at_most_one_chunk_twice() {
+    async fn an_interrupted_transfer_resumes_and_resends_at_most_one_chunk() {
         let from = small_member(20);
         let (whole, staged) = connection(&from, &small_member(0), u64::MAX).await;
         let staged = staged.expect("a stream that is not cut arrives");
@@ -299,7 +299,7 @@ mod tests {
             Frame::SnapshotBegin { term: 1, meta: chain.meta.clone(), runs: chain.runs.clone() }.encode(&mut frame);
             frame.len() as u64
         };
-        // Kind and number, length and checksum.
+        // The frame overhead: kind, chunk number, length and checksum.
         let frame = 1 + 8 + 8;
         let mut cuts = vec![0, begin / 2, begin, whole - 1];
         let mut at = begin;
@@ -313,14 +313,14 @@ mod tests {
             let (first, none) = connection(&from, &to, cut).await;
             assert!(none.is_none() && first <= cut);
             let (second, arrived) = connection(&from, &to, u64::MAX).await;
-            let arrived = arrived.unwrap_or_else(|| panic!("cut at {cut}, it goes on"));
+            let arrived = arrived.unwrap_or_else(|| panic!("cut at {cut}: the transfer did not resume"));
             assert_eq!(arrived.hash(), staged.hash());
             assert!(first + second <= whole + begin + largest + frame, "cut at {cut}: {first} and {second} of {whole}");
         }
     }
 
     #[tokio::test]
-    async fn a_stream_cut_again_and_again_arrives() {
+    async fn a_repeatedly_interrupted_transfer_completes() {
         let from = small_member(20);
         let to = small_member(0);
         let (mut connections, mut total) = (0, 0);
@@ -330,14 +330,14 @@ mod tests {
             if let Some(staged) = staged {
                 break staged;
             }
-            assert!(connections < 200, "each connection brings it further");
+            assert!(connections < 200, "the transfer makes no progress");
         };
         assert!(connections > 5, "{connections} connections, {total} bytes");
         assert_eq!(arrived.hash(), from.machine.state_hash());
     }
 
     #[tokio::test]
-    async fn a_damaged_chunk_is_asked_for_again_and_never_taken() {
+    async fn a_damaged_chunk_is_rejected_and_requested_again() {
         let from = small_member(20);
         let chain = from.snapshots.newest().expect("a checkpoint");
         let chunks = from.chunks();
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_sender_that_keeps_sending_damage_is_given_up() {
+    async fn a_transfer_fails_after_repeated_damaged_chunks() {
         let from = small_member(20);
         let chain = from.snapshots.newest().expect("a checkpoint");
         let to = small_member(0);

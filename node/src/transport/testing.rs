@@ -29,7 +29,7 @@ impl CheckpointedMember {
     }
 }
 
-/// A member with one whole run and two runs of changes, each of `keys` keys. Without keys it has no checkpoint.
+/// A member with one full and two incremental runs, each of `keys` keys. Without keys it has no checkpoint.
 pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
     let dir = tempfile::tempdir().expect("a directory");
     let snapshots = Snapshots::open_with_chunk_bytes(dir.path().join("snap"), CHUNK_BYTES).expect("opens").snapshots;
@@ -49,7 +49,7 @@ pub(crate) fn small_member(keys: usize) -> CheckpointedMember {
     CheckpointedMember { dir, snapshots, machine }
 }
 
-/// What connections of a member need that knows nobody yet.
+/// The connection state of a member that knows no peers yet.
 pub(crate) fn local(member: &CheckpointedMember, inbox: Inbox) -> Local {
     Local {
         hello: Hello { member: MemberId(1), ..Hello::of_nobody(ConnectionPurpose::Control, 0) },

@@ -1,5 +1,4 @@
-//! What goes to each other member and comes from it, what could not be sent, and how long a heartbeat takes there and back.
-//! Counted for the metrics alone.
+//! Per-peer metrics: bytes sent and received, dropped messages and heartbeat round-trip times.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +12,7 @@ use tokio_util::io::{InspectReader, InspectWriter};
 use crate::system::clock;
 use crate::system::durations::Durations;
 
-/// Of every other member.
+/// The traffic counters of all peers.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic(Mutex<BTreeMap<MemberId, Arc<PeerTraffic>>>);
 
@@ -27,7 +26,7 @@ impl Traffic {
         peers.iter().map(|(member, traffic)| (*member, traffic.clone())).collect()
     }
 
-    /// Ends the series of members that left, once their connections have ended.
+    /// Drops the counters of removed members once their connections have closed.
     pub(super) fn forget_strangers(&self, config: &Membership) {
         let mut peers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         peers.retain(|member, traffic| config.contains(*member) || Arc::strong_count(traffic) > 1);
@@ -38,7 +37,7 @@ impl Traffic {
 pub(crate) struct PeerTraffic {
     pub sent_bytes: AtomicU64,
     pub received_bytes: AtomicU64,
-    /// Messages that were dropped: there was no connection, or too much waited for it.
+    /// Messages dropped because there was no connection or its queue was full.
     pub unsent: AtomicU64,
     pub round_trips: Durations,
     awaited: Mutex<Option<AwaitedHeartbeat>>,
@@ -49,7 +48,7 @@ impl PeerTraffic {
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// A connection that counts what passes.
+    /// Wraps a stream to count the bytes in both directions.
     pub(super) fn counted<S: AsyncRead + AsyncWrite>(
         self: &Arc<PeerTraffic>,
         stream: S,
@@ -64,7 +63,7 @@ impl PeerTraffic {
     pub(super) fn note_sent(&self, msg: &Msg) {
         if let Msg::Heartbeat { term, round, .. } = *msg {
             let mut awaited = self.awaited.lock().unwrap_or_else(PoisonError::into_inner);
-            // Others may leave before the answer comes.
+            // Time one heartbeat at a time, although more may be sent before its reply.
             if awaited.is_none_or(|before| before.term != term) {
                 *awaited = Some(AwaitedHeartbeat { term, round, sent: clock::now() });
             }
@@ -78,7 +77,7 @@ impl PeerTraffic {
                 return;
             };
             *awaited = None;
-            // The answer to a later one says that this one, or its answer, was lost.
+            // A reply to a later round means that the timed heartbeat or its reply was lost.
             if heartbeat.round == round {
                 self.round_trips.record(clock::now().since(heartbeat.sent));
             }
@@ -86,7 +85,7 @@ impl PeerTraffic {
     }
 }
 
-/// A heartbeat whose answer will tell how long the way is.
+/// The heartbeat whose round trip is being timed.
 #[derive(Clone, Copy, Debug)]
 struct AwaitedHeartbeat {
     term: Term,
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_answer_to_the_same_heartbeat_tells_how_long_the_way_is() {
+    fn only_the_reply_to_the_timed_heartbeat_is_measured() {
         let traffic = PeerTraffic::default();
         let sent = |term, round| traffic.note_sent(&Msg::Heartbeat { term, commit: 0, round });
         let answered = |term, round| {
@@ -107,17 +106,17 @@ mod tests {
             traffic.note_received(&Msg::HeartbeatReply { term, round, received, durable, promise_us, last_index });
             traffic.round_trips.sample().get_histogram().get_sample_count()
         };
-        assert_eq!(answered(1, 1), 0, "nobody asked");
+        assert_eq!(answered(1, 1), 0, "no heartbeat was sent");
         sent(1, 5);
         sent(1, 6);
         assert_eq!(answered(1, 4), 0, "a late answer to an earlier one");
         assert_eq!(answered(1, 5), 1);
-        assert_eq!(answered(1, 6), 1, "each is measured alone");
+        assert_eq!(answered(1, 6), 1, "only one heartbeat is timed at a time");
         sent(1, 7);
         assert_eq!(answered(1, 8), 1, "the answer to 7 was lost");
         sent(1, 9);
         sent(2, 1);
-        assert_eq!(answered(1, 9), 1, "of a term that has ended");
+        assert_eq!(answered(1, 9), 1, "a reply from an earlier term");
         assert_eq!(answered(2, 1), 2);
     }
 }

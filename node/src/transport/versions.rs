@@ -11,7 +11,7 @@ use quorate_state::ClusterVersion;
 #[derive(Debug, Default)]
 pub(crate) struct ConnectedVersions(Mutex<PeerVersions>);
 
-/// Forgets what was told when the connection ends.
+/// Removes the peer's version when its connection closes.
 #[derive(Debug)]
 pub(crate) struct Connected {
     versions: Arc<ConnectedVersions>,
@@ -38,7 +38,7 @@ impl ConnectedVersions {
         self.lock().of(member)
     }
 
-    /// All of them as they are now.
+    /// A snapshot of all connected peers' versions.
     pub(crate) fn all(&self) -> PeerVersions {
         self.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! A real member, asked over its real sockets by the generated clients.
+//! Tests one member process through its sockets with the generated gRPC clients.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -22,12 +22,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-/// A member starts in well under a second; a loaded machine is given this long.
+/// Startup timeout. It is generous, to allow for a loaded machine.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// Nothing more comes when this long nothing has come.
+/// How long to wait before concluding that no more messages will arrive.
 const QUIET: Duration = Duration::from_millis(300);
 
-/// A cluster of one, killed at the end.
+/// A single-member cluster that is killed when dropped.
 struct Member {
     cluster: Cluster,
     client: SocketAddr,
@@ -175,7 +175,7 @@ async fn reads_and_writes() {
 }
 
 #[tokio::test]
-async fn refusals_have_the_code_and_text_of_etcd() {
+async fn errors_have_etcds_codes_and_messages() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -203,7 +203,7 @@ async fn refusals_have_the_code_and_text_of_etcd() {
     let mut auth = AuthClient::new(channel.clone());
     let (code, text) = refused(auth.auth_enable(pb::AuthEnableRequest {}).await);
     assert_eq!((code, text.as_str()), (Code::FailedPrecondition, "etcdserver: root user does not exist"));
-    // Go's client goes on without a token after this very answer.
+    // The Go client continues without a token only after exactly this error.
     let login = pb::AuthenticateRequest { name: "root".into(), password: "x".into() };
     let text = "etcdserver: authentication is not enabled".to_owned();
     assert_eq!(refused(auth.authenticate(login).await), (Code::FailedPrecondition, text));
@@ -241,7 +241,7 @@ async fn transactions() {
     let Some(Answer::ResponseRange(found)) = &second.responses[0].response else { panic!("{second:?}") };
     assert_eq!(found.kvs[0].value, "1");
 
-    // Later operations see earlier ones, all in one revision; a nested branch sees the state before.
+    // Later operations see earlier ones, all in one revision. Nested compares see the state before the transaction.
     let inner = pb::TxnRequest {
         compare: vec![if_mod("new", 0)],
         success: vec![op(Op::RequestPut(put("inner", "x")))],
@@ -268,7 +268,7 @@ async fn transactions() {
 }
 
 #[tokio::test]
-async fn a_watch_from_the_past_meets_the_present_without_a_gap() {
+async fn a_watch_from_an_old_revision_catches_up_without_a_gap() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -329,7 +329,7 @@ async fn watchers_share_a_stream() {
 }
 
 #[tokio::test]
-async fn progress_tells_no_revision_whose_events_are_still_to_come() {
+async fn progress_notifications_never_precede_their_events() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -351,7 +351,7 @@ async fn progress_tells_no_revision_whose_events_are_still_to_come() {
 }
 
 #[tokio::test]
-async fn what_is_compacted_is_gone_for_reads_and_watches() {
+async fn compacted_revisions_are_rejected_for_reads_and_watches() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -377,11 +377,11 @@ async fn what_is_compacted_is_gone_for_reads_and_watches() {
 }
 
 #[tokio::test]
-async fn who_does_not_read_loses_nothing() {
+async fn a_slow_watcher_loses_no_events() {
     let member = Member::ready();
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel);
-    // A connection of its own: windows are per connection.
+    // Use a separate connection, because flow control windows are per connection.
     let mut watching = Watching::open(member.channel().await).await;
     watching.create(watch("k", "l", 0)).await;
     let value = "x".repeat(20_000);
@@ -392,9 +392,9 @@ async fn who_does_not_read_loses_nothing() {
     assert_eq!(events.iter().map(|event| event.2).collect::<Vec<_>>(), (2..1_502).collect::<Vec<_>>());
 }
 
-/// Clients take 4 MB in a message unless told otherwise.
+/// Clients accept messages of at most 4 MB by default.
 #[tokio::test]
-async fn large_values_come_in_messages_that_a_client_takes() {
+async fn large_values_are_split_into_messages_within_the_client_limit() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
     let value = "x".repeat(1_000_000);
@@ -416,7 +416,7 @@ async fn large_values_come_in_messages_that_a_client_takes() {
 }
 
 #[tokio::test]
-async fn a_streamed_range_is_the_range_in_pieces() {
+async fn a_streamed_range_equals_the_unary_range() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
     for n in 0..45 {
@@ -438,7 +438,7 @@ async fn a_streamed_range_is_the_range_in_pieces() {
 }
 
 #[tokio::test]
-async fn a_member_tells_about_itself() {
+async fn a_member_reports_its_status() {
     let member = Member::ready();
     let channel = member.channel().await;
     let status =
@@ -477,7 +477,7 @@ async fn a_member_tells_about_itself() {
 async fn learners_are_added_once_per_key_under_compare_and_set() {
     let member = Member::ready();
     let mut operator = member.admin().await;
-    // It publishes its own name, which is a change of membership too: nobody else's is taken meanwhile.
+    // The member publishes its own name through a membership change, which blocks other changes meanwhile.
     let status = until("it has told its name", || async {
         let status = member.cluster.members[0].status().await?;
         status.members.iter().all(|m| !m.client_urls.is_empty()).then_some(status)
@@ -505,7 +505,7 @@ async fn learners_are_added_once_per_key_under_compare_and_set() {
 }
 
 #[tokio::test]
-async fn a_seed_serves_nobody_before_it_is_activated() {
+async fn a_seed_rejects_clients_until_it_is_activated() {
     let member = Member::start(&["--await-activation"]);
     let mut kv = KvClient::new(member.channel().await);
     let (code, text) = refused(kv.put(put("k", "v")).await);
@@ -526,7 +526,7 @@ async fn a_seed_serves_nobody_before_it_is_activated() {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_for_a_leader_is_served_while_there_is_one() {
+async fn require_leader_requests_succeed_while_there_is_a_leader() {
     let member = Member::ready();
     let mut kv = KvClient::new(member.channel().await);
     let mut request = Request::new(put("k", "v"));
@@ -535,7 +535,7 @@ async fn a_client_that_asks_for_a_leader_is_served_while_there_is_one() {
 }
 
 #[tokio::test]
-async fn a_full_store_takes_no_more_but_lets_itself_be_emptied() {
+async fn a_full_store_rejects_puts_but_allows_deletes_and_compaction() {
     let member = Member::ready_with(&["--quota-backend-bytes", "50000"]);
     let channel = member.channel().await;
     let mut kv = KvClient::new(channel.clone());
@@ -559,7 +559,7 @@ async fn a_full_store_takes_no_more_but_lets_itself_be_emptied() {
     let alarms = maintenance.alarm(list).await.expect("answers").into_inner().alarms;
     assert_eq!(alarms.iter().map(pb::AlarmMember::alarm).collect::<Vec<_>>(), [pb::AlarmType::Nospace]);
 
-    // Exactly at the last revision: what the deletion replaced goes at once.
+    // Compact exactly at the current revision, which frees the deleted values immediately.
     let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     let deleted = kv.delete_range(all).await.expect("deletes go on").into_inner();
     assert_eq!(deleted.deleted, 4);

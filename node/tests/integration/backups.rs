@@ -1,4 +1,4 @@
-//! Backups by the program that people use, of clusters of real processes that lose members meanwhile.
+//! Tests the backup program against clusters of real processes that lose members during the operation.
 #![allow(clippy::unwrap_used, reason = "a test may fail by panicking, in its helpers too")]
 
 use std::path::Path;
@@ -24,7 +24,7 @@ pub async fn backup(cluster: &Cluster, members: &[usize], words: &[&str]) -> Out
     command.output().await.expect("the program starts")
 }
 
-/// What it printed, if it ended well.
+/// The program's output, if it succeeded.
 pub async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> String {
     let output = backup(cluster, members, words).await;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -32,7 +32,7 @@ pub async fn succeeds(cluster: &Cluster, members: &[usize], words: &[&str]) -> S
     said
 }
 
-/// The words from the number of keys to the checksum, without the revision between them.
+/// The part of the output from the key count to the checksum, without the revision.
 pub fn content(said: &str) -> (String, String) {
     let keys = said.split_whitespace().zip(said.split_whitespace().skip(1)).find(|(_, next)| *next == "keys");
     let checksum = said.split("checksum ").nth(1).and_then(|rest| rest.split(' ').next());
@@ -66,25 +66,25 @@ pub fn in_directory(path: &Path) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_makes_the_same_keys_elsewhere_whoever_is_lost_meanwhile() {
+async fn backup_and_restore_preserve_the_keys_despite_member_failures() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     let source = Cluster::start(3, &[]);
     fill(&source).await;
-    // A follower has what is acknowledged, too.
+    // A backup from a follower also contains every acknowledged write.
     let follower = (source.leader().await + 1) % 3;
     let saved = content(&succeeds(&source, &[follower], &["save", path, "--keep", "1"]).await);
     assert_eq!(saved.0, ((KEYS_EACH - 1) * TRANSACTIONS).to_string());
     assert_eq!(in_directory(directory.path()).len(), 1, "nothing unfinished is left");
 
-    // Its leader stands still before the first write and never comes back.
+    // The target's leader is paused before the first write and never resumes.
     let mut copy = Cluster::start(3, &[]);
     let leader = copy.leader().await;
     copy.members[leader].freeze();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     succeeds(&copy, &others, &["restore", path]).await;
     copy.members[leader].kill();
-    // Whoever remembers a revision of the source is not left waiting for it.
+    // A client that uses a revision of the source cluster must not wait for it forever.
     let remembered = RangeRequest { key: "1/1".into(), revision: 1_000, ..Default::default() };
     let refused = copy.members[others[0]].kv().range(remembered).await.unwrap_err();
     assert!(refused.message().contains("compacted"), "{refused}");
@@ -92,7 +92,7 @@ async fn a_backup_makes_the_same_keys_elsewhere_whoever_is_lost_meanwhile() {
     let copied = copied.to_str().unwrap();
     assert_eq!(content(&succeeds(&copy, &others, &["save", copied]).await), saved);
 
-    // A second time would mix two clusters. It is refused, and changes nothing.
+    // A second restore would mix two clusters, so it is rejected without effect.
     let refused = backup(&copy, &others, &["restore", copied]).await;
     assert!(!refused.status.success());
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--overwrite"));
@@ -101,7 +101,7 @@ async fn a_backup_makes_the_same_keys_elsewhere_whoever_is_lost_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_lost_the_others_still_gives_what_it_has() {
+async fn a_member_without_a_quorum_can_still_be_backed_up() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("last");
     let file = file.to_str().unwrap();
@@ -112,7 +112,7 @@ async fn who_lost_the_others_still_gives_what_it_has() {
     for lost in [(left + 1) % 3, (left + 2) % 3] {
         cluster.members[lost].kill();
     }
-    // It cannot know whether others wrote, so it has to be asked for what it has. What was saved before stays meanwhile.
+    // The member cannot rule out newer writes, so a stale backup must be requested explicitly. The earlier backup is kept.
     assert!(!backup(&cluster, &[left], &["save", file]).await.status.success());
     assert_eq!(content(&succeeds(&cluster, &[left], &["check", file]).await), before);
     let alone = ["save", file, "--consistency", "eventual"];

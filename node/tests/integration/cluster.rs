@@ -1,4 +1,4 @@
-//! Members as real processes: founding, failure, restart, joining, leaving, stopping. Nothing here is a matter of time.
+//! Tests clusters of real processes: bootstrap, failure, restart, joining, removal and shutdown. No test depends on timing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberPro
 use tonic::Code;
 
 #[tokio::test]
-async fn acknowledged_writes_survive_the_leader_and_then_everybody() {
+async fn acknowledged_writes_survive_losing_the_leader_and_then_all_members() {
     let mut cluster = Cluster::start(3, &[]);
     for n in 0..20 {
         cluster.members[n % 3].put_surely(&format!("k{n}"), "before").await;
@@ -93,7 +93,7 @@ async fn a_late_joiner_catches_up_by_snapshot_votes_and_leaves() {
 }
 
 #[tokio::test]
-async fn a_leader_that_is_told_to_stop_hands_over_and_fails_no_request() {
+async fn a_stopping_leader_transfers_leadership_and_fails_no_request() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "v").await;
     let leader = cluster.leader().await;
@@ -123,7 +123,7 @@ async fn a_leader_that_is_told_to_stop_hands_over_and_fails_no_request() {
     let written = writer.await.expect("no panic").expect("a planned move fails no request");
     assert!(written > 0);
     let status = cluster.members[next].status().await.expect("it runs");
-    // A leader that stepped down because the machine stood still had nothing to hand over.
+    // If a pause of the machine made the leader step down, there was no leadership to transfer.
     let logs = cluster.logs();
     if !["QuorumLost", "DiskStalled"].iter().any(|why| logs.contains(why)) {
         assert_eq!(status.term, term + 1, "leadership was handed over, nobody had to wait for a timeout");
@@ -131,7 +131,7 @@ async fn a_leader_that_is_told_to_stop_hands_over_and_fails_no_request() {
 }
 
 #[tokio::test]
-async fn a_write_that_the_leader_finds_too_large_is_refused_at_once_wherever_it_came_in() {
+async fn a_write_too_large_for_the_leader_is_rejected_promptly_on_any_member() {
     let mut cluster = Cluster::start(3, &["--max-request-bytes", "100000"]);
     let lenient = (cluster.leader().await + 1) % 3;
     cluster.members[lenient].kill();
@@ -157,7 +157,7 @@ async fn a_member_that_lost_its_disk_does_not_count_under_its_old_id() {
     let (lost, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let id = cluster.members[lost].status().await.expect("it runs").member_id;
     cluster.members[lost].kill();
-    // Whoever was told of it remembers it after a restart, too.
+    // The other members still reject it after they restart.
     cluster.members[other].kill();
     cluster.run(other, "new");
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("the disk is lost");
@@ -178,7 +178,7 @@ async fn a_member_that_lost_its_disk_does_not_count_under_its_old_id() {
 }
 
 #[tokio::test]
-async fn a_seed_serves_nobody_until_it_is_activated_and_then_for_good() {
+async fn a_seed_serves_clients_only_after_activation_which_is_permanent() {
     let mut cluster = Cluster::start(1, &["--await-activation"]);
     let cluster_id = until("it leads", || async {
         cluster.members[0].status().await.filter(|s| s.own_term_applied).map(|s| s.cluster_id)
@@ -204,7 +204,7 @@ async fn add_learner(cluster: &Cluster, by: usize, at: usize) -> u64 {
 }
 
 #[tokio::test]
-async fn a_learner_answers_what_is_asked_of_itself() {
+async fn a_learner_serves_local_requests() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "v").await;
     let at = cluster.add();
@@ -227,7 +227,7 @@ async fn a_learner_answers_what_is_asked_of_itself() {
     let write = learner.put("k", "w").await.expect_err("it has no vote");
     assert_eq!(write.code(), Code::FailedPrecondition);
 
-    // Other addresses do not make it a voter, nor keep it from becoming one.
+    // Updating its URLs neither promotes it nor prevents its promotion.
     let peer_ur_ls = vec![learner.peer_url(), "http://localhost:1".to_owned()];
     cluster.members[0].cluster().member_update(pb::MemberUpdateRequest { id, peer_ur_ls }).await.expect("updates");
     let list = cluster.members[0].cluster().member_list(MemberListRequest::default()).await.expect("lists");
@@ -241,7 +241,7 @@ async fn a_learner_answers_what_is_asked_of_itself() {
 }
 
 #[tokio::test]
-async fn a_member_comes_in_while_another_is_down_and_that_one_comes_back_as_a_new_one() {
+async fn a_member_joins_while_another_is_down_and_that_one_rejoins_under_a_new_id() {
     let mut cluster = Cluster::start(3, &["--snapshot-count", "20", "--snapshot-catchup-entries", "5"]);
     for n in 0..100 {
         cluster.members[0].put_surely(&format!("k{n}"), "v").await;
@@ -275,7 +275,7 @@ async fn a_member_comes_in_while_another_is_down_and_that_one_comes_back_as_a_ne
 }
 
 #[tokio::test]
-async fn a_member_that_was_paused_tells_nothing_old() {
+async fn a_resumed_member_serves_no_stale_read() {
     let cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "0").await;
     for round in 1..=3 {
@@ -284,7 +284,7 @@ async fn a_member_that_was_paused_tells_nothing_old() {
         cluster.members[paused].freeze();
         let value = round.to_string();
         cluster.members[awake].put_surely("k", &value).await;
-        // It waits in the socket of who sleeps, and is the first that it reads.
+        // The request waits in the paused member's socket and is the first thing that it reads.
         let (read, ()) = tokio::join!(cluster.members[paused].get("k"), async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             cluster.members[paused].resume();
@@ -296,7 +296,7 @@ async fn a_member_that_was_paused_tells_nothing_old() {
 }
 
 #[tokio::test]
-async fn the_last_member_says_that_nobody_leads_and_keeps_its_clients() {
+async fn the_last_member_reports_no_leader_and_keeps_its_connections() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;

@@ -1,4 +1,4 @@
-//! Locks that hold, writes that are made once, and reads that see what their client has seen: on real processes, through any member.
+//! Tests fenced locks, at-most-once writes and session consistency on real processes, through any member.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +43,7 @@ async fn grant(member: &Member, ttl: i64) -> i64 {
     until("a lease is granted", granted).await
 }
 
-/// Gives the revision, and what the client has seen then.
+/// Returns the revision and the client's new session token.
 async fn put(member: &Member, pair: (&str, &str), headers: &[(&'static str, &str)]) -> Result<(i64, String), Status> {
     let request =
         pb::PutRequest { key: pair.0.to_owned().into(), value: pair.1.to_owned().into(), ..Default::default() };
@@ -61,7 +61,7 @@ async fn get(
     Ok(Some(member.kv().range(with(request, headers)).await?.into_inner()).filter(|found| found.count > 0))
 }
 
-/// Takes a lock through a member, and gives the fence for what is written under it.
+/// Takes a lock through a member and returns its fence.
 async fn lock(member: &Member, name: &str, lease: i64) -> String {
     try_lock(member, name, lease).await.expect("it is this one's turn")
 }
@@ -72,7 +72,7 @@ async fn try_lock(member: &Member, name: &str, lease: i64) -> Result<String, Sta
 }
 
 #[tokio::test]
-async fn a_holder_that_sleeps_past_its_lease_never_writes_again() {
+async fn a_holder_paused_past_its_lease_cannot_write() {
     const ROUNDS: usize = 100;
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
@@ -80,8 +80,8 @@ async fn a_holder_that_sleeps_past_its_lease_never_writes_again() {
     let round = |number: usize| async move {
         let (name, key) = (format!("lock/{number}"), format!("stock/{number}"));
         let [first, second, third] = [0, 1, 2].map(|at| &members[(number + at) % 3]);
-        // Nobody renews this lease: its holder is frozen from its first write on, until somebody else has the lock.
-        // On a busy machine it can expire before that write, which then changes nothing.
+        // The lease is never renewed, which simulates a holder that is paused from its first write until another client has the
+        // lock. On a busy machine the lease can expire before that write, which then has no effect.
         let fence = until("the first holder writes", || async {
             let fence = try_lock(first, &name, grant(first, 1).await).await.ok()?;
             let written = put(first, (&key, "first"), &[(FENCE, &fence)]).await;
@@ -113,7 +113,7 @@ async fn a_holder_that_sleeps_past_its_lease_never_writes_again() {
 #[tokio::test]
 async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts() {
     const ROUNDS: usize = 8;
-    // So that snapshots and the starts of members go through checkpoints.
+    // Checkpoint often, so that snapshots and restarts must carry the sessions.
     let mut cluster = Cluster::start(3, &["--snapshot-count", "10"]);
     let session = grant(&cluster.members[0], 3_600).await;
     let mut revisions = Vec::new();
@@ -165,7 +165,7 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
 }
 
 #[tokio::test]
-async fn whoever_sends_its_token_back_reads_its_writes_from_every_member() {
+async fn a_session_token_gives_read_your_writes_on_every_member() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;
@@ -194,7 +194,7 @@ async fn whoever_sends_its_token_back_reads_its_writes_from_every_member() {
     assert!(other.message().contains(&format!("this is cluster {cluster_id}")), "{other:?}");
 }
 
-/// What each level does on a member that hears of nobody: its two peers stand still.
+/// Tests each consistency level on a member whose two peers are paused.
 #[tokio::test]
 async fn a_member_that_is_cut_off_answers_what_its_level_allows() {
     let cluster = Cluster::start(3, &[]);
@@ -226,9 +226,9 @@ async fn a_member_that_is_cut_off_answers_what_its_level_allows() {
     until("it is answered again", plain).await;
 }
 
-/// Settings weaken reads that ask for `serializable`, and no others: one that a lock rests on still needs the leader.
+/// The default level applies only to `serializable` reads. Other reads, which locks rely on, still need the leader.
 #[tokio::test]
-async fn the_default_level_reaches_serializable_reads_alone() {
+async fn the_default_level_applies_only_to_serializable_reads() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let alone = &cluster.members[(leader + 1) % 3];

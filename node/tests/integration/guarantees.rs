@@ -1,4 +1,5 @@
-//! Every write path against every guarantee, over gRPC and JSON. Each cell holds, or the request is refused by name.
+//! Tests every write path against every guarantee, over gRPC and JSON. Each guarantee either holds or is rejected with an error
+//! that names it.
 //!
 //! Keys and values are written in their base64 form and never decoded.
 

@@ -1,4 +1,4 @@
-//! What the machine around a member does to it: whoever reads its log, limits of the process, other users.
+//! Tests a member against its host environment: log readers, signals, resource limits and other users.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
@@ -30,7 +30,7 @@ async fn stops_well(cluster: &mut Cluster, what: &str) {
 }
 
 #[tokio::test]
-async fn a_member_serves_and_stops_whatever_becomes_of_its_log() {
+async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
     let file = |path: &str| File::options().write(true).open(path).expect("a device");
     let (unread, pipe) = std::io::pipe().expect("a pipe");
     let (gone_soon, of_gone) = std::io::pipe().expect("a pipe");
@@ -53,9 +53,9 @@ async fn a_member_serves_and_stops_whatever_becomes_of_its_log() {
     drop(unread);
 }
 
-/// As who rotates its log may do.
+/// Log rotation tools may send such signals.
 #[tokio::test]
-async fn a_signal_that_means_nothing_ends_nobody() {
+async fn unused_signals_do_not_stop_a_member() {
     let mut cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("k", "before").await;
     for signal in [Signal::USR1, Signal::USR2] {
@@ -78,7 +78,7 @@ fn everything_in(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn nobody_else_on_the_machine_reads_what_a_member_keeps() {
+async fn data_files_are_not_readable_by_other_users() {
     for umask in ["0", "0777"] {
         let mut cluster = alone(&["--snapshot-count", "5"]);
         for is_older in [false, true] {
@@ -94,7 +94,7 @@ async fn nobody_else_on_the_machine_reads_what_a_member_keeps() {
                 let mode = fs::metadata(&path).expect("it is there").permissions().mode() & 0o777;
                 let wanted = if path.is_dir() { 0o700 } else { 0o600 };
                 assert_eq!(mode, wanted, "umask {umask}, older {is_older}: {} is {mode:o}", path.display());
-                // As releases before this one left them.
+                // Simulate the permissions that earlier releases used.
                 let open = if path.is_dir() { 0o755 } else { 0o644 };
                 fs::set_permissions(&path, Permissions::from_mode(open)).expect("ours");
             }
@@ -102,11 +102,11 @@ async fn nobody_else_on_the_machine_reads_what_a_member_keeps() {
     }
 }
 
-/// What a client says first and then nothing more: the preface of HTTP/2 and empty settings.
+/// The opening bytes of an idle client: the HTTP/2 preface and empty settings.
 const IDLE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 #[tokio::test]
-async fn more_clients_than_open_files_are_sent_away_and_the_member_goes_on() {
+async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_continues() {
     let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
     let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
     cluster.run_under(0, "new", "ulimit -n 128", log.into());
@@ -146,7 +146,7 @@ async fn more_clients_than_open_files_are_sent_away_and_the_member_goes_on() {
 }
 
 #[tokio::test]
-async fn a_limit_on_the_size_of_files_costs_checkpoints_and_not_the_member() {
+async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
     let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
     let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
     // In units of 512 bytes: two segments.

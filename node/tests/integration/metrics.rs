@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::common::{Cluster, Member, http, until};
 use quorate_proto::admin::v1::Progress;
 
-/// Names of all series, without what a restart or a client may add to them.
+/// The names of all series, except those that a restart or a client may add.
 fn metrics(member: &Member) -> BTreeSet<String> {
     let (_, page) = http(member.client_address(), "/metrics").expect("a response");
     let names = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
@@ -13,7 +13,7 @@ fn metrics(member: &Member) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn no_metric_waits_for_its_first_event() {
+async fn every_metric_is_exported_before_its_first_event() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
     until("it answers", || async { if member.refuses_clients() { None } else { Some(()) } }).await;
@@ -28,11 +28,11 @@ async fn no_metric_waits_for_its_first_event() {
 }
 
 #[tokio::test]
-async fn the_operator_is_told_what_metrics_say() {
+async fn the_admin_status_agrees_with_the_metrics() {
     let mut cluster = Cluster::start(3, &["--audit-interval=50ms"]);
     let leader = cluster.leader().await;
     cluster.members[leader].put_surely("k", "v").await;
-    // Back again, it sees who leads, and no election.
+    // After the restart, the member finds the leader without seeing an election.
     let late = (leader + 1) % 3;
     cluster.members[late].kill();
     cluster.run(late, "existing");

@@ -1,4 +1,4 @@
-//! Clusters with authorities of their own: they have transactions with each other, and no other rights.
+//! Clusters with separate CAs can run transactions with each other but get no other access.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -45,7 +45,7 @@ fn issue(by: &Authority, roles: &[&str], last_year: i32) -> Credentials {
     Credentials { cert: cert.pem(), key: key.serialize_pem() }
 }
 
-/// A cluster of one member that knows its own certificates only.
+/// A single-member cluster that trusts only its own CAs.
 struct House {
     name: &'static str,
     authority: Authority,
@@ -89,7 +89,7 @@ impl House {
         Endpoint::from_shared(self.url()).expect("a valid address").tls_config(tls)?.connect().await
     }
 
-    /// What a member of another cluster asks first.
+    /// The first call that a member of another cluster makes.
     async fn identify(&self, shown: &Credentials) -> Result<u64, Status> {
         let channel = self.channel(shown).await.map_err(|error| Status::unauthenticated(error.to_string()))?;
         Ok(ParticipantClient::new(channel).identify(pb::IdentifyRequest {}).await?.into_inner().cluster_id)
@@ -105,7 +105,7 @@ fn write_leaves(files: &TempDir, name: &str, by: &Authority) {
     }
 }
 
-/// All that each of them is told of the others.
+/// Configures the clusters with each other's participant settings.
 fn known(houses: &[&House]) -> HashMap<String, String> {
     let of = |house: &&House| {
         let (name, pem) = (house.name, house.authority.pem());
@@ -153,7 +153,7 @@ async fn members_of_another_cluster_take_part_in_transactions_and_do_nothing_els
     let listed = TransactionsClient::new(channel.clone()).list(pb::ListTransactionsRequest::default()).await;
     assert_eq!(code(listed.map(drop)), Code::PermissionDenied);
 
-    // Who claims the rights of a client of b has them by the word of b's authority alone.
+    // Only a certificate from b's own CA grants the rights of a client of b.
     let both = issue(&a.authority, &["a-1/peer", "b-1/client"], VALID);
     let written = KvClient::new(b.channel(&both).await.expect("a member of a")).put(etcd::PutRequest::default()).await;
     assert_eq!(code(written.map(drop)), Code::PermissionDenied);
@@ -171,7 +171,7 @@ async fn members_of_another_cluster_take_part_in_transactions_and_do_nothing_els
         assert!(b.identify(&issue(by, roles, last_year)).await.is_err(), "{who} is let in");
     }
 
-    // Nobody else is taken for b, though it answers at its address.
+    // Another server at b's address is not accepted as b.
     let mut wrong = known(&[&a, &b]);
     wrong.insert("participant/b-1".to_owned(), stranger.url());
     a.configure(&wrong).await;
@@ -179,7 +179,7 @@ async fn members_of_another_cluster_take_part_in_transactions_and_do_nothing_els
     a.configure(&settings).await;
     commit(&a, &["a-1", "b-1"]).await;
 
-    // Whoever takes part no more is not heard any more, though the connection stands.
+    // A removed participant is rejected even on an existing connection.
     let mut heard = ParticipantClient::new(channel);
     heard.identify(pb::IdentifyRequest {}).await.expect("it still takes part");
     b.configure(&HashMap::from([("participant-tls/a-1".to_owned(), String::new())])).await;
@@ -192,7 +192,7 @@ async fn members_of_another_cluster_take_part_in_transactions_and_do_nothing_els
 }
 
 #[tokio::test]
-async fn another_authority_of_one_cluster_cuts_nobody_off() {
+async fn rotating_one_clusters_ca_does_not_interrupt_transactions() {
     let [a, b] = ["a-1", "b-1"].map(House::new);
     let settings = known(&[&a, &b]);
     a.configure(&settings).await;

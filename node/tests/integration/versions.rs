@@ -37,7 +37,7 @@ async fn an_alarm_stops_growth_on_every_member() {
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
     }
-    // It outlives everybody.
+    // The alarm survives a restart of all members.
     for at in 0..3 {
         cluster.members[at].kill();
         cluster.run(at, "new");
@@ -50,7 +50,7 @@ async fn an_alarm_stops_growth_on_every_member() {
     assert!(alarm(&cluster, 2, AlarmAction::Get, 0).await.expect("told").is_empty());
     cluster.members[0].put_surely("k1", "v").await;
 
-    // What was agreed on stands beside the log, so that an older program stops before it answers anybody.
+    // The cluster version is stored outside the log, so that an older program stops before it answers any peer.
     let kept = cluster.data_dir(2).join("cluster-version");
     assert!(std::fs::read_to_string(&kept).expect("it is kept").starts_with(&ClusterVersion::SPOKEN.to_string()));
     cluster.members[2].kill();

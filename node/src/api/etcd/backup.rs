@@ -1,4 +1,4 @@
-//! `Maintenance.Snapshot`: a backup, made while it is sent.
+//! `Maintenance.Snapshot`: generates a backup while streaming it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,11 +21,11 @@ use crate::api::{Api, ForLearner};
 use crate::config::consistency;
 use crate::replica::handle::Handle;
 
-/// As etcd sends them.
+/// The size of each streamed piece, as in etcd.
 const PIECE_BYTES: usize = 32 << 10;
-/// Pieces that wait for the client.
+/// Number of pieces buffered for the client.
 const PIECES_AHEAD: usize = 16;
-/// The state of the beginning is kept in memory until the end, so nobody may take for ever: a pause, and so much in each second.
+/// A backup pins its state in memory, so the client must read `PACE_BYTES` per second after this initial allowance.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 const PACE_BYTES: u64 = 256 << 10;
 /// A busy member sends one burst per interval, which is at most 64 MiB/s.
@@ -38,8 +38,8 @@ const HASH_SPEEDUP: usize = 8;
 pub type Pieces = ReceiverStream<Result<SnapshotResponse, Status>>;
 
 impl Api {
-    /// A backup with everything that was acknowledged before the call. Without a quorum it has what this member's log
-    /// holds, unless `quorate-consistency` rules that out: etcd's clients cannot send the header.
+    /// Streams a backup that includes every write acknowledged before the call. Without a quorum, it falls back to this member's
+    /// log unless `quorate-consistency` forbids that. The fallback is the default because etcd clients cannot send the header.
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         self.seen_by(metadata)?;
@@ -141,7 +141,7 @@ async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, St
         let piece = SnapshotResponse { header: None, remaining_bytes, blob, version: STORAGE_VERSION.to_owned() };
         let end = began + PAUSE_MAX + Duration::from_secs((whole_bytes - remaining_bytes) / PACE_BYTES);
         if sender.send_timeout(Ok(piece), end.saturating_duration_since(Instant::now())).await.is_err() {
-            tracing::info!(remaining_bytes, "the client takes the backup no further, or too slowly");
+            tracing::info!(remaining_bytes, "the client disconnected or is reading the backup too slowly");
             return;
         }
     }

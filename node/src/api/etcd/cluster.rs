@@ -16,16 +16,16 @@ use crate::replica::handle::CallError;
 
 /// A learner is promoted when it is at most this many entries behind.
 const PROMOTE_LAG_MAX: u64 = 1_000;
-/// Changes refused for the moment are asked again this often.
+/// Retry interval for membership changes that are temporarily rejected.
 const AGAIN_EVERY: Duration = Duration::from_millis(50);
-/// A member that was added to vote asks for its vote this often, until it has caught up.
+/// Interval at which a member that was added as a voter requests its promotion until it has caught up.
 const VOTE_ASKED_EVERY: Duration = Duration::from_millis(200);
 
-/// Of an id, the half that chance gives.
+/// The random half of a member ID.
 const DRAWN: u64 = !0 << 32;
 
-/// The id of a member that shall vote as soon as it can: its lower half follows from the upper one. So it is known wherever the
-/// member is known, and to itself when it starts.
+/// The ID for a member that is to be promoted automatically. Its lower half is a hash of the upper half, so every member,
+/// including the new one, can recognize this from the ID alone.
 fn voting_id(drawn: u64) -> u64 {
     let drawn = drawn & DRAWN;
     drawn | (crate::hash(&[&drawn.to_string(), "votes"]) >> 32)
@@ -35,8 +35,8 @@ fn was_added_to_vote(id: MemberId) -> bool {
     voting_id(id.0) == id.0
 }
 
-/// Makes a voter of this member if it was added as one: it joined without a vote, because one that has not caught up would lower the
-/// number of failures that the cluster survives.
+/// Promotes this member if it was added as a voter. Such a member first joins as a learner, because a voter that has not caught
+/// up would reduce the cluster's failure tolerance.
 pub(crate) async fn ask_for_vote(api: Api) {
     let id = api.handle().identity().member_id;
     while was_added_to_vote(id) && !api.config().voters.contains(&id) {
@@ -45,8 +45,8 @@ pub(crate) async fn ask_for_vote(api: Api) {
             continue;
         }
         match change_members(api.handle(), None, Change::Promote { id, lag_max: PROMOTE_LAG_MAX }).await {
-            Ok(_) => tracing::info!("caught up: this member votes from now on"),
-            Err(error) => tracing::debug!("no vote yet: {error}"),
+            Ok(_) => tracing::info!("this member has caught up and is now a voter"),
+            Err(error) => tracing::debug!("not promoted to voter yet: {error}"),
         }
     }
 }
@@ -65,8 +65,8 @@ impl Api {
         members(&self.config())
     }
 
-    /// Makes a change. What is refused for the moment was certainly not done, so it is asked again within the time of
-    /// a request.
+    /// Applies a membership change. A temporary rejection guarantees that nothing changed, so it is retried until the request
+    /// timeout.
     async fn change(&self, change: Change) -> Result<(), Status> {
         let began = Instant::now();
         let due = began + self.handle().request_timeout();
@@ -99,7 +99,7 @@ impl Api {
         }
     }
 
-    /// Waits until this member knows the configuration, so that the answer lists what it did.
+    /// Waits until this member has the new configuration, so that the response reflects the change.
     async fn await_config(&self, at: ConfigId, due: Instant) {
         while self.handle().status().raft.committed_config.at.index < at.index && Instant::now() < due {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -107,7 +107,7 @@ impl Api {
     }
 }
 
-/// Joint configurations list both halves: each of them still counts.
+/// Lists the members. In a joint configuration this includes both halves.
 pub(crate) fn members(config: &Membership) -> Vec<pb::Member> {
     let member = |(id, info): (&MemberId, &MemberInfo)| pb::Member {
         id: id.0,
@@ -119,7 +119,7 @@ pub(crate) fn members(config: &Membership) -> Vec<pb::Member> {
     config.members.iter().map(member).collect()
 }
 
-/// Like etcd: a scheme we speak, a host, a port, nothing behind it.
+/// Accepts what etcd accepts: a supported scheme, a host and a port, without a path.
 fn is_member_url(url: &str) -> bool {
     let Some((scheme, rest)) = url.split_once("://") else { return false };
     let Some((host, port)) = rest.rsplit_once(':') else { return false };
@@ -212,7 +212,7 @@ impl Cluster for Api {
 }
 
 impl Api {
-    /// Ids are never used again, whatever the clock says: chance goes in.
+    /// Includes a random number, so that IDs are never reused regardless of the clock.
     fn new_member_id(&self, peer_urls: &[String]) -> Result<u64, Status> {
         let chance = crate::random().map_err(|error| Status::internal(format!("etcdserver: {error}")))?;
         let (cluster, chance) = (self.handle().identity().cluster_id.to_string(), chance.to_string());
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_tells_who_was_added_to_vote() {
+    fn automatic_promotion_is_encoded_in_the_member_id() {
         for drawn in [1, 0x1234_5678_9abc_def0, u64::MAX] {
             assert!(was_added_to_vote(MemberId(voting_id(drawn))));
             assert!(!was_added_to_vote(MemberId(voting_id(drawn) ^ 1)));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_other_members_are_refused_own_ones_are_not() {
+    fn peer_urls_of_other_members_are_rejected() {
         let url = "http://a:1".to_owned();
         let info = MemberInfo { peer_urls: vec![url.clone()], ..Default::default() };
         let mut config = Membership::default();

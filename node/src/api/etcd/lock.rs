@@ -18,7 +18,7 @@ impl Lock for Api {
         Ok(self.with_fence(LockResponse { header: Some(self.header(revision)), key: holder.key }, &fence))
     }
 
-    /// Whoever waited next has the lock then. A key that is not there is no error, as in etcd.
+    /// Releases the lock to the next waiter. As in etcd, a missing key is not an error.
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
         let key = request.into_inner().key;

@@ -1,7 +1,7 @@
-//! Keys that stand in line: how locks and elections decide whose turn it is.
+//! The wait queue behind locks and elections.
 //!
-//! Each contender has a key `name/LEASE` that ends with its lease; the lowest create revision has the turn. Client libraries of
-//! etcd do the same with the same keys, so both kinds of contenders may stand in one line.
+//! Each contender creates a key `name/LEASE` that is attached to its lease. The key with the lowest create revision holds the
+//! lock. etcd's client libraries use the same keys, so client-side and server-side contenders can share a queue.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +20,16 @@ use crate::config::synchronous::{self, OwnTerms};
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
 use crate::replica::handle::CallError;
 
-/// How long a contender that names no lease keeps its turn, as in etcd.
+/// TTL in seconds of the lease granted to a contender that supplies none, as in etcd.
 const TTL_WITHOUT_LEASE: i64 = 60;
-/// Between two tries to take a key out of the line, while nobody leads.
+/// Retry interval for removing a key from the queue while there is no leader.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
 
-/// A key in line.
+/// A key in a wait queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Contender {
     pub key: Bytes,
-    /// Its create revision: the place in line, and what tells this key from a later one of the same name.
+    /// The key's create revision. It orders the queue and distinguishes this key from a later one with the same name.
     pub revision: i64,
     pub lease: i64,
     prefix: Bytes,
@@ -37,28 +37,28 @@ pub(crate) struct Contender {
 }
 
 impl Contender {
-    /// What its writes are to be fenced with once it has the turn.
+    /// The fence for this contender's writes once it holds the lock.
     pub(crate) fn fence(&self) -> Fence {
         Fence { lock_key: self.key.clone(), token: self.revision }
     }
 }
 
-/// Every key in line for `name`.
+/// The key prefix of the queue for `name`.
 fn prefix_of(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// The range of all of them.
+/// The key range of the queue for `name`.
 pub(crate) fn line_of(name: &[u8]) -> KeyRange {
     KeyRange::prefix(prefix_of(name))
 }
 
-/// Whether the key is named after the lease that it is attached to, as every key in a line is.
+/// Whether the key is named after its lease, as every queue key is.
 fn is_contender(kv: &KeyValue) -> bool {
     kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
 }
 
-/// Holds while the key is the one that was created at `revision`; 0: while there is none.
+/// A compare that succeeds if the key was created at `revision`. With 0, it succeeds if the key does not exist.
 pub(crate) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     let target = CompareTarget::CreateRevision(revision);
     Compare { range: KeyRange::one(key.clone()), result: CompareResult::Equal, target }
@@ -76,7 +76,7 @@ pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
     Txn { compares, success, failure: Vec::new() }.into()
 }
 
-/// Who stands first in a line, or last below a create revision.
+/// The first key in a queue or, with `below`, the last key created before that revision.
 fn in_line(view: &View, prefix: &Bytes, below: Option<i64>) -> Result<Option<Arc<KeyValue>>, Status> {
     let range = Range {
         range: KeyRange::prefix(prefix.clone()),
@@ -89,21 +89,22 @@ fn in_line(view: &View, prefix: &Bytes, below: Option<i64>) -> Result<Option<Arc
     Ok(view.range(&range).map_err(status::of_state)?.kvs.pop())
 }
 
-/// Who has the turn.
+/// The current holder of the lock or election.
 pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<Arc<KeyValue>>, Status> {
     in_line(view, &prefix_of(name), None)
 }
 
-/// The key as one call stands in line with it. A call that ends before its turn came takes the key out of the line: whoever gave up
-/// must not block those behind it.
+/// One call's claim on a queue key. If the call is cancelled before it acquires the lock, dropping this deletes the key so that
+/// it does not block later waiters.
 ///
-/// Two calls of one lease share a key, as when a client asks another member because the first one does not answer. So the key is that
-/// call's which wrote it last, and nobody is granted a turn with a key that another call could still take away.
+/// Two calls with the same lease share a key, for example when a client retries on another member. The key belongs to the call
+/// that wrote it last, and the lock is never granted on a key that another call could still delete.
 #[derive(Debug)]
 struct Place {
     api: Api,
     contender: Contender,
-    /// The revision at which this call wrote the key. None: it found the key there, and its lease may have had the turn before.
+    /// The revision at which this call wrote the key. `None` if the key already existed, in which case its lease may hold the
+    /// lock.
     written: Option<i64>,
 }
 
@@ -124,13 +125,13 @@ impl Drop for Place {
 }
 
 impl Api {
-    /// Stands in line for `name` until it is this contender's turn.
+    /// Joins the queue for `name` and waits until this contender is first.
     pub(crate) async fn await_turn(&self, name: &[u8], lease: i64, value: Bytes) -> Result<(Contender, i64), Status> {
         let line = line_of(name);
         self.authorize(&self.handle().overview(), |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
         let lease = if lease == 0 { self.grant(0, TTL_WITHOUT_LEASE).await?.id } else { lease };
         loop {
-            // In a task of its own, which ends also when nobody waits for it any more: what it wrote is then taken back.
+            // Use a separate task, so that the write completes and is undone even if this call is cancelled.
             let (api, name, value) = (self.clone(), name.to_vec(), value.clone());
             let entering = tokio::spawn(async move { api.enter(&name, lease, value).await });
             let mut place = entering.await.map_err(|_| status::of_call(CallError::Stopped))??;
@@ -166,13 +167,14 @@ impl Api {
         Ok(Place { api: self, contender, written: found.is_none().then_some(revision) })
     }
 
-    /// Gives the key another value, if it still is the one that was created at `revision`.
+    /// Updates the key's value if its create revision is still `revision`.
     pub(crate) async fn proclaim_as(&self, key: &Bytes, revision: i64, value: Bytes) -> Result<Option<i64>, Status> {
         let put = Put { key: key.clone(), value, ignore_lease: true, ..Put::default() };
         self.put_if(vec![is_created_at(key, revision)], put).await
     }
 
-    /// Writes a key again as it is, unless somebody else has written it since, or `before` has left the line. Gives the revision.
+    /// Takes ownership of a key by rewriting it unchanged, and returns the new revision. Returns `None` if another call has
+    /// written it since or `before` has left the queue.
     async fn take_over(&self, own: &KeyValue, before: Option<&KeyValue>) -> Result<Option<i64>, Status> {
         let put = Put { key: own.key.clone(), ignore_value: true, ignore_lease: true, ..Put::default() };
         let is_there = before.map(|before| is_created_at(&before.key, before.create_revision));
@@ -180,8 +182,8 @@ impl Api {
         self.put_if(compares, put).await
     }
 
-    /// Proposes a change of a key in line, which needs only a majority. The client can name any key, so an enforced replication
-    /// policy applies if it names one that holds data.
+    /// Proposes a change to a queue key, which needs only a majority. The client can name any key, so an enforced replication
+    /// policy applies if the key is not a queue key.
     pub(crate) async fn change_contender(&self, key: &[u8], command: Command) -> Result<Response, Status> {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
@@ -202,14 +204,14 @@ impl Api {
         }
     }
 
-    /// The revision at which it was this contender's turn. None: the call that had put its key there took it out of the line, and the
-    /// lease lives on.
+    /// Waits until the contender is first and returns that revision. Returns `None` if the call that created the key has deleted
+    /// it while the lease is still alive, so the caller must join again.
     async fn wait_in_line(&self, place: &mut Place) -> Result<Option<i64>, Status> {
         let contender = place.contender.clone();
         let line = KeyRange::prefix(contender.prefix.clone());
         loop {
-            // One view tells both that nobody stands before this key and that the key is still there: a contender whose lease has
-            // ended never gets the turn.
+            // Check in one view that the key still exists and is first, so that a contender with an expired lease never gets the
+            // lock.
             let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
             self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
@@ -223,7 +225,7 @@ impl Api {
                 if place.written == Some(own.mod_revision) {
                     return Ok(Some(view.revision()));
                 }
-                // From here on its lease has the turn, whatever becomes of this call.
+                // The lease now holds the lock, so cancelling this call must not delete the key.
                 place.written = None;
                 match self.take_over(&own, None).await? {
                     Some(revision) => return Ok(Some(revision)),
@@ -231,8 +233,9 @@ impl Api {
                 }
             };
             if place.written.is_none() {
-                // It had no turn before, so it is this call's from now on. Once nobody stands before it, another call may have the turn.
-                // As in `await_turn`, the task owns the place, so the key is removed even if the call is cancelled meanwhile.
+                // The key does not hold the lock yet, so this call may take it over. That is only safe while a predecessor
+                // exists, since afterwards another call may have been granted the lock. As in `await_turn`, the task owns the
+                // place, so the key is removed even if the call is cancelled meanwhile.
                 let (api, contender) = (self.clone(), contender.clone());
                 let taking = tokio::spawn(async move {
                     let written = api.take_over(&own, Some(&before)).await;
@@ -243,14 +246,14 @@ impl Api {
             }
             let keys = [before.key.clone(), contender.key.clone()].map(KeyRange::one);
             let deletes = Filters { no_puts: true, no_deletes: false };
-            // Not held while it waits, which may take days.
+            // Release the view before waiting, which may take days.
             let revision = view.revision();
             drop(view);
             self.await_event(revision, &keys, deletes).await?;
         }
     }
 
-    /// Returns once something of these ranges may have changed after `revision`.
+    /// Waits until a key in these ranges may have changed after `revision`.
     pub(crate) async fn await_event(&self, revision: i64, ranges: &[KeyRange], filters: Filters) -> Result<(), Status> {
         let mut watch = OpenWatch { hub: self.hub(), watched: Vec::new() };
         let sink = Arc::new(Sink::default());
@@ -268,7 +271,7 @@ impl Api {
     }
 }
 
-/// Watchers that end with this.
+/// Cancels its watchers when dropped.
 struct OpenWatch<'a> {
     hub: &'a Hub,
     watched: Vec<(WatcherKey, &'a KeyRange)>,

@@ -12,7 +12,7 @@ use crate::api::etcd::backup;
 use crate::api::request::status;
 use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner};
 
-/// What even an empty store occupies, rounded up to a page. Above zero, because etcdctl divides by the size.
+/// The reported size of an empty store: one page. It must be nonzero because etcdctl divides by it.
 const SIZE_BYTES_MIN: u64 = 4096;
 /// Any value but 0, which clients treat as a missing hash.
 const EMPTY_STORE_HASH: u32 = u32::MAX;
@@ -25,8 +25,8 @@ impl Api {
 
 #[tonic::async_trait]
 impl Maintenance for Api {
-    /// One alarm follows from this member's size and clears itself when there is room; others are raised and lowered by a
-    /// person, for the whole cluster.
+    /// The automatic NOSPACE alarm depends on this member's usage and clears itself when space is available. Alarms that an
+    /// administrator raises apply to the whole cluster until they are disarmed.
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         let for_learner =
             if request.get_ref().action() == AlarmAction::Get { ForLearner::Allowed } else { ForLearner::Refused };
@@ -61,7 +61,7 @@ impl Maintenance for Api {
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.header(overview.revision())),
             version: ETCD_VERSION.to_owned(),
-            // Nothing is allocated ahead, so nothing can be given back by defragmenting.
+            // The store has no free pages to reclaim, so both sizes are equal.
             db_size: size,
             db_size_in_use: size,
             leader: status.raft.leader.map_or(0, |leader| leader.0),
@@ -77,7 +77,7 @@ impl Maintenance for Api {
         }))
     }
 
-    /// There are no holes to close, by design: done as soon as asked.
+    /// Does nothing, because the store does not fragment.
     async fn defragment(
         &self,
         request: Request<pb::DefragmentRequest>,
@@ -99,9 +99,9 @@ impl Maintenance for Api {
         self.admit(request.metadata(), ForLearner::Allowed)?;
         let view = self.handle().view();
         let revision = request.get_ref().revision;
-        // Earlier members report 0, and all members must agree.
+        // Members before version 0.3 report 0, and all members must agree.
         let empty_hash = if view.cluster_version() >= ClusterVersion::new(0, 3) { EMPTY_STORE_HASH } else { 0 };
-        // Every version is looked at: off the threads that serve.
+        // Hashing scans every version, so keep it off the request threads.
         let hashing = tokio::task::spawn_blocking(move || (view.hash_kv(revision), view.revision()));
         let (result, revision) = hashing.await.map_err(|e| Status::internal(format!("etcdserver: {e}")))?;
         let result = result.map_err(status::of_state)?;
@@ -128,7 +128,7 @@ impl Maintenance for Api {
         if self.handle().status().raft.role != RoleName::Leader {
             return Err(status::not_leader());
         }
-        // As in etcd, the leader is where it shall be.
+        // As in etcd, transferring to the current leader succeeds without effect.
         if to != self.handle().identity().member_id {
             self.handle().transfer(to).await.map_err(status::of_call)?;
         }

@@ -134,7 +134,7 @@ where
         let refuse = |status: Status| Box::pin(std::future::ready(Ok(status.into_http())));
         let (Some(method), Some(client)) = (METHODS.get(parts.uri.path()), parts.extensions.get_mut::<ClientContext>())
         else {
-            // The gate names the unknown method.
+            // The gate adds the name of the unknown method to the error.
             return refuse(Status::unimplemented(""));
         };
         let call = match method.admit(&client.account, &parts.headers) {

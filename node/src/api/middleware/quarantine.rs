@@ -25,7 +25,7 @@ const STILL_SERVED: [&str; 8] = [
     "/grpc.",
     "/quorate.admin.",
 ];
-/// Streams of data that have no end.
+/// Streaming methods that send data indefinitely.
 const ENDLESS: [&str; 3] =
     ["/etcdserverpb.Watch/Watch", "/v3electionpb.Election/Observe", "/quorate.v1.Transactions/Watch"];
 

@@ -29,7 +29,7 @@ use crate::tls::AcceptedConnections;
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
 /// All metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
-/// Flow control windows that a large value does not have to wait for.
+/// Flow control windows, large enough that a large value does not stall.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Everything worth measuring, in Prometheus' text format. Read from what is published anyway; counts nothing itself.
+//! The member's metrics in the Prometheus text format. This module only reads values that other modules maintain.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -141,7 +141,7 @@ pub(crate) fn text(api: &Api) -> String {
         "Transactions that were prepared here and not decided yet, as far as this cluster knows.",
         catalog.in_doubt_count(),
     );
-    // A member that is cut off does not hear how they ended.
+    // Only the leader reports this, because a partitioned member does not learn the outcomes.
     let leads = api.handle().term_led().is_some();
     let in_doubt = catalog.in_doubt(TransactionId::default()).take_while(|_| leads);
     let oldest = in_doubt.map(|(_, prepared)| prepared.since_ms).min();
@@ -161,7 +161,7 @@ pub(crate) fn text(api: &Api) -> String {
     let sizes = &status.batch_sizes;
     let family = page.histograms("quorate_batch_size", "Writes that this member, as the leader, proposed together.", 0);
     family.add_buckets(&[], BATCH_SIZE_BUCKETS.into_iter().zip(sizes.buckets), sizes.sum, sizes.count);
-    // The last one is the second flush that a write waits for in etcd. Here there is one.
+    // The last name is etcd's separate backend flush. Quorate has only the log flush and reports it under both names.
     for name in [
         "quorate_log_flush_seconds",
         "etcd_disk_wal_fsync_duration_seconds",
@@ -207,7 +207,7 @@ pub(crate) fn text(api: &Api) -> String {
     page.encode()
 }
 
-/// Elections, and how the leader sees the others.
+/// Election counters, and each replica's lag as seen by the leader.
 fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let (monitored, peers) = (&status.monitored, &status.raft.progress);
     page.counter(&["quorate_elections_total"], "Elections seen, also those that nobody won.", monitored.elections);
@@ -225,7 +225,7 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     let family =
         page.gauges("quorate_replica_heartbeat_age_seconds", "Time since a replica last answered this leader.");
     for peer in peers {
-        // It never did: since this member leads.
+        // If the replica has never responded, measure from this leader's election.
         let heard_us = peer.last_ack.map_or(status.led_since_us, |at| at.0);
         family.add(&[("member", &name(peer.id))], seconds(now_us.saturating_sub(heard_us)));
     }
@@ -242,7 +242,7 @@ fn replicas(page: &mut Page, status: &NodeStatus, now_us: u64) {
     }
 }
 
-/// As people call it, unless somebody else has that name too or it has none. Two equal labels would spoil the whole page.
+/// The label for a replica: its name, or its ID if the name is empty or ambiguous. Duplicate labels would invalidate the scrape.
 fn replica_name(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> String {
     let name = members.get(&id).map_or("", |member| &member.name);
     let is_taken = |other: MemberId, theirs: &str| other != id && (theirs == name || format!("{:x}", other.0) == name);
@@ -253,7 +253,7 @@ fn replica_name(members: &BTreeMap<MemberId, MemberInfo>, id: MemberId) -> Strin
     name.to_owned()
 }
 
-/// Each other member is named by its id, as etcd does.
+/// Per-peer network metrics, labelled by member ID as in etcd.
 fn peers(page: &mut Page, traffic: &[(MemberId, Arc<PeerTraffic>)]) {
     let mut count = |name: &str, label: &str, help: &str, of: fn(&PeerTraffic) -> &AtomicU64| {
         let family = page.counters(name, help);
@@ -357,7 +357,7 @@ fn registers(page: &mut Page, registers: &Registers) {
     }
 }
 
-/// Of the process, where the kernel tells.
+/// Process metrics, as far as the kernel provides them.
 fn process(page: &mut Page) {
     page.counter(
         &["quorate_stderr_lines_lost_total"],
@@ -392,10 +392,11 @@ fn process(page: &mut Page) {
     page.counter(&["process_cpu_seconds_total"], "Time of processors that was used.", used);
 }
 
-/// Since 1970. The kernel counts hundredths of a second from the start of the machine, whatever the machine is.
+/// The process start time in Unix microseconds. The kernel reports it in hundredths of a second since boot on every architecture.
 fn started_us() -> Option<u64> {
     let process = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name before the bracket may have blanks. What follows it is the third field, and this is the 22nd.
+    // The start time is field 22. The command name may contain spaces, so count from field 3, which follows its closing
+    // parenthesis.
     let started: u64 = process.rsplit_once(") ")?.1.split(' ').nth(22 - 3)?.parse().ok()?;
     let machine = std::fs::read_to_string("/proc/stat").ok()?;
     let booted: u64 = machine.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
@@ -407,7 +408,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_replicas_have_one_label() {
+    fn replica_labels_are_unique() {
         let names = ["a", "default", "default", "", "b\"\\\n"];
         let member = |name: &&str| MemberInfo { name: (*name).to_owned(), ..MemberInfo::default() };
         let members = (10..).map(MemberId).zip(names.iter().map(member)).collect();

@@ -1,4 +1,4 @@
-//! `quorate.admin.v1.Admin`: the operator's way in, on the admin listener only.
+//! `quorate.admin.v1.Admin`: the operator's API, served only on the admin listener.
 
 use std::collections::HashMap;
 
@@ -19,7 +19,7 @@ use crate::replica::handle::NodeStatus;
 use crate::system::clock;
 use crate::tls::Plane;
 
-/// "Never": an age nobody reaches.
+/// The age reported for an event that has never happened.
 pub(crate) const NEVER_MS: u64 = u64::MAX;
 
 fn to_wire(at: ConfigId) -> pb::ConfigId {
@@ -93,13 +93,13 @@ fn settings(overview: &Overview) -> HashMap<String, String> {
     all.map(|(name, value)| (name.to_owned(), displayed(name, value).to_owned())).collect()
 }
 
-/// Equal keys give equal ids in one cluster, so that a repeat finds the member it made.
+/// Derives the member ID from the idempotency key, so that a retry finds the member that it already added.
 fn learner_id(cluster_id: u64, idempotency_key: &str) -> MemberId {
     MemberId(crate::hash(&[&format!("{cluster_id:x}"), "learner", idempotency_key]))
 }
 
 impl Api {
-    /// The leader's status; others are told to ask the leader.
+    /// Returns this member's status, or a "not leader" error.
     fn leading(&self) -> Result<std::sync::Arc<NodeStatus>, Status> {
         let status = self.handle().status();
         if status.raft.role == RoleName::Leader { Ok(status) } else { Err(status::not_leader()) }
@@ -113,7 +113,7 @@ impl Api {
     ) -> Result<Response<pb::ChangeResponse>, Status> {
         self.leading()?;
         let expect = from_wire(expect)?;
-        tracing::info!(?change, ?expect, "the operator asks for a change of the configuration");
+        tracing::info!(?change, ?expect, "the operator requested a membership change");
         let at = change_members(self.handle(), Some(expect), change).await.map_err(status::of_call)?;
         Ok(Response::new(pb::ChangeResponse { member_id: member, config_at: Some(to_wire(at)) }))
     }
@@ -215,7 +215,7 @@ impl Admin for Api {
         let id = learner_id(self.handle().identity().cluster_id, &request.idempotency_key);
         let committed = &status.raft.committed_config;
         if committed.config.contains(id) {
-            // Said before under this key: the answer is the same.
+            // This is a retry of a request that succeeded.
             return Ok(Response::new(pb::ChangeResponse { member_id: id.0, config_at: Some(to_wire(committed.at)) }));
         }
         if committed.config.removed.contains(&id) {
@@ -261,7 +261,7 @@ impl Admin for Api {
                 status.raft.term
             )));
         }
-        tracing::info!(to = format!("{to:x}"), "the operator asks to hand leadership over");
+        tracing::info!(to = format!("{to:x}"), "the operator requested a leadership transfer");
         self.handle().transfer(MemberId(to)).await.map_err(status::of_call)?;
         Ok(Response::new(pb::TransferLeaderResponse {}))
     }

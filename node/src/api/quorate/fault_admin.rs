@@ -1,6 +1,6 @@
-//! The admin service of a member that cannot become one: it says why, and refuses everything else.
+//! The admin service of a member that cannot start. It reports the reason and rejects all other calls.
 //!
-//! Whoever runs the cluster must hear it from the member: a process that only waits looks like one that starts slowly.
+//! Without it, a member that is blocked by a fault would look like one that is starting slowly.
 
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use crate::api::quorate::admin::NEVER_MS;
 use crate::system::connections::Seats;
 use crate::tls::{self, Mode, Plane};
 
-/// Open at one time, on each address: an operator and some people.
+/// Maximum connections per address: enough for the operator and a few administrators.
 const CONNECTIONS_MAX: usize = 32;
 
-/// Answers on the admin sockets from the first fault on, until it is dropped; the sockets stay open for who comes after.
+/// Serves the admin sockets from the first fault until it is dropped. The sockets stay open for the regular admin service.
 #[derive(Debug)]
 pub(crate) struct FaultAdmin {
-    /// Dropped with this: the end of serving.
+    /// Dropping these senders stops the servers.
     _until: Vec<oneshot::Sender<()>>,
 }
 
@@ -53,7 +53,7 @@ async fn answer(
     (plane, mode): (Arc<Plane>, Mode),
     mut ended: oneshot::Receiver<()>,
 ) {
-    // Most members never have a fault: nobody is kept from waiting for the real answers then.
+    // Accept connections only after a fault, so that during a normal start they wait for the regular service.
     tokio::select! {
         told = fault.told.wait_for(|told| !told.is_empty()) => if told.is_err() { return },
         _ = &mut ended => return,
@@ -67,7 +67,7 @@ async fn answer(
         anyhow::Ok(())
     };
     if let Err(error) = served.await {
-        tracing::warn!("nobody can be told of the fault: {error:#}");
+        tracing::warn!("cannot serve the startup fault on the admin port: {error:#}");
     }
 }
 

@@ -36,7 +36,7 @@ fn of_error(error: &RegisterCallError) -> Status {
     }
 }
 
-/// A register that nobody wrote has none.
+/// Returns `None` for a register that has never been written.
 fn tag(tag: Tag) -> Option<pb::RegisterTag> {
     (tag != Tag::default()).then_some(pb::RegisterTag { counter: tag.counter, nonce: tag.nonce })
 }

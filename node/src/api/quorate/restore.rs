@@ -31,8 +31,8 @@ impl Api {
         Err(Status::unimplemented(refused.message()))
     }
 
-    /// A cluster that is bootstrapped again with its old flags has its old member IDs. A voter that has not started in it
-    /// could return with the lost cluster's log, and nothing would tell the two logs apart.
+    /// A cluster that is bootstrapped again with its old flags has its old member IDs. A voter that has not started in it could
+    /// return with the lost cluster's log, which would be indistinguishable from the new log.
     fn check_voters_started(&self) -> Result<(), Status> {
         let raft = &self.handle().status().raft;
         let config = &raft.committed_config.config;
@@ -81,7 +81,7 @@ impl Restore for Api {
         let mut warnings = Vec::new();
         for (name, value) in settings.into_iter().filter(|(name, _)| is_portable_setting(name)) {
             settings::check(&name, &value).map_err(|why| Status::invalid_argument(format!("settings: {why}")))?;
-            // Whom the cluster trusts is decided on the admin port, never by a client.
+            // Trust settings can be changed only through the admin port, never by a client.
             if name.starts_with(settings::PARTICIPANT_TLS) || name.starts_with(settings::PARTICIPANT_SECRET) {
                 if overview.catalog().setting(&name) != Some(&value) {
                     warnings.push(format!("the setting {name} was not restored: set it through the admin port"));

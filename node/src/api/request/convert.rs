@@ -1,4 +1,4 @@
-//! Between the wire's types and the store's. Pure; keys and values are shared, never copied.
+//! Converts between protobuf and store types. Keys and values are shared, not copied.
 
 use std::sync::Arc;
 
@@ -57,8 +57,8 @@ pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> state::DeleteRang
     state::DeleteRange { range: KeyRange::new(request.key, request.range_end), prev_kv: request.prev_kv }
 }
 
-/// How deep transactions may be nested. Every level costs an operation of its parent, so the limit on operations is
-/// met first; this one bounds the stack before that is checked.
+/// Maximum nesting depth of transactions. The limit on operations is stricter, but this one bounds the stack before that is
+/// checked.
 const NESTING_MAX: usize = 128;
 
 /// A transaction, and whether each of its ranges may be answered from local state.
@@ -93,8 +93,8 @@ fn txn_op(op: pb::RequestOp, serializable: &mut bool, deeper: usize) -> Result<T
     })
 }
 
-/// A target without its value compares with zero, as in etcd. Unknown targets and results are refused, which etcd does
-/// not: it takes them as "holds".
+/// As in etcd, a target without a value compares with zero. Unknown targets and results are rejected, whereas etcd treats them as
+/// true.
 fn compare(compare: pb::Compare) -> Result<Compare, Status> {
     use pb::compare as wire;
     let unknown = |field: &str, value: i32| {
@@ -169,7 +169,7 @@ pub(crate) fn txn_response(header: pb::ResponseHeader, result: &state::TxnResult
     pb::TxnResponse { header: Some(header), succeeded: result.succeeded, responses }
 }
 
-/// Inside a transaction a header tells the revision only.
+/// Response headers inside a transaction contain only the revision.
 fn op_response(response: &state::Response) -> pb::ResponseOp {
     let header = pb::ResponseHeader { revision: response.revision(), ..Default::default() };
     let response = match response {
@@ -179,7 +179,7 @@ fn op_response(response: &state::Response) -> pb::ResponseOp {
             Some(OpResponse::ResponseDeleteRange(delete_range_response(header, result)))
         }
         state::Response::Txn(result) => Some(OpResponse::ResponseTxn(txn_response(header, result))),
-        // A transaction can hold neither.
+        // These responses cannot occur inside a transaction.
         state::Response::Compact { .. }
         | state::Response::Transaction { .. }
         | state::Response::Nothing { .. }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_sort_is_refused_with_the_text_of_etcd() {
+    fn an_unknown_sort_order_returns_etcds_error() {
         let request = pb::RangeRequest { key: Bytes::from("k"), sort_order: 3, ..Default::default() };
         let refused = range(request).expect_err("there is no order 3");
         assert_eq!(refused.code(), Code::InvalidArgument);
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_txn_is_serializable_only_if_every_range_is_nested_ones_too() {
+    fn a_txn_is_serializable_only_if_all_its_nested_ranges_are() {
         let local = pb::RangeRequest { key: Bytes::from("a"), serializable: true, ..Default::default() };
         let strict = pb::RangeRequest { key: Bytes::from("b"), ..Default::default() };
         let inner = pb::TxnRequest { failure: vec![op(Op::RequestRange(strict))], ..Default::default() };

@@ -1,4 +1,4 @@
-//! What the coordinator's leader asks others: a participant, or the coordinator of a transaction that must give way.
+//! Requests that the coordinator's leader sends to participants and to the coordinators of deadlock victims.
 
 use prost::Message;
 use quorate_patterns::coordinator::{Question, Vote};
@@ -14,7 +14,7 @@ use tonic::Status;
 use super::wire::{ShareCaller, to_wire};
 use super::{REASON_CHARS_MAX, Transactions, links};
 
-/// Who decides. Nobody but the coordinator, with two phases.
+/// The Paxos acceptors: all participants in three-phase commit, and none in two-phase commit.
 fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
     match record.protocol {
         Protocol::TwoPhase => Vec::new(),
@@ -23,7 +23,7 @@ fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
 }
 
 impl Transactions {
-    /// Asks a participant once.
+    /// Sends one request to a participant, without retrying.
     pub(super) async fn ask(&self, id: TransactionId, record: &TransactionRecord, ask: DueQuestion) -> ParticipantWord {
         let DueQuestion { at, question, waits } = ask;
         let one = &record.participants[at];
@@ -39,12 +39,12 @@ impl Transactions {
                 .map(ParticipantWord::Done),
         };
         answered.unwrap_or_else(|status| {
-            tracing::warn!(%id, participant = one.name, ?question, "no answer yet: {}", status.message());
+            tracing::warn!(%id, participant = one.name, ?question, "the request to a participant failed: {}", status.message());
             ParticipantWord::Silence
         })
     }
 
-    /// What was decided. Gives the revision at which it was done.
+    /// Sends the decision to a participant and returns the revision at which it was applied.
     pub(super) async fn tell_decision(
         &self,
         name: &str,
@@ -60,7 +60,7 @@ impl Transactions {
         Ok(self.links.call(name, tell).await?.revision)
     }
 
-    /// An error says nothing about the vote.
+    /// Sends a prepare. After an error, the participant's vote is unknown.
     async fn ask_for_vote(
         &self,
         id: TransactionId,
@@ -113,7 +113,7 @@ impl Transactions {
         self.links.call(&one.name, ask).await
     }
 
-    /// Another transaction gives way, as this one would wait for ever.
+    /// Aborts a deadlock victim, either locally or through its coordinator.
     pub(super) async fn abort_victim(&self, Victim { id, why }: Victim) {
         tracing::info!(victim = %id, "{why}");
         let aborted = if id.coordinator == self.own() {
@@ -130,7 +130,8 @@ impl Transactions {
 
     async fn ask_to_give_way(&self, id: TransactionId, reason: String) -> Result<(), Status> {
         let name = self.links.name_of(id.coordinator.cluster).await;
-        let name = name.ok_or_else(|| Status::failed_precondition("its coordinator is not among the settings"))?;
+        let name =
+            name.ok_or_else(|| Status::failed_precondition("no participant setting refers to its coordinator"))?;
         let request = pb::GiveWayRequest { id: id.to_string(), reason };
         let ask = |mut client: links::Client| {
             let request = request.clone();

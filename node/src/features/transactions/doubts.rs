@@ -1,4 +1,4 @@
-//! A participant in doubt asks the coordinator by itself.
+//! Resolves transactions in doubt by asking their coordinators for the outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tonic::{Code, Status};
 use super::wire::{fate_of, to_wire};
 use super::{PREPARE_TIMEOUT, Transactions, links, unix_ms};
 
-/// A coordinator that takes longer is asked again.
+/// Timeout for one request to a coordinator.
 const FATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Transactions {
-    /// Asks the coordinators of what this cluster has prepared, for as long as it does not know the end, whenever this member leads. Each
-    /// transaction has a task of its own: one whose coordinator is gone holds up nobody else.
+    /// While this member leads, polls the coordinator of each prepared transaction until its outcome is known. Each transaction
+    /// has its own task, so an unreachable coordinator does not delay the others.
     pub(crate) async fn settle_doubts(self: Arc<Transactions>) {
         let (mut seen, mut settling) = (BTreeSet::new(), BTreeMap::<TransactionId, JoinHandle<()>>::new());
         loop {
@@ -35,7 +35,7 @@ impl Transactions {
             let mut in_doubt = BTreeSet::new();
             for (id, prepared) in overview.catalog().in_doubt(TransactionId::default()) {
                 in_doubt.insert(id);
-                // What has just been prepared hears from its coordinator by itself.
+                // Skip transactions that were just prepared: their coordinator normally sends the decision unprompted.
                 if seen.contains(&id) {
                     settling.entry(id).or_insert_with(|| tokio::spawn(self.clone().settle(id, prepared)));
                 }
@@ -45,12 +45,12 @@ impl Transactions {
         }
     }
 
-    /// Who waits for locks has promised nothing. It is forgotten when its coordinator must have given up.
+    /// Aborts transactions that are still waiting for locks after their coordinator must have timed out. They have not voted yet.
     async fn forget_waiting(&self, overview: &Overview) {
         let is_old = |since_ms: u64| Duration::from_millis(unix_ms().saturating_sub(since_ms)) > 2 * PREPARE_TIMEOUT;
         let waiting = overview.catalog().waiting_for_locks(TransactionId::default());
         for (id, _) in waiting.filter(|(_, waiting)| is_old(waiting.since_ms)) {
-            // Addressed to no history: if it has got its locks and voted since, this ends nothing.
+            // The abort is addressed to no history, so it has no effect if the transaction has voted in the meantime.
             let message = Addressed { id, to: ClusterHistory::default(), own: self.own() };
             if self.transact(TransactionCommand::Abort(message)).await.is_none() {
                 return;
@@ -59,7 +59,7 @@ impl Transactions {
     }
 
     async fn settle(self: Arc<Transactions>, id: TransactionId, prepared: Participation) {
-        // A restored participant has lost its promises, so it leaves a takeover to the others.
+        // A restored participant has lost its Paxos promises, so it leaves a takeover to the others.
         let can_take_over = prepared.acceptor.is_some() && prepared.history == self.own();
         let fate = if can_take_over {
             self.fate(id, prepared.history).await
@@ -87,7 +87,7 @@ impl Transactions {
         let message = Addressed { id, to: history, own: self.own() };
         let command = TransactionCommand::decide(message, commits);
         if let Err(error) = self.handle.propose(&Command::Transaction(command)).await {
-            tracing::debug!(%id, "what was decided is not in the log yet: {error}");
+            tracing::debug!(%id, "cannot log the decision yet: {error}");
         }
     }
 
@@ -110,7 +110,7 @@ impl Transactions {
         asked.unwrap_or_else(|_| Err(Status::unavailable("its coordinator does not answer")))
     }
 
-    /// What the coordinator says about a transaction that a history of this cluster has prepared.
+    /// Asks the coordinator for the outcome of a transaction that `history` of this cluster prepared.
     async fn ask_coordinator(&self, id: TransactionId, history: ClusterHistory) -> Result<Fate, Status> {
         let cluster = id.coordinator.cluster;
         let name = self.links.name_of(cluster).await.ok_or_else(|| {
@@ -129,7 +129,8 @@ impl Transactions {
             self.links.forget_history(&name);
         }
         Ok(match fate_of(answered?.fate()) {
-            // A coordinator forgets what all have carried out, and then says this. Whoever was restored since may have carried it out before.
+            // A coordinator also answers "abort" for a finished transaction that it has evicted. This cluster was restored, so
+            // its lost history may have committed it.
             Fate::Abort if history != self.own() => Fate::Unknowable,
             fate => fate,
         })

@@ -26,17 +26,17 @@ use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
 use crate::replica::handle::Handle;
 use crate::tls::{Stream, Tls};
 
-/// One try over one member of the other cluster: it may wait for a leader of its own.
+/// Timeout for one attempt on one member of the other cluster, which may have to wait for its own leader.
 const TRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// A link that answers nothing ends within these two.
+/// These timeouts bound how long an unresponsive connection can block a call.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// To ask a cluster who it is.
+/// Timeout for asking a cluster for its identity.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same where silence means that it is gone.
+/// The longer identity timeout for when no response means that the cluster is considered gone.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// A cluster that nobody is known to be is looked for behind each name at most so often.
+/// Minimum interval between identity checks of a link while searching for an unknown cluster ID.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// A cached identity that is older than this is checked before a transaction begins, because the cluster may have been
 /// restored. The check is best effort: a stale identity only aborts the transaction.
@@ -65,19 +65,19 @@ impl Interceptor for SendSecret {
     }
 }
 
-/// One other cluster.
+/// The connections to one other cluster.
 #[derive(Clone, Debug)]
 struct ClusterLink {
-    /// The settings that the clients were made from: where the cluster is, and what its members are known by.
+    /// The URL and certificate settings from which the clients were built.
     urls: String,
     certificates: String,
     clients: Vec<Client>,
-    /// Who is called first.
+    /// Index of the client to try first.
     first: usize,
-    /// Nobody answered the last call.
+    /// No member responded to the last call.
     is_silent: bool,
     history: Option<ClusterHistory>,
-    /// When somebody was looked for behind this name.
+    /// When this link was last checked in a search for a cluster ID.
     looked: Instant,
     /// When `history` was last checked.
     refreshed: Instant,
@@ -90,7 +90,7 @@ pub(crate) struct Links {
     by_name: Mutex<BTreeMap<String, ClusterLink>>,
 }
 
-/// Whether another member of the same cluster may do better.
+/// Whether retrying on another member of the same cluster may succeed.
 pub(super) fn is_worth_another_try(status: &Status) -> bool {
     matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
         || status.message() == NOT_FOR_LEARNER
@@ -105,7 +105,7 @@ impl Links {
         self.by_name.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// All clusters that the settings name.
+    /// The names of all clusters that have a participant setting.
     pub(crate) fn names(&self) -> Vec<String> {
         let overview = self.handle.overview();
         overview.catalog().settings(PARTICIPANT).map(|(name, _)| name[PARTICIPANT.len()..].to_owned()).collect()
@@ -141,7 +141,7 @@ impl Links {
         Ok(link)
     }
 
-    /// Lets in the members of the clusters that the settings describe now, and no others.
+    /// Updates the TLS trust to accept exactly the clusters in the current settings.
     pub(crate) fn trust(&self) {
         let overview = self.handle.overview();
         let described = overview.catalog().settings(PARTICIPANT_TLS);
@@ -151,7 +151,7 @@ impl Links {
     fn client(&self, name: &str, url: &str) -> Result<Client, Status> {
         let wrong = |why: String| Status::failed_precondition(format!("{PARTICIPANT}…: {url:?}: {why}"));
         let uri: Uri = url.parse().map_err(|error| wrong(format!("{error}")))?;
-        // TLS is ours, with the certificates of the client port. The library must not look for any of its own.
+        // `dial` sets up TLS itself. Use an `http` URL so that tonic does not add its own.
         let plain = format!("http://{}", uri.authority().ok_or_else(|| wrong("it has no host".to_owned()))?);
         let endpoint = Endpoint::from_shared(plain)
             .map_err(|error| wrong(error.to_string()))?
@@ -166,7 +166,7 @@ impl Links {
             async move { dial(&tls, &name, &uri).await.map(TokioIo::new) }
         });
         let channel = endpoint.connect_with_connector_lazy(connect);
-        // What a participant has read goes into one entry of the log.
+        // A participant's read results must fit in one log entry.
         Ok(ParticipantClient::with_interceptor(channel, secret).max_decoding_message_size(ENTRY_DATA_BYTES_MAX))
     }
 
@@ -175,7 +175,7 @@ impl Links {
         self.link(name).map(|link| link.clients).unwrap_or_default()
     }
 
-    /// Calls one member after the other until one answers.
+    /// Tries each member in turn until one responds.
     pub(crate) async fn call<T, F>(&self, name: &str, call: impl Fn(Client) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -184,7 +184,7 @@ impl Links {
         let count = link.clients.len();
         let mut last = Status::unavailable(format!("participant {name:?} has no URL"));
         for at in (link.first..link.first + count).map(|at| at % count) {
-            // Who does not answer is not the next one's first choice, even if this caller stops waiting.
+            // Advance before the call, so that the next caller skips an unresponsive member even if this call is cancelled.
             self.note(name, |link| link.first = (at + 1) % count);
             let answered = timeout(TRY_TIMEOUT, call(link.clients[at].clone())).await;
             match answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))) {
@@ -203,7 +203,8 @@ impl Links {
         self.lock().get_mut(name).map(change);
     }
 
-    /// What the settings call a cluster. If none is known to be it, they are asked who they are: a name may stand for another one by now.
+    /// The participant name of a cluster ID. If no cached identity matches, asks the clusters again, since a name may now refer
+    /// to a different cluster.
     pub(crate) async fn name_of(&self, cluster: u64) -> Option<String> {
         if let Some(name) = self.known_name_of(cluster) {
             return Some(name);
@@ -220,7 +221,7 @@ impl Links {
         self.names().into_iter().find(|name| self.link(name).is_ok_and(is_it))
     }
 
-    /// Many may look for the same cluster, again and again, that is nowhere.
+    /// Rate-limits identity checks, because many transactions may repeatedly search for a cluster that does not exist.
     fn is_worth_a_look(&self, name: &str) -> bool {
         let mut links = self.lock();
         let Some(link) = links.get_mut(name) else { return false };
@@ -231,7 +232,8 @@ impl Links {
         is_worth_it
     }
 
-    /// Asks all members behind each name who they are. `given_up`: names of clusters that were destroyed, as a person says.
+    /// Asks every member of every named cluster for its identity. `given_up` lists the clusters that an administrator declared
+    /// destroyed.
     pub(crate) async fn ask_all(&self, given_up: &[String]) -> Vec<NamedCluster> {
         let links = self.names().into_iter().filter_map(|name| Some((self.link(&name).ok()?.history, name)));
         let asked = links.map(|(before, name)| async move {
@@ -249,7 +251,7 @@ impl Links {
         join_all(members).await.into_iter().flatten().max_by_key(|history| history.incarnation)
     }
 
-    /// What the settings call a cluster, without asking anybody. All names, where it has not told who it is since this member began.
+    /// The participant name of a cluster ID, from the cache only. Returns all names if the cluster has not identified itself yet.
     pub(crate) fn names_known_of(&self, cluster: u64) -> Vec<String> {
         let links = self.lock();
         let is_it = |link: &ClusterLink| link.history.is_some_and(|history| history.cluster == cluster);
@@ -258,8 +260,8 @@ impl Links {
         known.unwrap_or_else(|| self.names())
     }
 
-    /// Which cluster has this name, and which history it lives in. Of a cluster that did not answer last time an old answer is not enough:
-    /// nothing should begin that waits for it.
+    /// The current history of the named cluster. The cached value is not used if the last call failed, so that no transaction
+    /// starts with an unreachable participant.
     pub(crate) async fn history(&self, name: &str) -> Result<ClusterHistory, Status> {
         let link = self.link(name)?;
         if let Some(known) = link.history.filter(|_| !link.is_silent) {
@@ -270,7 +272,7 @@ impl Links {
             return Ok(timeout(REFRESH_TIMEOUT, self.identify(name)).await.ok().and_then(Result::ok).unwrap_or(known));
         }
         self.identify(name).await.map_err(|status| {
-            // Its code is about our call to that cluster, and not about the one of the client.
+            // Replace the status code, which describes the call to the other cluster and not the client's call.
             Status::unavailable(format!(
                 "participant {name:?} did not say who it is, so nothing was begun: {}: see whether its members run, and have the client \
                  URLs of {PARTICIPANT}{name}: {}",
@@ -287,7 +289,7 @@ impl Links {
         Ok(history)
     }
 
-    /// The cluster may have been restored, or the name stands for another one now: it is asked again.
+    /// Clears the cached identity, because the cluster may have been restored or replaced.
     pub(crate) fn forget_history(&self, name: &str) {
         self.note(name, |link| link.history = None);
     }

@@ -1,4 +1,4 @@
-//! Three phases without a coordinator: a participant in doubt has the participants decide.
+//! Finishes a three-phase transaction without its coordinator by running Paxos among the participants.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use tonic::Status;
 use super::wire::{answer_of, ballot_to_wire, to_wire};
 use super::{Transactions, links};
 
-/// Who does not answer within this is asked again in the next round.
+/// Timeout for one round of requests. Participants that do not respond are asked again in the next round.
 const ROUND: Duration = Duration::from_secs(5);
-/// Between two rounds.
+/// Pause after a round without progress.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// After so many rounds this takeover ends, and a later one tries again.
+/// A takeover gives up after this many rounds, and a later one tries again.
 const ROUNDS_MAX: usize = 10;
 
 impl Transactions {
@@ -79,7 +79,7 @@ impl Transactions {
         }
     }
 
-    /// Asks for a promise, or to accept a value.
+    /// Sends a Paxos request: for a promise if `value` is `None`, and otherwise to accept it.
     pub(super) async fn ask_acceptor(
         &self,
         name: &str,
@@ -95,10 +95,11 @@ impl Transactions {
             async move { client.agree(request).await }
         };
         let answer = self.links.call(name, ask).await?;
-        answer_of(&answer).ok_or_else(|| Status::internal("the participant answered what this release does not know"))
+        answer_of(&answer)
+            .ok_or_else(|| Status::internal("the participant sent a response that this release does not support"))
     }
 
-    /// Who does not hear it asks by itself.
+    /// Sends the decision to all participants once. Any that miss it will ask for it later.
     async fn tell(&self, id: TransactionId, acceptors: &[ClusterHistory], commits: bool) {
         let told = acceptors.iter().map(|to| async move {
             if to.cluster == self.own().cluster {
@@ -108,7 +109,7 @@ impl Transactions {
             }
             let Some(name) = self.links.name_of(to.cluster).await else { return };
             if let Err(status) = self.tell_decision(&name, id, *to, commits).await {
-                tracing::warn!(%id, participant = name, "is not told what was decided: {}", status.message());
+                tracing::warn!(%id, participant = name, "cannot send the decision to a participant: {}", status.message());
             }
         });
         join_all(told).await;

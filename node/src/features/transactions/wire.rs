@@ -1,4 +1,4 @@
-//! Between the protocol's types and the wire's.
+//! Converts between the commit protocol's types and their protobuf messages.
 
 use bytes::Bytes;
 use prost::Message;
@@ -85,7 +85,7 @@ pub(crate) fn answer_to_wire(answer: AcceptorAnswer) -> pb::AgreeResponse {
     pb::AgreeResponse { answer: answer.into(), ballot: ballot.map(ballot_to_wire), commit }
 }
 
-/// None: a later release has answered something that this one does not know.
+/// Returns `None` for a response kind from a later release.
 pub(super) fn answer_of(answer: &pb::AgreeResponse) -> Option<AcceptorAnswer> {
     let ballot = answer.ballot.map(ballot_of);
     match answer.answer() {
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_acceptor_answers_arrives() {
+    fn acceptor_answers_round_trip() {
         let ballot = Ballot { round: 0, proposer: 0 };
         for answer in [
             AcceptorAnswer::Promised { accepted: None },

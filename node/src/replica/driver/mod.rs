@@ -1,8 +1,8 @@
-//! The loop around the member: receives inputs, steps the member, and carries out its effects. It decides nothing about requests
-//! or consensus; that is [`quorate_member::Member`]'s.
+//! The member's event loop: it receives inputs, steps [`quorate_member::Member`] and executes the resulting effects. All
+//! decisions about requests and consensus are made there.
 //!
-//! One thread. It never blocks on a disk, a socket or a lock that is held for long: the log thread flushes, the apply
-//! thread applies, connections have their own tasks.
+//! The driver is one thread and never blocks on a disk, a socket or a long-held lock. The log thread flushes, the apply thread
+//! applies, and each connection has its own task.
 
 mod status;
 
@@ -30,32 +30,32 @@ use status::Counts;
 
 /// Inputs handled before effects are submitted together: bounds latency under load.
 const BATCH_INPUTS_MAX: usize = 4096;
-/// Requests that waited unseen for an answer of another member and are taken before it: few enough to hold up nothing.
+/// Maximum number of deferred requests that are handled before a peer's response. Small enough not to delay it.
 const UNSEEN_MAX: usize = 256;
-/// Connections to members that left are looked for this often, and the versions of those that are connected.
+/// Interval for closing connections to removed members and collecting the versions of connected ones.
 const SWEEP_EVERY_US: u64 = 500_000;
 /// The same interval while a new cluster waits for its first version.
 const FIRST_SWEEPS_US: u64 = 10_000;
 
-/// Where effects go.
+/// The destinations of the member's effects.
 pub(crate) struct Outlets {
     pub log: Sender<Vec<(WriteSeq, Record)>>,
     pub apply: Sender<ApplyInput>,
     pub peers: Peers,
     pub shared: Arc<Shared>,
     pub is_activated: bool,
-    /// Says durably why this member may never speak again.
+    /// The file that records why this member has halted permanently.
     pub halted: PathBuf,
 }
 
-/// Who waits for the answer to a request. Those who write wait in [`Shared`]: the apply thread answers them itself.
+/// A caller that waits for a response. Writers wait in [`Shared`] instead, where the apply thread answers them directly.
 enum PendingRequest {
     Read(oneshot::Sender<Result<(), CallError>>),
     Change(oneshot::Sender<Result<ConfigId, CallError>>),
     Transfer(oneshot::Sender<Result<(), CallError>>),
 }
 
-/// The one clock of a driver.
+/// The driver's only source of time.
 pub(crate) type DriverClock = Box<dyn Fn() -> Time + Send>;
 
 pub(crate) struct Driver {
@@ -66,7 +66,7 @@ pub(crate) struct Driver {
     to_write: Vec<(WriteSeq, Record)>,
     /// The log is durable up to here.
     written: WriteSeq,
-    /// Messages that wait for more.
+    /// Messages that are held until their log write is durable.
     sends: VecDeque<(WriteSeq, MemberId, Msg)>,
     callers: BTreeMap<Token, PendingRequest>,
     staged: Option<Box<Staged>>,
@@ -76,7 +76,7 @@ pub(crate) struct Driver {
     is_over: bool,
 }
 
-/// What disk and memory say now.
+/// The current disk, memory and quota status.
 pub(crate) fn own_space(shared: &Shared) -> OwnSpace {
     OwnSpace {
         is_disk_low: shared.disk.is_low(),
@@ -104,7 +104,7 @@ impl Driver {
         }
     }
 
-    /// Runs until told to stop. An error means that this member may not speak any more.
+    /// Runs until asked to stop. An error is fatal: the member must send no further messages.
     pub(crate) fn run(mut self) -> anyhow::Result<()> {
         let result = self.serve();
         let mut last = Vec::new();
@@ -116,7 +116,7 @@ impl Driver {
                 _ => {}
             }
         }
-        // What had not come this far was certainly not executed.
+        // The remaining requests never reached the member, so they were not executed.
         self.out.shared.waiters.end();
         self.out.shared.replicas.end();
         result
@@ -140,12 +140,13 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits for an input and takes what has arrived with it, each at its own reading of the clock: one that is handled
-    /// late must not count as heard in time.
+    /// Waits for input and handles everything that has arrived. Each input gets a fresh timestamp, so that one that is handled
+    /// late is not treated as timely.
     fn take_inputs(&mut self) -> anyhow::Result<()> {
         let look = self.wait();
         if !look.reads {
-            // They came while a question was under way, and go with the next one, which its answer sets off.
+            // These reads arrived while a ReadIndex request was in flight. Queue them now, so that they join the next request,
+            // which its response triggers.
             for _ in 0..UNSEEN_MAX {
                 let Some(input) = self.inbox.request() else { break };
                 self.take((self.clock)(), input)?;
@@ -163,7 +164,7 @@ impl Driver {
         self.inbox.urgent().into_iter().try_for_each(|input| self.take((self.clock)(), input))
     }
 
-    /// A deadline that has passed counts only after everything that had arrived by then.
+    /// Fires an expired deadline, but only after handling the urgent inputs that have already arrived.
     fn tick(&mut self) -> anyhow::Result<()> {
         let now = (self.clock)();
         if self.member.deadline() > now {
@@ -215,7 +216,7 @@ impl Driver {
                 Ok(())
             }
             DriverInput::Entries { range, sender } => {
-                // Who asked may have given up.
+                // The caller may have gone away.
                 let _ = sender.send(self.entries(range));
                 Ok(())
             }
@@ -228,7 +229,7 @@ impl Driver {
                 let meta = staged.meta.clone();
                 self.staged = Some(staged);
                 let stepped = self.step(now, MemberInput::SnapshotReady { from, term, meta });
-                // The core took it just now or does not want it: then it is removed.
+                // If the Raft core did not install the snapshot, dropping it removes its files.
                 self.staged = None;
                 stepped
             }
@@ -239,7 +240,7 @@ impl Driver {
         }
     }
 
-    /// What a message promises is durable: it may leave.
+    /// Sends the messages whose log writes are now durable.
     fn send_what_waited(&mut self, upto: WriteSeq) {
         self.written = upto;
         while let Some((_, to, msg)) = self.sends.pop_front_if(|(seq, _, _)| *seq <= upto) {
@@ -261,7 +262,7 @@ impl Driver {
         anyhow::bail!("{why}")
     }
 
-    /// Notes who waits for the answer to a request.
+    /// Registers a waiting caller and returns its request token.
     fn expect(&mut self, caller: PendingRequest) -> Token {
         let token = Token(self.out.shared.numbers.fetch_add(1, Ordering::Relaxed));
         self.callers.insert(token, caller);
@@ -274,7 +275,7 @@ impl Driver {
         effects.into_iter().try_for_each(|effect| self.carry_out(now, effect))
     }
 
-    /// An error means that nothing more may leave this process.
+    /// After an error, the process must send no further messages.
     fn carry_out(&mut self, now: Time, effect: MemberEffect) -> anyhow::Result<()> {
         match effect {
             MemberEffect::Write { seq, record } => self.to_write.push((seq, record)),
@@ -316,7 +317,7 @@ impl Driver {
         self.apply(ApplyInput::Install(staged));
     }
 
-    /// From the first one asked for, without gaps, as many as fit an answer.
+    /// Consecutive entries from the start of `range`, up to the response size limit.
     fn entries(&self, range: MissingEntries) -> Vec<Entry> {
         let mut bytes = 0;
         let held = (range.first..=range.last).map_while(|index| self.member.node().entry_at(index));
@@ -332,11 +333,11 @@ impl Driver {
         self.out.apply.send(input).expect("the apply thread lives as long as the driver");
     }
 
-    /// One submission to the log for everything this round wrote, and one to each peer.
+    /// Submits this iteration's writes to the log as one batch, and its messages as one batch per peer.
     fn submit(&mut self, now: Time) -> anyhow::Result<()> {
         if !self.to_write.is_empty() {
             let batch = std::mem::take(&mut self.to_write);
-            // A log thread that is gone has reported why; that report is next in the inbox.
+            // If the log thread has exited, its error is already in the inbox.
             let _ = self.out.log.send(batch);
         }
         self.out.peers.flush().into_iter().try_for_each(|unsent| self.step(now, unsent))
@@ -351,7 +352,7 @@ impl Driver {
         }
     }
 
-    /// The caller may have given up; nobody else waits for this answer.
+    /// Fails a request. The caller may have gone away.
     fn fail(&mut self, token: Token, error: CallError) {
         match self.callers.remove(&token) {
             Some(PendingRequest::Read(sender)) => drop(sender.send(Err(error))),
@@ -361,7 +362,7 @@ impl Driver {
         }
     }
 
-    /// It must not speak after a restart either.
+    /// Records the halt on disk, so that it survives a restart.
     fn halt(&self, why: &str) -> anyhow::Error {
         let file = &self.out.halted;
         match quorate_datadir::durable_file::write_durably(file, format!("{why}\n").as_bytes()) {
@@ -378,7 +379,7 @@ impl Driver {
             RaftEvent::BecameFollower { .. } => self.out.peers.stop_snapshots(),
             RaftEvent::ConfigActive { config, .. } => self.out.peers.set_members(config),
             RaftEvent::ConfigCommitted { at, config } => self.out.peers.set_committed(*at, Arc::new(config.clone())),
-            // They find the others at once. Left alone they would wait here until somebody ends this process.
+            // Disconnect the clients, so that they switch to another member instead of waiting here until the process is stopped.
             RaftEvent::Removed { .. } => drop(self.out.shared.leaving.send_replace(true)),
             RaftEvent::Reverted { held, last_index } => {
                 return Err(self.halt(&format!(

@@ -1,4 +1,4 @@
-//! The driver between its queues, with a clock that moves on by itself.
+//! Tests the driver through its queues, with a clock that advances on every reading.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{self, Receiver};
@@ -16,10 +16,10 @@ use crate::transport::testing::{CheckpointedMember, local, small_member};
 
 const OWN: MemberId = MemberId(1);
 const LEADER: MemberId = MemberId(2);
-/// What a reading of the clock takes.
+/// The time that passes with each reading of the clock.
 const READING_US: u64 = 1_000;
 
-/// A follower of three that no peer can reach, and whatever its threads would do waits.
+/// A follower in a three-member cluster, without peer connections or log and apply threads.
 struct Bench {
     driver: Driver,
     inbox: Inbox,
@@ -83,7 +83,7 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn an_input_is_handled_at_a_reading_of_the_clock_that_follows_its_arrival() {
+async fn each_input_is_handled_with_a_fresh_timestamp() {
     let mut bench = Bench::new();
     (1..=20).for_each(|round| bench.heartbeat(round));
     let before = bench.time.load(std::sync::atomic::Ordering::Relaxed);
@@ -91,20 +91,20 @@ async fn an_input_is_handled_at_a_reading_of_the_clock_that_follows_its_arrival(
     let contact = bench.driver.member.node().status().leader_contact.expect("it heard its leader");
     assert!(
         contact.0 >= before + 20 * READING_US,
-        "the last of 20 was heard {} us after the first",
+        "the last of 20 heartbeats was handled only {} us after the first",
         contact.0 - before
     );
 }
 
 #[tokio::test]
-async fn nobody_stands_for_election_before_it_has_heard_what_had_arrived() {
+async fn queued_heartbeats_are_handled_before_the_election_timeout() {
     let mut bench = Bench::new();
     bench.heartbeat(1);
     bench.driver.take_inputs().expect("goes on");
-    // Only who has its term on disk stands.
+    // A member campaigns only after its term is durable.
     bench.inbox.tell(MemberInput::Written { upto: WriteSeq(1) });
     bench.driver.take_inputs().expect("goes on");
-    // More requests than are taken at once, and behind them the leader's next word.
+    // Queue more requests than one batch holds, followed by the leader's next heartbeat.
     for _ in 0..2 * BATCH_INPUTS_MAX {
         bench.inbox.tell(DriverInput::Read { level: ReadLevel::Latest(ReadMode::Index), sender: oneshot::channel().0 });
     }
@@ -118,5 +118,9 @@ async fn nobody_stands_for_election_before_it_has_heard_what_had_arrived() {
     assert_eq!(bench.driver.member.node().leader(), Some(LEADER));
     bench.pass(10_000_000);
     bench.driver.tick().expect("goes on");
-    assert_eq!(bench.driver.member.node().role(), RoleName::PreCandidate, "silence is minded as ever");
+    assert_eq!(
+        bench.driver.member.node().role(),
+        RoleName::PreCandidate,
+        "without heartbeats the election timeout fires"
+    );
 }

@@ -7,17 +7,17 @@ use quorate_state::AuditMark;
 use super::PeerFrameError;
 use super::fields::{u8_of, u64_of};
 
-/// What a member is asked to do as any client might.
+/// An operation that the auditor asks a member to perform as a client would.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuditQuestion {
     Write {
         round: u64,
     },
-    /// What does a linearizable read see? `index` is that of the mark whose hash is wanted.
+    /// Reads the probe linearizably, and returns the state hash at the probe write with this `index`.
     Read {
         index: Index,
     },
-    /// What does a read see that must follow this index?
+    /// Reads the probe from a state that includes at least this index.
     ReadAfter {
         index: Index,
     },
@@ -25,7 +25,7 @@ pub enum AuditQuestion {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AuditAnswer {
-    /// It cannot tell now.
+    /// The member cannot answer now.
     Unavailable,
     Written {
         mark: AuditMark,

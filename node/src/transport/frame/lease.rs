@@ -8,16 +8,16 @@ use super::fields::{i64_of, u8_of};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseQuestion {
-    /// Begin the lease's time anew, and say how long it is.
+    /// Renews the lease and returns its TTL.
     KeepAlive(i64),
     TimeToLive(i64),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LeaseAnswer {
-    /// Somebody else may know.
+    /// This member is not the leader.
     NotLeading,
-    /// There is no such lease, or it is about to end.
+    /// The lease does not exist or is about to expire.
     NotFound,
     Lives(LeaseTime),
 }

@@ -78,8 +78,8 @@ pub(super) fn change(body: &mut Bytes) -> Result<Change, PeerFrameError> {
     })
 }
 
-/// The refusals a caller of a forwarded change branches on travel whole; the rest is told as "not leader", which makes
-/// the caller look again.
+/// Encodes the result of a forwarded change. Refusals that the caller distinguishes are sent in full. All others become "not
+/// leader", which makes the caller retry.
 pub(super) fn put_answer(answer: &ChangeAnswer, out: &mut BytesMut) {
     match answer {
         ChangeAnswer::Done(at) => {

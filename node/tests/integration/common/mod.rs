@@ -20,11 +20,11 @@ use tempfile::TempDir;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-/// Far above what anything here takes; only a hang reaches it.
+/// A timeout that only a hang reaches.
 const LIMIT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Asks again until there is an answer.
+/// Retries until there is a result.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
     let asked = async {
         loop {
@@ -66,7 +66,7 @@ impl Member {
         (Ipv4Addr::LOCALHOST, self.ports.admin).into()
     }
 
-    /// It was started and has not ended by itself.
+    /// Whether the process was started and has not exited.
     pub fn is_running(&mut self) -> bool {
         self.ended().is_none() && self.is_started()
     }
@@ -104,17 +104,17 @@ impl Member {
         Ok(self.kv().put(request).await?.into_inner().header.map_or(0, |h| h.revision))
     }
 
-    /// Puts until it is acknowledged. Putting one value twice changes nothing a test looks at.
+    /// Retries a put until it is acknowledged. Tests do not depend on whether it is applied twice.
     pub async fn put_surely(&self, key: &str, value: &str) {
         until("a put is acknowledged", || async { self.put(key, value).await.ok() }).await;
     }
 
-    /// Nobody can so much as connect.
+    /// Whether the member refuses connections.
     pub fn refuses_clients(&self) -> bool {
         std::net::TcpStream::connect(("127.0.0.1", self.ports.client)).is_err()
     }
 
-    /// Keys with a prefix "k" this member holds, without asking anybody.
+    /// The member's local keys with the prefix "k", from a serializable read.
     pub async fn count_here(&self) -> Option<i64> {
         let request = RangeRequest {
             key: "k".into(),
@@ -148,9 +148,9 @@ impl Member {
 }
 
 pub struct Cluster {
-    /// Of whoever is started next.
+    /// Applies to members that are started from now on.
     pub flags: Vec<String>,
-    /// In milliseconds, of whoever is started next.
+    /// In milliseconds. Applies to members that are started from now on.
     pub election_timeout: u64,
     pub members: Vec<Member>,
     /// Declared last, so that it is deleted after the members have printed their logs.
@@ -158,12 +158,12 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Members that found a cluster, with more flags for each.
+    /// Bootstraps a cluster, with extra flags for each member.
     pub fn start(count: usize, flags: &[&str]) -> Cluster {
         let mut cluster = Cluster {
             dir: tempfile::tempdir().expect("a temporary directory"),
             flags: flags.iter().map(|f| (*f).to_owned()).collect(),
-            // Tests share few cores: an election must not begin because a thread waited for one.
+            // Tests share few cores, and CPU starvation must not trigger an election.
             election_timeout: 600,
             members: Vec::new(),
         };
@@ -176,7 +176,7 @@ impl Cluster {
         cluster
     }
 
-    /// One more member, not started.
+    /// Adds a member without starting it.
     pub fn add(&mut self) -> usize {
         let at = self.members.len();
         let program = Path::new(env!("CARGO_BIN_EXE_quorate-node"));
@@ -193,7 +193,7 @@ impl Cluster {
         self.members[at].log()
     }
 
-    /// Of all members there ever were.
+    /// Covers every member that was ever added.
     pub fn logs(&self) -> String {
         let files =
             std::fs::read_dir(self.dir.path()).expect("a directory").map(|entry| entry.expect("an entry").path());
@@ -227,7 +227,7 @@ impl Cluster {
         member.spawn(adjust).expect("the member starts");
     }
 
-    /// Where the leader is, once it says of itself that it can serve.
+    /// Waits for a leader that reports that it is ready, and returns its position.
     pub async fn leader(&self) -> usize {
         until("there is a leader", || async {
             for (at, member) in self.members.iter().enumerate().filter(|(_, m)| m.is_started()) {

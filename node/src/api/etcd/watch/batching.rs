@@ -11,8 +11,8 @@ pub(super) struct Part {
     pub is_fragment: bool,
 }
 
-/// Cuts events into responses of about `bytes_max`, old values included: between revisions, and within one only if the client
-/// allows it.
+/// Splits events into responses of about `bytes_max`, counting previous values. A revision is split only if the client allows
+/// fragments.
 pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Vec<Part> {
     let mut all: Vec<Part> = Vec::new();
     let (mut part, mut bytes) = (Vec::new(), 0);
@@ -32,7 +32,7 @@ pub(super) fn parts(events: Vec<Event>, bytes_max: usize, may_split: bool) -> Ve
     all
 }
 
-/// Drops what is beyond `bytes_max`, whole revisions only, and gives the revision to go on at.
+/// Truncates the events to about `bytes_max` at a revision boundary, and updates `next_revision`.
 pub(super) fn keep_bytes(events: &mut Events, bytes_max: usize) {
     let mut bytes = 0;
     let too_much = events.events.iter().position(|event| {
@@ -42,7 +42,7 @@ pub(super) fn keep_bytes(events: &mut Events, bytes_max: usize) {
     let Some(at) = too_much else { return };
     let first = events.events[0].revision();
     let cut = events.events[at].revision();
-    // One revision is sent whole, however large.
+    // The first revision is always sent in full, however large it is.
     let cut = if cut > first { cut } else { first + 1 };
     let kept = events.events.partition_point(|event| event.revision() < cut);
     if kept < events.events.len() {
@@ -75,7 +75,7 @@ mod tests {
         revisions.iter().map(event).collect()
     }
 
-    /// Each event weighs about 100 bytes on the wire.
+    /// Each event takes about 100 bytes on the wire.
     fn cut(revisions: &[i64], bytes_max: usize, may_split: bool) -> Vec<(usize, bool)> {
         let events = events(revisions);
         parts(events, bytes_max, may_split).iter().map(|part| (part.events.len(), part.is_fragment)).collect()
@@ -89,18 +89,18 @@ mod tests {
     }
 
     #[test]
-    fn a_large_revision_is_split_only_for_who_allows_it() {
+    fn a_large_revision_is_split_only_if_fragments_are_allowed() {
         assert_eq!(cut(&[2, 2, 2, 2, 2], 250, false), [(5, false)]);
         assert_eq!(cut(&[2, 2, 2, 2, 2], 250, true), [(2, true), (2, true), (1, false)]);
     }
 
     #[test]
-    fn one_event_above_the_limit_is_sent_all_the_same() {
+    fn an_oversized_event_is_still_sent() {
         assert_eq!(cut(&[2, 3], 10, true), [(1, false), (1, false)]);
     }
 
     #[test]
-    fn old_values_weigh_as_much_as_new_ones() {
+    fn previous_values_count_toward_the_size_limit() {
         let old = KeyValue { value: Bytes::from(vec![0; 200]), ..Default::default() };
         let deleted = |event: &Event| Event { replaced: Some(Arc::new(old.clone())), ..event.clone() };
         let all: Vec<_> = events(&[2, 2, 2, 2]).iter().map(deleted).collect();
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_read_in_stretches_of_whole_revisions() {
+    fn history_is_truncated_at_revision_boundaries() {
         let read = |revisions: &[i64], bytes_max| {
             let mut read = Events { events: events(revisions), next_revision: 9 };
             keep_bytes(&mut read, bytes_max);
@@ -116,8 +116,8 @@ mod tests {
         };
         assert_eq!(read(&[2, 3, 4], 1000), (3, 9));
         assert_eq!(read(&[2, 3, 4], 200), (2, 4));
-        assert_eq!(read(&[2, 3, 3, 4], 200), (1, 3), "a revision is not cut");
-        assert_eq!(read(&[2, 2, 2, 4], 100), (3, 4), "the first one comes whole");
+        assert_eq!(read(&[2, 3, 3, 4], 200), (1, 3), "a revision is not split");
+        assert_eq!(read(&[2, 2, 2, 4], 100), (3, 4), "the first revision is kept in full");
         assert_eq!(read(&[2], 10), (1, 9));
     }
 }

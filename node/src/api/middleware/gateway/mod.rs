@@ -1,7 +1,7 @@
-//! The JSON gateway: etcd's calls by plain HTTP, for curl and for languages without gRPC.
+//! The JSON gateway, which serves the API over plain HTTP for curl and for languages without gRPC.
 //!
-//! A call becomes the gRPC call that it stands for, and passes the same gate with the same certificate. Names of fields are etcd's, bytes are
-//! in Base64, and numbers of 64 bits are text. Calls that answer more than once give a line for each answer.
+//! Each request is translated to its gRPC call and passes the same access checks with the same certificate. Field names are
+//! etcd's, bytes are Base64, and 64-bit integers are strings. Streaming calls return one line per response.
 
 mod fields;
 pub(crate) mod from_json;
@@ -33,7 +33,7 @@ use crate::api::response::StreamedResponse;
 use crate::api::response::wire::PREFIX_BYTES;
 use crate::replica::handle::{CallError, Shared};
 
-/// What stands behind `/v3/`, and the method that it stands for.
+/// Maps each path under `/v3/` to its gRPC method.
 pub(crate) const CALLS: &[(&str, &str)] = &[
     ("kv/range", "etcdserverpb.KV/Range"),
     ("kv/put", "etcdserverpb.KV/Put"),
@@ -94,19 +94,19 @@ pub(crate) const CALLS: &[(&str, &str)] = &[
     ("transactions/watch", "quorate.v1.Transactions/Watch"),
     ("transactions/resolve", "quorate.v1.Transactions/Resolve"),
 ];
-/// How grpc-gateway's callers name headers of the call itself.
+/// The grpc-gateway prefix for HTTP headers that are forwarded as gRPC metadata.
 const OF_CALL: &str = "grpc-metadata-";
 
-/// The method that a path stands for.
+/// The gRPC method for a request path.
 pub(crate) fn method(uri: &Uri) -> Option<&'static str> {
-    // The last two are those of older releases, which clients still hold.
+    // Some clients still use the prefixes of older etcd releases.
     let path = ["/v3/", "/v3beta/", "/v3alpha/"].iter().find_map(|prefix| uri.path().strip_prefix(prefix))?;
     CALLS.iter().find(|(known, _)| *known == path).map(|(_, method)| *method)
 }
 
 #[derive(Debug)]
 pub(crate) struct GatewayOptions {
-    /// The largest request.
+    /// Maximum size of a JSON request.
     pub json_bytes_max: usize,
     pub allowed_origins: Vec<String>,
 }
@@ -148,7 +148,7 @@ fn with_error_as_last_line(lines: Body) -> Body {
     Body::new(StreamBody::new(lines))
 }
 
-/// A gRPC call that has its memory, but no request messages yet.
+/// A gRPC call that has reserved its memory but has no request messages yet.
 struct GatewayCall {
     gated: Gated,
     method: MethodDescriptor,
@@ -253,7 +253,7 @@ pub(crate) fn described(method: &str) -> Result<MethodDescriptor, Status> {
     found.ok_or_else(|| Status::unimplemented(format!("{method} is not there")))
 }
 
-/// Headers of ours, and those that the caller means for the call.
+/// Selects the headers to forward as gRPC metadata: authorization, the timeout, Quorate's headers and prefixed ones.
 fn headers_of_call(given: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in given {
@@ -271,7 +271,7 @@ fn headers_of_call(given: &HeaderMap) -> HeaderMap {
     headers
 }
 
-/// As both generations of grpc-gateway write it.
+/// An error body that is compatible with both major versions of grpc-gateway.
 fn refused_json(refused: &Status) -> String {
     json!({"error": refused.message(), "code": i32::from(refused.code()), "message": refused.message()}).to_string()
 }
@@ -280,14 +280,14 @@ fn stream_error_json(error: &Status) -> String {
     format!("{{\"error\":{}}}", refused_json(error))
 }
 
-/// A refusal with the code that HTTP has for it.
+/// An error response with the HTTP status that corresponds to the gRPC code.
 pub(crate) fn refusal(refused: &Status) -> Response<Body> {
     let mut response = answer_with(http_code(refused.code()), refused_json(refused));
     response.headers_mut().extend(headers::take_ours(&mut refused.metadata().clone().into_headers()));
     response
 }
 
-/// To whoever asks for a call that there is not.
+/// The response for an unknown path.
 pub(crate) fn no_such_call(uri: &Uri) -> Response<Body> {
     let why = format!("{}: there is no such call", uri.path());
     answer_with(StatusCode::NOT_FOUND, refused_json(&Status::not_found(why)))
@@ -304,7 +304,7 @@ fn with_type(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-/// As grpc-gateway has it.
+/// Maps gRPC codes to HTTP statuses, following grpc-gateway.
 fn http_code(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_stands_for_a_method_that_is_there() {
+    fn every_route_has_a_method_and_every_public_method_a_route() {
         for (path, method) in CALLS {
             assert!(described(method).is_ok(), "{path}: {method}");
         }

@@ -17,7 +17,7 @@ use crate::api::etcd::kv;
 use crate::api::request::status;
 use crate::config::settings::{REFUSED, TRANSACTIONS};
 
-/// Why no new transactions are taken.
+/// The reason why new transactions are rejected, if they are.
 fn why_refused(overview: &Overview) -> Option<&'static str> {
     (overview.catalog().setting(TRANSACTIONS) == Some(REFUSED))
         .then_some("this cluster is being stopped, and takes part in no new transactions: try again once it runs again")
@@ -25,7 +25,7 @@ fn why_refused(overview: &Overview) -> Option<&'static str> {
 
 impl Api {
     async fn transact(&self, command: TransactionCommand) -> Result<TransactionAnswer, Status> {
-        // Members of an earlier release could not read the entry.
+        // Check the cluster version first, because members of an earlier release could not decode the entry.
         self.current_overview().await?.require(command.feature()).map_err(status::of_state)?;
         match self.propose(&Command::Transaction(command)).await? {
             quorate_state::Response::Transaction { answer, .. } => Ok(answer),

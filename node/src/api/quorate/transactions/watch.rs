@@ -1,6 +1,6 @@
-//! `quorate.v1.Transactions.Watch`: states of transactions as they change, from what is there on.
+//! `quorate.v1.Transactions.Watch`: streams the current transactions and then their state changes.
 //!
-//! Nothing is buffered for a watcher but what all of them share. Who reads too slowly is told so, and has to begin anew.
+//! All watchers share one buffer. A watcher that falls behind gets an error and must start a new watch.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,21 +21,21 @@ pub(crate) type TransactionStates = Pin<Box<dyn Stream<Item = Result<pb::Transac
 
 pub(crate) struct TransactionWatch {
     api: Api,
-    /// None: all of them.
+    /// The number of the watched transaction, or `None` for all.
     wanted: Option<u64>,
     news: broadcast::Receiver<TransactionNews>,
     /// The state that the watch began with.
     overview: Arc<Overview>,
-    /// Records of that state are told from this number on; none is left at the end.
+    /// The number from which to continue listing the initial records, or `None` when they have all been sent.
     next: Option<u64>,
     is_over: bool,
 }
 
 impl TransactionWatch {
     /// # Errors
-    /// The transaction wanted is not known.
+    /// The requested transaction is unknown.
     pub(crate) async fn begin(api: &Api, wanted: Option<TransactionId>) -> Result<TransactionStates, Status> {
-        // First: what changes while the view is awaited must not be missed.
+        // Subscribe before reading the state, so that no change in between is missed.
         let news = api.handle().transaction_news();
         let overview = api.handle().linearizable_overview().await.map_err(status::of_call)?;
         if wanted.is_none() {
@@ -69,7 +69,7 @@ impl TransactionWatch {
                 }
                 Ok(TransactionNews::Changed { number, state, .. }) => {
                     let record = latest.catalog().transaction(number).map(|(record, _)| record);
-                    // Forgotten already: its end was told long ago to whoever reads in time.
+                    // The record was evicted. A watcher that keeps up has already seen its final state.
                     let Some(record) = record else { continue };
                     return Some(self.tell(number, as_of(record, state)));
                 }
@@ -84,7 +84,7 @@ impl TransactionWatch {
         }
     }
 
-    /// What was there when the watch began: the one wanted, or all that are not over.
+    /// The next record of the initial state: the requested transaction, or each open one.
     fn next_there(&mut self) -> Option<(u64, TransactionRecord)> {
         let from = self.next.take()?;
         if let Some(number) = self.wanted {
@@ -111,7 +111,7 @@ impl TransactionWatch {
     }
 }
 
-/// The record may be further by now. What it has learned since stays, and its state is told in turn.
+/// Reports the record with its state at the time of the event. Its other fields may be more recent.
 fn as_of(record: TransactionRecord, state: TransactionState) -> TransactionRecord {
     TransactionRecord { state, ..record }
 }
