@@ -21,6 +21,8 @@ pub const NAME: &str = "orders";
 /// Pause of each of the four writer workers after a write. About 100 writes per second reveal any outage, and are few enough to verify
 /// after each scenario.
 const WRITER_PAUSE_MS: u32 = 30;
+/// The pause without `--all`. Unoptimized members need a whole processor for a hundred writes per second.
+const SLOW_WRITER_PAUSE_MS: u32 = 200;
 
 pub struct Cluster {
     pub args: KubernetesArgs,
@@ -183,7 +185,7 @@ impl Cluster {
     /// Starts the writer on a node that no scenario touches.
     pub async fn start_writer(&self) -> Result<()> {
         let secret = format!("{NAME}-client-tls");
-        let pause = format!("--pause-ms={WRITER_PAUSE_MS}");
+        let pause = format!("--pause-ms={}", if self.args.all { WRITER_PAUSE_MS } else { SLOW_WRITER_PAUSE_MS });
         self.writer_pod(WRITER, "https://orders:2379", Some(&secret), &[&pause, "--seconds-max=14400"]).await
     }
 
