@@ -67,8 +67,10 @@ fn a_leader_answers_when_all_have_it_or_the_time_is_over() -> Result<(), String>
 
 #[test]
 fn a_removal_that_is_not_committed_makes_no_policy_easier() {
-    let (mut bench, _, index) = written();
+    let (mut bench, term, index) = written();
     bench.step(MemberInput::Change { token: Token(3), expect: None, change: Change::Remove { id: LEADER } });
+    let barrier = bench.member.node().last_index();
+    bench.acknowledge(OTHER, term, barrier);
     assert!(!bench.member.config().contains(LEADER), "the removal is in this leader's log");
     let told = ask(&mut bench, index, demand("ALL"), SECOND_US);
     assert!(told.replicated.is_empty(), "a member that may stay lacks it: {told:?}");
