@@ -6,9 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 
+use crate::chaos::members::channel;
 use crate::poll;
 use crate::scenario::ScenarioReport;
 use crate::writer::{ClientTlsArgs, Writer, WriterArgs};
@@ -78,6 +82,7 @@ async fn suite(local: &mut LocalCluster, report: &mut ScenarioReport) -> Result<
     report.scenario("scale_back_to_three", scaled(local, &writer, 3)).await?;
     report.scenario("an_invalid_edit_is_shown_and_changes_nothing", invalid_edit(local, &writer)).await?;
     report.scenario("nothing_acknowledged_is_lost", async { writer.stop_and_check().await?.check() }).await?;
+    report.scenario("alarms_that_refuse_writes_appear_in_the_status", alarms_reported(local)).await?;
     report.scenario("interrupt_stops_cleanly_and_keeps_data", restarted(local)).await?;
     Ok(())
 }
@@ -206,6 +211,35 @@ async fn invalid_edit(local: &LocalCluster, writer: &Writer) -> Result<String> {
     std::fs::write(local.manifest(), good)?;
     local.ready(3).await?;
     Ok(message.chars().take(100).collect())
+}
+
+async fn alarms_reported(local: &LocalCluster) -> Result<String> {
+    let mut maintenance = MaintenanceClient::new(channel(&local.endpoints()?[0], STOP_LIMIT).await?);
+    for (alarm, reason, message) in [
+        (AlarmType::Nospace, "NoSpace", "WritesRefused: puts are refused"),
+        (AlarmType::Corrupt, "CorruptAlarm", "WritesRefused: writes are refused: an administrator"),
+    ] {
+        let request = |action: AlarmAction| AlarmRequest { action: action.into(), member_id: 0, alarm: alarm.into() };
+        maintenance.alarm(request(AlarmAction::Activate)).await?;
+        poll::until(&format!("the reason {reason}"), READY_LIMIT, POLL, async || {
+            let conditions = local.status()?["conditions"].clone();
+            for (kind, status, reason) in
+                [("Writable", "False", reason), ("Degraded", "True", reason), ("Ready", "False", "WritesRefused")]
+            {
+                let mut all = conditions.as_array().into_iter().flatten();
+                ensure!(
+                    all.any(|c| c["type"] == kind && c["status"] == status && c["reason"] == reason),
+                    "{conditions}"
+                );
+            }
+            ensure!(local.log_tail(20).contains(message), "the operator has not printed {message:?}");
+            Ok(())
+        })
+        .await?;
+        maintenance.alarm(request(AlarmAction::Deactivate)).await?;
+        local.ready(3).await?;
+    }
+    Ok("NOSPACE and CORRUPT".to_owned())
 }
 
 async fn restarted(local: &mut LocalCluster) -> Result<String> {
