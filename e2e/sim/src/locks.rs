@@ -137,7 +137,7 @@ impl World {
         let token = self.token();
         let until = self.now + ttl.unsigned_abs() * SECOND_US;
         self.ask(target, token, TokenPurpose::Lease(lease, until));
-        let payload = encode_proposal(target, token, &Command::LeaseGrant { id: lease, ttl });
+        let payload = encode_proposal(target, token, &self.as_system(Command::LeaseGrant { id: lease, ttl }));
         self.request(target, MemberInput::Write { token, payload })
     }
 
