@@ -46,7 +46,7 @@ pub struct WriterArgs {
     /// Pause of each worker after an acknowledged write, in milliseconds
     #[arg(long, default_value_t = 0)]
     pub pause_ms: u64,
-    /// Each worker connects anew after this many writes; 0: only when it must
+    /// Each worker reconnects after this many writes; 0: only after a failure
     #[arg(long, default_value_t = 0)]
     pub reconnect_every: u64,
     /// Keys start with this

@@ -244,6 +244,43 @@ fn the_top_level_holds_what_the_map_names() {
     }
 }
 
+/// Words that hide the actor or replace a standard term, each with its remedy.
+const RETIRED_WORDS: [(&str, &str); 9] = [
+    ("nobody", "name the actor, as in `no member`"),
+    ("somebody", "name the actor"),
+    ("anybody", "name the actor"),
+    ("everybody", "name the actor"),
+    ("whoever", "name the actor"),
+    ("anew", "write `again`, `re-create` or `reconnect`"),
+    ("for good", "write `permanently`"),
+    ("in vain", "write `timed out` or `failed`"),
+    ("doomed", "say what will happen"),
+];
+
+fn retired_word(line: &str) -> Option<(&'static str, &'static str)> {
+    let (_, comment) = line.split_once("// ").or_else(|| line.split_once("//! "))?;
+    let words: Vec<&str> = comment.split(|c: char| !c.is_alphanumeric() && !"_`".contains(c)).collect();
+    let text = format!(" {} ", words.join(" ").to_lowercase());
+    RETIRED_WORDS.into_iter().find(|(word, _)| text.contains(&format!(" {word} ")))
+}
+
+#[test]
+fn comments_use_no_retired_words() {
+    assert!(retired_word("f(); //! Nobody leads.").is_some() && retired_word("/// `doomed` is a name").is_none());
+    let mut found = Vec::new();
+    for file in crate_dependencies().keys().flat_map(|dir| rust_files(&root().join(dir))).collect::<BTreeSet<_>>() {
+        if file.ends_with("tests/tidy.rs") || file.starts_with(root().join("common/proto/src/generated")) {
+            continue;
+        }
+        let text = std::fs::read_to_string(&file).expect("source files are text");
+        for (number, line) in text.lines().enumerate() {
+            let place = || format!("{}:{}", file.display(), number + 1);
+            found.extend(retired_word(line).map(|(word, remedy)| format!("{} has `{word}`: {remedy}", place())));
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
 /// Type names that may stand for several things, each with its reason.
 const SHARED_TYPE_NAMES: [(&str, &str); 14] = [
     ("Cli", "the command line of each program"),

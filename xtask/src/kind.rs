@@ -113,7 +113,7 @@ pub fn down() -> Result<()> {
     Ok(())
 }
 
-/// Removes the cluster if a suite that was cut off left this namespace in it: nobody knows what else it left.
+/// Removes the cluster if an interrupted suite left this namespace in it, because it may have left other objects too.
 pub fn down_if_left(namespace: &str) -> Result<()> {
     if !is_up() {
         return Ok(());

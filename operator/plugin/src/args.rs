@@ -248,8 +248,8 @@ Examples:
   kubectl quorate backup orders -f orders.db
   kubectl quorate backup orders --member orders-b7xk2 --consistency eventual      what it has, once it has lost the others
 
-Clients write on meanwhile. The file is a snapshot of etcd, which etcdutl reads too. It holds every key and value for whoever can read it. For
-backups every night see examples/backup.yaml. You need the permissions get on the Secret CLUSTER-client-tls (with authentication,
+Clients can keep writing. The file has etcd's snapshot format, which etcdutl reads too. It contains every key and value unencrypted. For
+nightly backups see examples/backup.yaml. You need the permissions get on the Secret CLUSTER-client-tls (with authentication,
 CLUSTER-admin-tls), and get and create on pods/portforward.")]
     Backup {
         cluster: String,
@@ -366,8 +366,8 @@ pub enum TransactionsCommand {
         /// The cluster that coordinates it will never answer again, so --decision counts. Refused if it answers
         #[arg(long, requires = "decision")]
         coordinator_is_gone: bool,
-        /// A participant that was destroyed for good, as spec.transactions.participants calls it. With three phases, --decision counts only if
-        /// most of them are gone
+        /// A participant that is permanently lost, by its name in spec.transactions.participants. With three-phase commit, --decision takes
+        /// effect only if a majority of them is lost
         #[arg(long, value_name = "NAME", requires = "decision")]
         gone: Vec<String>,
         /// Say what would be done, and do nothing

@@ -189,7 +189,7 @@ pub fn remove_others(engine: &Engine, kept: &NodeImage) -> Result<()> {
     let list =
         engine.docker("listing node images").args(["images", "--format", "{{.Repository}}:{{.Tag}}", REPOSITORY]);
     for image in list.output()?.lines().filter(|image| *image != kept.name) {
-        // One that a container of somebody's still uses stays.
+        // This fails harmlessly if a container still uses the image.
         engine.docker("removing an old node image").args(["image", "rm", image]).end()?;
     }
     Ok(())
