@@ -1,4 +1,4 @@
-//! Synchronous replication on real processes: who is named when a member is down, and writes that are executed later or never.
+//! Synchronous replication on real processes: reports on missing replicas, and rollback.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest};
 use tonic::{Code, Request, Response, Status};
 
-/// How often a leader is killed between the two entries of a write: more with this variable.
+/// How often a leader is killed between the two entries of a write, and the variable that overrides it.
 const KILLS: (&str, usize) = ("TEST_KILLS", 4);
 
 fn asking<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
@@ -35,7 +35,7 @@ async fn configure(member: &Member, settings: &[(&str, &str)]) {
     until("settings are changed", || async { member.admin().configure(request.clone()).await.ok() }).await;
 }
 
-/// What the leader says about the cluster's policy, once that is so.
+/// Waits until the leader's replication status satisfies `is_so`.
 async fn standing(cluster: &Cluster, is_so: impl Fn(&Replication) -> bool) -> Replication {
     until("the leader says how replication stands", || async {
         for member in &cluster.members {
@@ -50,10 +50,10 @@ async fn standing(cluster: &Cluster, is_so: impl Fn(&Replication) -> bool) -> Re
 }
 
 #[tokio::test]
-async fn a_write_names_who_acknowledged_it_and_who_did_not() {
+async fn a_write_reports_acknowledging_and_missing_replicas() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
-    // The version that all members understand is agreed on soon after the start.
+    // The cluster version rises soon after the start.
     let first =
         until("all acknowledge", || async { put(&cluster.members[leader], "a", &[("quorate-ack", "all")]).await.ok() });
     let acked = trailer(&first.await, "quorate-acked").expect("it says who");
@@ -81,7 +81,7 @@ async fn a_write_names_who_acknowledged_it_and_who_did_not() {
         assert_eq!((refused.code(), refused.message()), (Code::Aborted, &why[..]));
         assert_eq!(cluster.members[at].get("dropped").await.expect("reads"), None, "it never was");
     }
-    // Without a time of its own, a request is answered before its client gives up.
+    // Without a timeout header, the response arrives before the client's deadline.
     let message = PutRequest { key: "a".into(), ..PutRequest::default() };
     let mut impatient = asking(message, &[("quorate-ack", "ALL")]);
     impatient.set_timeout(Duration::from_secs(2));
@@ -96,7 +96,7 @@ async fn a_write_names_who_acknowledged_it_and_who_did_not() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_honoured_is_refused_before_anything_happens() {
+async fn invalid_replication_headers_are_rejected_before_the_write() {
     let cluster = Cluster::start(1, &[]);
     cluster.leader().await;
     let member = &cluster.members[0];
@@ -119,7 +119,7 @@ async fn what_cannot_be_honoured_is_refused_before_anything_happens() {
 }
 
 #[tokio::test]
-async fn a_named_member_that_is_down_blocks_or_is_left_out_as_the_settings_say() {
+async fn a_required_member_that_is_down_blocks_or_degrades_writes() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let down = (leader + 1) % 3;
@@ -150,14 +150,14 @@ async fn a_named_member_that_is_down_blocks_or_is_left_out_as_the_settings_say()
     assert!(trailer(&again.await, "quorate-acked").is_some_and(|acked| acked.contains(&format!("m{down}"))));
 }
 
-/// Whether this member shows a key, without asking anybody.
+/// Whether a local read at this member finds the key.
 async fn shows(member: &Member, key: &str) -> bool {
     let range = RangeRequest { key: key.to_owned().into(), serializable: true, ..RangeRequest::default() };
     member.kv().range(range).await.is_ok_and(|found| found.into_inner().count > 0)
 }
 
-/// A write waits for a member that hangs, and the leader is killed meanwhile. Whoever leads next executes the write or drops it, and
-/// what the client hears, what anybody read meanwhile and what is there in the end agree.
+/// The leader is killed while a write waits for a frozen member. The next leader executes or drops the write. The response, the
+/// concurrent reads and the final state must agree.
 #[tokio::test]
 async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() {
     let kills = std::env::var(KILLS.0).ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS.1);
@@ -170,7 +170,7 @@ async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() 
         let leader = cluster.leader().await;
         let (taker, hanging) = ((leader + 1) % 3, (leader + 2) % 3);
         let key = format!("kill{kill}");
-        // Either all come back in time, or one stays away for longer than that.
+        // Either all members return before the timeout, or one stays down.
         let comes_back = kill % 2 == 0;
         let timeout = if comes_back { "60s" } else { "1s" };
         cluster.members[hanging].freeze();
@@ -226,20 +226,20 @@ async fn a_leader_that_dies_between_the_two_entries_leaves_no_write_half_done() 
 }
 
 #[tokio::test]
-async fn a_member_that_was_frozen_heeds_the_settings_of_today() {
+async fn a_member_that_was_frozen_uses_the_current_settings() {
     let cluster = Cluster::start(3, &[]);
     let leader = &cluster.members[cluster.leader().await];
     let follower = &cluster.members[(cluster.leader().await + 1) % 3];
     until("all acknowledge", || async { put(leader, "a", &[("quorate-ack", "ALL")]).await.ok() }).await;
     follower.freeze();
-    // It has a while to do before it comes to the entry that changes the settings.
+    // The follower must apply this backlog before it reaches the new settings.
     for round in 0..100 {
         let puts = (0..100).map(|n| PutRequest { key: format!("{round}/{n}").into(), ..PutRequest::default() });
         let operations = puts.map(|put| RequestOp { request: Some(RequestPut(put)) }).collect();
         leader.kv().txn(TxnRequest { success: operations, ..TxnRequest::default() }).await.expect("it is written");
     }
     configure(leader, &[("synchronous", "ALL"), ("synchronous-timeout", "60s")]).await;
-    // What it knew two seconds ago it takes for current.
+    // A member treats its settings as current for two seconds.
     tokio::time::sleep(Duration::from_secs(2)).await;
     follower.resume();
     let put = put(follower, "b", &[]).await.expect("all are there");

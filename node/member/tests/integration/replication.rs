@@ -1,4 +1,4 @@
-//! Writes that wait for more than a commit: one member between two others that the test plays.
+//! Replication policies on one member. The test plays the other two.
 
 use std::sync::Arc;
 
@@ -21,13 +21,13 @@ fn ask(bench: &mut Bench, index: Index, demand: ReplicationDemand, within_us: u6
     bench.step(MemberInput::AwaitReplicas { token: QUESTION, index, demand: Arc::new(demand), within_us })
 }
 
-/// The one answer, as text.
+/// The only report, as text.
 fn said(told: &Told) -> Option<String> {
     let [(QUESTION, report)] = &told.replicated[..] else { return None };
     Some(report.as_ref().map_or("unknown".to_owned(), ReplicationReport::to_string))
 }
 
-/// This member leads, and a write of its client is held by one other member.
+/// This member leads, and a write of its client has reached one other member.
 fn written() -> (Bench, Term, Index) {
     let mut bench = Bench::new(MemberSettings::default());
     let term = bench.lead();
@@ -39,7 +39,7 @@ fn written() -> (Bench, Term, Index) {
 }
 
 #[test]
-fn a_leader_answers_when_all_have_it_or_the_time_is_over() -> Result<(), String> {
+fn a_leader_reports_when_the_policy_is_met_or_times_out() -> Result<(), String> {
     let (mut bench, term, index) = written();
     let told = ask(&mut bench, index, demand("ANY 2 (1, 3)"), SECOND_US);
     assert!(said(&told).as_deref() == Some("2/2 replicas acknowledged"), "both have it already: {told:?}");
@@ -57,7 +57,7 @@ fn a_leader_answers_when_all_have_it_or_the_time_is_over() -> Result<(), String>
     ask(&mut bench, index, demand("ALL"), 2 * SECOND_US);
     let mut told = Told::default();
     for _ in 0..30 {
-        // Whoever leads must be heard.
+        // The leader steps down unless a follower responds.
         told.add(bench.pass(100_000));
         told.add(bench.answer_heartbeat(OTHER, term, index));
     }
@@ -93,7 +93,7 @@ fn who_is_left_out_is_named() -> Result<(), String> {
     Ok(())
 }
 
-/// The question that was put to a member.
+/// The recipient and number of each request for a report.
 fn asked_of(told: &Told) -> Vec<(u64, u64)> {
     let asked = told.messages.iter().filter_map(|(to, message)| match message {
         PeerMessage::ReplicasAsked { number, .. } => Some((to.0, *number)),
@@ -115,7 +115,7 @@ fn a_distant_follower_waits_for_the_report_that_is_sent_at_the_timeout() {
 }
 
 #[test]
-fn whoever_leads_next_is_asked_again() {
+fn the_next_leader_is_asked_again() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.follow(LEADER, 1);
     bench.commit_from(LEADER, 1, 3);
@@ -137,7 +137,7 @@ fn whoever_leads_next_is_asked_again() {
 }
 
 #[test]
-fn a_replica_that_must_serve_is_asked_until_it_does() {
+fn remote_apply_polls_a_replica_until_it_has_applied() {
     let (mut bench, _, index) = written();
     let serving = ReplicationDemand { needs_applied: true, ..demand("ANY 2 (1, 3)") };
     let told = ask(&mut bench, index, serving, SECOND_US);
@@ -158,7 +158,7 @@ fn a_replica_that_must_serve_is_asked_until_it_does() {
 }
 
 #[test]
-fn a_leader_speaks_of_committed_entries_only() {
+fn a_leader_reports_only_on_committed_entries() {
     let mut bench = Bench::new(MemberSettings::default());
     bench.lead();
     bench.write(WRITE, "key", 1);
@@ -175,7 +175,7 @@ fn a_leader_speaks_of_committed_entries_only() {
 const KEPT: Token = Token(10);
 const DECIDED: Token = Token(11);
 
-/// A put of the key `pending` by a client of this member, to be decided on when `policy` is met.
+/// A put of the key `pending` by a client of this member, which is executed when `policy` is met.
 fn keep(policy: &str, incarnation: u64) -> Command {
     let mut wanted = BytesMut::new();
     demand(policy).encode(&mut wanted);
@@ -189,7 +189,7 @@ fn keep(policy: &str, incarnation: u64) -> Command {
     })
 }
 
-/// This member leads, and a write of its client is kept by a majority.
+/// This member leads, and a pending write of its client is committed.
 fn kept(policy: &str) -> (Bench, Term, Index) {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);
@@ -231,7 +231,7 @@ fn nobody_hears_of_a_drop_before_it_is_committed() {
 }
 
 #[test]
-fn a_new_leader_decides_on_what_it_finds() {
+fn a_new_leader_decides_inherited_pending_writes() {
     let settings = MemberSettings::default();
     for (incarnation, is_executed) in [(settings.incarnation, true), (settings.incarnation + 1, false)] {
         let mut bench = Bench::new(settings);
@@ -249,7 +249,7 @@ fn a_new_leader_decides_on_what_it_finds() {
 }
 
 #[test]
-fn a_snapshot_hides_what_was_decided() {
+fn a_decision_within_a_snapshot_has_an_unknown_outcome() {
     let settings = MemberSettings::default();
     let mut bench = Bench::new(settings);
     bench.follow(LEADER, 1);
