@@ -56,7 +56,7 @@ const PROMISES: &str = include_str!("promises.md");
 pub struct KubernetesArgs {
     #[arg(long, default_value = "kubectl")]
     kubectl: PathBuf,
-    /// Image of this program with etcdctl, and with --all etcd's benchmark tool, beside it, known to the cluster's nodes
+    /// Image on the cluster's nodes with this program and etcdctl, and for --all also etcd's benchmark tool
     #[arg(long)]
     image: String,
     /// The manifest to apply; it must name the cluster `orders` with three replicas
@@ -65,7 +65,7 @@ pub struct KubernetesArgs {
     /// Where the operator runs
     #[arg(long, default_value = "quorate-system")]
     operator_namespace: String,
-    /// Namespace of the test's own, made and removed again
+    /// Namespace that the suite creates and deletes
     #[arg(long, default_value = "quorate-e2e")]
     pub namespace: String,
     /// Every scenario instead of those a change must pass; a failure does not end the run
@@ -74,10 +74,10 @@ pub struct KubernetesArgs {
     /// Only scenarios whose name contains one of these words, comma separated, besides those that begin and end a run
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// The API server's audit log, on this machine. Without it the proofs that need it are left out, and said so
+    /// The API server's audit log, on this machine. Without it, the checks that need it are reported as left out
     #[arg(long)]
     audit_log: Option<PathBuf>,
-    /// Where in the audit log the operator's life began
+    /// Offset in the audit log at which the operator was installed
     #[arg(long, default_value_t = 0)]
     audit_from: u64,
     /// Where the members' logs are kept

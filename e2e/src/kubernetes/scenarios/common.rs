@@ -15,7 +15,7 @@ pub(super) fn beside(name: &str, replicas: u64, storage: Value) -> Value {
     })
 }
 
-/// One that clients of any namespace write to with nothing in hand.
+/// A cluster that clients in any namespace can write to without a certificate.
 pub(super) fn open(name: &str, replicas: u64, storage: Value) -> Value {
     let mut made = beside(name, replicas, storage);
     made["spec"]["tls"] = json!({"client": {"mode": "Disabled"}});
@@ -59,7 +59,7 @@ pub(super) async fn all_claims(cluster: &Cluster, name: &str, count: usize, poin
 
 pub(super) const SIZE: &str = "/spec/resources/requests/storage";
 
-/// Does what a storage driver's expander does once a claim asks for more: says that it is there.
+/// Acts as a storage driver's resizer: reports the requested capacity on each volume and claim.
 pub(super) async fn expanded(cluster: &Cluster, name: &str, size: &str) -> Result<()> {
     for claim in claims(cluster, name).await? {
         let (claim, volume) = (text(&claim, "/metadata/name"), text(&claim, "/spec/volumeName"));
@@ -95,7 +95,7 @@ pub(super) async fn pods(cluster: &Cluster) -> Result<Vec<MemberPod>> {
     Ok(pods.iter().map(pod).collect())
 }
 
-/// Waits until none of these pods is left and all members are well.
+/// Waits until none of these pods is left and all members are ready.
 pub(super) async fn rolled(cluster: &Cluster, before: &[MemberPod]) -> Result<()> {
     poll::until("every pod to be new", LIMIT, POLL, async || {
         let old = pods(cluster).await?.iter().filter(|pod| before.iter().any(|b| b.uid == pod.uid)).count();
@@ -116,7 +116,7 @@ pub(super) async fn back_to_three(cluster: &Cluster) -> Result<String> {
     Ok(String::new())
 }
 
-/// Volumes of members that left are gone a moment after the members.
+/// Waits for this number of claims. A removed member's claim is deleted shortly after the member.
 pub(super) async fn volumes(cluster: &Cluster, count: usize) -> Result<()> {
     poll::until(&format!("{count} volumes"), LIMIT, POLL, async || {
         let found = cluster.owned("persistentvolumeclaims").await?.len();
@@ -126,7 +126,7 @@ pub(super) async fn volumes(cluster: &Cluster, count: usize) -> Result<()> {
     .await
 }
 
-/// A record of a member that does not lead.
+/// The StatefulSet of a follower.
 pub(super) async fn follower(cluster: &Cluster) -> Result<Value> {
     let (leader, _) = cluster.leader().await?;
     let mut sets = cluster.owned("statefulsets").await?;
@@ -134,7 +134,7 @@ pub(super) async fn follower(cluster: &Cluster) -> Result<Value> {
     sets.into_iter().next().context("there is no follower")
 }
 
-/// Names of members' records.
+/// The names of the members' StatefulSets.
 pub(super) async fn names(cluster: &Cluster) -> Result<Vec<String>> {
     Ok(cluster.owned("statefulsets").await?.iter().map(|s| text(s, "/metadata/name")).collect())
 }
@@ -143,7 +143,7 @@ pub(super) fn member_id(set: &Value) -> String {
     text(set, "/metadata/annotations/quorate.dev~1member-id")
 }
 
-/// Nothing of a cluster is left after it is deleted.
+/// Waits until no object of a deleted cluster remains.
 pub(super) async fn nothing_left(cluster: &Cluster, name: &str) -> Result<()> {
     let label = format!("quorate.dev/cluster={name}");
     poll::until(&format!("everything of {name} to be gone"), LIMIT, POLL, async || {

@@ -178,7 +178,7 @@ pub async fn stale_status(cluster: &Cluster) -> Result<String> {
     let screen = screen?;
     ensure!(is_stale, "the operator was still running");
     let state = screen.lines().find(|line| line.starts_with("STATE")).with_context(|| screen.clone())?;
-    ensure!(state.split_whitespace().nth(1) != Some("Ready:"), "{screen}");
+    ensure!(state.split_whitespace().nth(1) == Some("Unknown:"), "{screen}");
     delete(cluster, name).await?;
     Ok(state.to_owned())
 }

@@ -1,4 +1,4 @@
-//! `kubectl quorate` as a person uses it, on a real cluster: what it shows, and what it asks for.
+//! `kubectl quorate` on a real cluster: its output, and the requests that it files.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use super::common::{follower, member_id, pods};
 use crate::kubernetes::cluster::{Cluster, LIMIT, NAME, POLL, text};
 use crate::poll;
 
-/// Status, plan, transfer, fence and unfence, restart, logs and a report: each does what it says it did.
+/// Runs status, plan, transfer-leader, fence, unfence, restart, logs and report, and checks the effect of each.
 pub async fn tour(cluster: &Cluster) -> Result<String> {
     shows(cluster).await?;
     reaches(cluster).await?;
@@ -18,7 +18,7 @@ pub async fn tour(cluster: &Cluster) -> Result<String> {
     Ok(format!("{moved} leads, {fenced} was fenced"))
 }
 
-/// A new member under a new id takes the place of the one that was named.
+/// A member with a new ID replaces the named one.
 pub async fn replace(cluster: &Cluster) -> Result<String> {
     let set = follower(cluster).await?;
     let (name, id) = (text(&set, "/metadata/name"), member_id(&set));
@@ -44,7 +44,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     ensure!(all.contains(&leader), "{leader} is in no line of all namespaces:\n{all}");
     let json: Value = serde_json::from_str(&cluster.plugin(&["status", NAME, "-o", "json"]).await?)?;
     ensure!(json["leader"]["name"] == leader.as_str(), "status -o json names {}", json["leader"]["name"]);
-    // The edit is planned with the members' own words, and not made.
+    // The plan uses the members' reports, and does not apply the edit.
     let manifest = std::fs::read_to_string(&cluster.args.manifest)?.replace("replicas: 3", "replicas: 5");
     let file = std::env::temp_dir().join(format!("quorate-plan-{}.yaml", std::process::id()));
     std::fs::write(&file, manifest)?;
@@ -59,7 +59,7 @@ async fn shows(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// From this machine by port-forwards, and without anything on this machine from the operator's own pod.
+/// The plugin works from this machine through port-forwards, and from inside the operator's pod.
 async fn reaches(cluster: &Cluster) -> Result<()> {
     let program = cluster.args.kubectl.with_file_name("etcdctl").display().to_string();
     let etcdctl = async |args: &[&str]| {
@@ -118,7 +118,7 @@ async fn restarts(cluster: &Cluster) -> Result<()> {
     let last = after.iter().max_by_key(|pod| pod.created.clone()).map(|pod| pod.name.clone());
     ensure!(last.as_deref() == Some(&format!("{leader}-0")), "{leader} led but {last:?} was restarted last");
     cluster.ready(3).await?;
-    // The request is moot: nothing is restarted twice.
+    // The request is fulfilled, so no member restarts again.
     tokio::time::sleep(POLL * 10).await;
     ensure!(pods(cluster).await? == after, "pods were made anew once more");
     Ok(())
