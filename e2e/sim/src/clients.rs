@@ -1,7 +1,8 @@
-//! Clients: each has one call at a time, remembers a leader, and never learns more than an answer tells it.
+//! Simulated clients. Each has one call at a time, remembers a leader, and knows only what responses tell it.
 //!
-//! Every call goes into a history that the auditor judges at the end of the run. What a read owes by its level is judged at once
-//! (`levels`). A client that has a session sends a write again whose outcome it does not know: it must be made once all the same.
+//! Every call is recorded in a history that is checked at the end of the run. The consistency level of a read is checked at
+//! once (`levels`). A client with a session retries a write whose outcome is unknown, and the write must still be executed only
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ use crate::world::{World, WorldEvent};
 const CLIENT_TIMEOUT_US: u64 = 1_500_000;
 /// Keys the clients share: few, so that reads see other clients' writes.
 const KEYS: u64 = 12;
-/// The client number of whoever writes without waiting.
+/// The client number of writes whose response is ignored.
 const NOBODY: u64 = 1_000;
 /// Times that a client sends a write again.
 const SENT_AGAIN_MAX: u64 = 4;
@@ -70,7 +71,7 @@ struct OpenCall {
     /// It has an id, so it may be sent again.
     is_repeatable: bool,
     sent_again: u64,
-    /// An attempt ended without a word: a refusal of another one says nothing about it.
+    /// An attempt got no response, so the refusal of another attempt does not settle the call.
     is_in_doubt: bool,
 }
 
@@ -103,7 +104,7 @@ impl Calls {
         self.operations.push(Operation { id: ticket.0, client, call, invoked, outcome: Outcome::Unknown });
     }
 
-    /// Ends a call that is still open; gives whose it was.
+    /// Ends an open call and returns its client.
     fn end(&mut self, ticket: Ticket, outcome: Outcome) -> Option<u64> {
         let operation = &mut self.operations[self.open.remove(&ticket)?.at];
         operation.outcome = outcome;
@@ -225,7 +226,7 @@ impl World {
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) {
-            // Whoever was removed, and was not told, waits for a leader for as long as it may.
+            // A member that has not learned of its removal would wait for a leader until the timeout.
             up.retain(|id| self.oracle.config.contains(*id));
         }
         let target = if is_latest { leader } else { self.rng.pick(&up).copied().unwrap_or(leader) };
@@ -268,7 +269,7 @@ impl World {
         self.request(target, MemberInput::Write { token, payload })
     }
 
-    /// Many writes at once for which nobody waits.
+    /// Proposes many writes without waiting for their responses.
     pub fn burst(&mut self, target: MemberId, count: u64) -> Result<(), BrokenPromise> {
         for _ in 0..count {
             self.values += 1;
@@ -383,7 +384,7 @@ impl World {
                 self.answered(id, ticket, answer);
                 Ok(())
             }
-            // What was never executed is read by nobody: the history is judged as if it had been refused.
+            // The history treats a rolled-back write as refused, so no read may show it.
             Err(StateError::RolledBack) => {
                 self.check_rolled_back(id, &call, revision)?;
                 self.count("writes rolled back");
@@ -428,7 +429,7 @@ impl World {
         if error.is_certain() { self.not_executed(ticket) } else { self.client_unknown(ticket) }
     }
 
-    /// This attempt was not, which says nothing about an earlier one.
+    /// This attempt was not executed, but an earlier one may have been.
     fn not_executed(&mut self, ticket: Ticket) {
         if self.calls.open.get(&ticket).is_some_and(|open| !open.is_in_doubt) {
             self.end_call(ticket, Outcome::Refused, None);
@@ -451,7 +452,7 @@ impl World {
         self.end_call(ticket, Outcome::Unknown, None);
     }
 
-    /// A client waits no longer. Its member is told if it still runs, as it is by a connection that ends.
+    /// The client times out. If its member is running, it is notified, as by a closed connection.
     pub(crate) fn client_gives_up(&mut self, ticket: Ticket) -> Result<(), BrokenPromise> {
         if self.calls.call(ticket).is_none() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The replicated machine of one member, as the node drives it: the shipped store, commands wrapped with who asked.
+//! One member's state machine: the shipped store, driven as the member drives it.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use quorate_state::{
     View,
 };
 
-/// An applied command. What it did is told in the words of a history only where somebody asks.
+/// An applied command. It is converted to the history's types only on demand.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppliedCommand {
     pub origin: MemberId,
@@ -156,7 +156,7 @@ impl SimMachine {
         Answer::Range { revision: view.revision(), count: i64::try_from(kvs.len()).unwrap_or(i64::MAX), kvs }
     }
 
-    /// Who stands in line for a lock: keys and the revisions that created them, in order of these.
+    /// The keys in a lock's queue with their create revisions, oldest first.
     pub fn line(&self, lock: &str) -> Vec<(String, i64)> {
         let range = Range {
             range: KeyRange::prefix(Bytes::copy_from_slice(lock.as_bytes())),
@@ -266,12 +266,12 @@ fn operation(call: &Call) -> TxnOp {
     }
 }
 
-/// Behind its guard, if there is anything to guard.
+/// Wraps the write in its guard, unless the guard is empty.
 pub fn guarded(write: Command, guard: Guard) -> Command {
     if guard == Guard::default() { write } else { Command::Guarded { guard, write: Box::new(write) } }
 }
 
-/// Refusals that whoever works with locks must live with: what it counted on was over.
+/// Refusals that a lock client must expect, because its lock, lease or leader is gone.
 pub fn is_too_late(error: StateError) -> bool {
     matches!(
         error,

@@ -161,7 +161,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     }
 }
 
-/// A panic of the core is a broken invariant that it saw itself: a violation like any other.
+/// A panic is a violation too: the code found a broken invariant itself.
 fn guarded(body: impl FnOnce() -> Result<(), BrokenPromise>) -> Result<(), BrokenPromise> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text =
@@ -183,7 +183,7 @@ fn life(world: &mut World, faults: &mut Faults, rng: &mut Rng, until: u64) -> Re
     world.check_registers()
 }
 
-/// Ends every fault. A random minority may stay down for good.
+/// Ends every fault. A random minority may stay down permanently.
 pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), BrokenPromise> {
     world.net.heal();
     world.forget_links();
@@ -191,11 +191,11 @@ pub(crate) fn heal(world: &mut World, rng: &mut Rng) -> Result<(), BrokenPromise
         world.heal_member(id);
         world.restart(id)?;
     }
-    // Pauses and restarts that were planned before end by themselves within this time; whoever comes back takes part.
+    // Pauses and restarts that are already scheduled end within this time.
     let settle = world.now + 3_000_000;
     world.run(settle, &mut |_| Ok(()))?;
-    // Only now: a change that was still on its way may make the very member that is spared one of a quorum (a leader
-    // that removes one of three while another dies can be elected by nobody, and rightly so).
+    // A member is crashed only now, because a change in flight could make it necessary for a quorum. If one of three is removed
+    // while another dies, no leader can be elected.
     let config = world.config().clone();
     let dead = config.voters.iter().filter(|id| world.is_dead(**id)).count();
     let may_spare = config.voters.len() >= 3 && !config.is_joint() && dead == 0 && world.is_config_settled();

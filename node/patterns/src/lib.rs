@@ -25,7 +25,7 @@
 //! # Three-phase commit
 //!
 //! With two phases a participant in doubt depends on the coordinator: when that whole cluster is gone, its keys stay locked. The
-//! textbook's third phase lets participants decide by themselves after a timeout: who was told "pre-commit" commits, and who was not
+//! textbook's third phase lets participants decide by themselves after a timeout: one that was told "pre-commit" commits, and any other
 //! aborts. Under a partition both happen at once. Here the decision is one consensus value instead, with the participants as
 //! acceptors ([`consensus`]):
 //!
@@ -35,22 +35,23 @@
 //!
 //! `PREPARED` decides nothing then. In `PRE_COMMITTING` the participants are asked to accept the commit, and a majority of durable
 //! accepts is the decision. While the coordinator is silent, any participant may take over, and a majority of them goes on. That
-//! takes at least three, and each must be able to reach the others: who cannot votes no. `tests/textbook.rs` shows the split, and the same partition with this protocol.
+//! takes at least three, and each must be able to reach the others: one that cannot votes no.
+//! `tests/integration/textbook.rs` shows the split, and the same partition with this protocol.
 //!
 //! # Waiting for locks
 //!
 //! A transaction that finds a lock taken is refused at once, or waits if its client allows that: in order of age, for a limited time.
-//! Since it may hold locks in other clusters meanwhile, two can wait for each other. [`deadlock`] says who gives way.
+//! Since it may hold locks in other clusters meanwhile, two can wait for each other. [`deadlock`] chooses the victim.
 //!
 //! # What goes wrong without each rule
 //!
 //! - *The leader tells participants to commit, and dies before the decision is in the log.* The next leader finds `PREPARING` and
 //!   aborts the others. Hence nothing that follows from a step leaves before its entry is committed.
-//! - *A leader takes over in `PREPARING`.* It has not heard the votes. It may abort, as nobody can have been told to commit. From
+//! - *A leader takes over in `PREPARING`.* It has not heard the votes. It may abort, as no participant can have been told to commit. From
 //!   `PREPARED` on it can only go forward.
-//! - *A participant that has voted yes loses patience and aborts.* The decision may be to commit, and others may have. It waits and
+//! - *A participant that has voted yes aborts after a timeout.* The decision may be to commit, and others may have. It waits and
 //!   asks, however long, and says how long it has been *in doubt*.
-//! - *A message to prepare arrives after the abort.* The participant would lock keys for a transaction that nobody remembers. So it
+//! - *A message to prepare arrives after the abort.* The participant would lock keys for a transaction that has ended. So it
 //!   keeps a *tombstone* of what it has ended. Tombstones of one coordinator are forgotten from the lowest number up, and what is
 //!   not above the newest forgotten one is refused.
 //! - *A participant is restored from a backup.* What it had promised may be gone, and its keys may have other values. So a vote
@@ -58,7 +59,7 @@
 //! - *The coordinator is restored from a backup.* "I have no record" would then mean "aborted" for a transaction that others have
 //!   committed. So that answer is given only by the history that issued the number. Otherwise a decision that some cluster
 //!   recorded is completed, or an administrator decides ([`resolution`]).
-//! - *A participant lets go of its locks when it votes.* Somebody changes what its compares have seen, and the transaction commits on
+//! - *A participant releases its locks when it votes.* Another client changes what its compares have seen, and the transaction commits on
 //!   values that are gone. All locks are held to the end, those of keys that were only read too.
 //! - *A transaction is aborted to free its locks just when it is decided.* Victims are chosen by the same compare-and-set as
 //!   everything else, so the abort comes before the decision or not at all.

@@ -1,7 +1,7 @@
-//! What clients and operators see: gRPC services and HTTP on the client port, the admin service on its own.
+//! The gRPC and HTTP services of the client, admin and metrics ports.
 //!
-//! Requests are checked here before anything is proposed; consensus and data are behind [`Handle`]. Must not know
-//! about peers, logs or how the core works.
+//! Requests are validated here before they are proposed. Consensus and data are behind [`Handle`]; this module must not depend
+//! on peers, the log or the Raft core.
 
 mod admin_port;
 mod etcd;
@@ -63,19 +63,19 @@ use monitoring::http;
 pub(crate) use quorate::fault_admin::FaultAdmin;
 use request::status;
 
-/// The version all members of such a cluster agree on, and that of its storage.
+/// The etcd cluster and storage version that the member reports.
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
-/// Ours.
+/// Quorate's version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Room for what surrounds a request on the wire, as in etcd.
+/// The allowance for a request's framing, as in etcd.
 const REQUEST_OVERHEAD_BYTES: usize = 512 << 10;
 /// The buffers and protocol state of an idle client connection.
 const CONNECTION_BYTES: usize = 40 << 10;
-/// A client that is gone without a word holds its watchers no longer than this plus the timeout.
+/// A client that vanishes keeps its watchers for at most this interval plus the keepalive timeout.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(60);
 
-/// A client that knows no other member waits this long for one that cannot serve, and is told why then.
+/// The longest time for which a member that cannot serve delays client connections.
 const OPENS_WITHIN: Duration = Duration::from_secs(3);
 const OPEN_POLL: Duration = Duration::from_millis(20);
 
@@ -103,9 +103,9 @@ pub struct Options {
     pub election_timeout: Duration,
     /// How often an idle watcher that asked for it is told the revision.
     pub progress_notify_every: Duration,
-    /// Told once clients are let in.
+    /// Notified when client connections are accepted.
     pub notify_socket: Option<String>,
-    /// Learners at one time, for calls by hand. The operator's own calls are not bound by it.
+    /// The limit on learners added through the etcd API. It does not apply to the operator.
     pub learners_max: usize,
     pub authenticator: Arc<Authenticator>,
 }
@@ -141,12 +141,12 @@ struct Inner {
     registers: Registers,
     readiness: Readiness,
     scans: Scans,
-    /// Of clients.
+    /// Calls on the client port.
     calls: Arc<CallCounts>,
     connections: Connections,
 }
 
-/// Whether a member that has no vote yet answers a call: it does where its own state is asked for.
+/// Whether a learner serves a call. It does if the call asks for its local state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ForLearner {
     Allowed,
@@ -286,7 +286,7 @@ fn is_learner(status: &NodeStatus) -> bool {
     status.raft.committed_config.config.learners.contains(&status.raft.id)
 }
 
-/// Serves until one listener fails, or until clients were sent away and the last has gone.
+/// Serves until a listener fails, or until the last client has left a stopping member.
 pub async fn serve(
     handle: Handle,
     leases: LeaseService,
@@ -321,7 +321,7 @@ pub async fn serve(
             tracing::info!(address = %socket.local_addr()?, tls = mode.name(), "serving {what}; {VERSION}, as etcd {ETCD_VERSION}");
             let (routes, shared) = (routes.clone(), shared.clone());
             let is_for_clients = what == "clients";
-            // Others are not the clients that a dashboard asks about.
+            // Only client calls count in the metrics.
             let calls = if is_for_clients { api.calls().clone() } else { Arc::default() };
             let routes = Gated { routes, calls, shared: shared.clone(), gateway: gateway.clone() };
             let (door, seats) = if is_for_clients {
@@ -349,9 +349,8 @@ pub async fn serve(
     }
 }
 
-/// Lets clients in as soon as this member can serve them: one that has just started and has not heard from its leader would let
-/// them wait, and a client that knows other members asks those as long as no connection to this one stands. In the end they are
-/// told why they are not served.
+/// Accepts client connections once this member can serve them. Until then, clients that know other members use those instead of
+/// waiting here. After [`OPENS_WITHIN`] connections are accepted anyway, so that clients get an error.
 async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
     let serves = async {
         loop {
@@ -412,7 +411,7 @@ fn with_http(routes: Routes, api: &Api) -> Routes {
     Routes::from(routes.into_axum_router().merge(http::router(api.clone())).fallback(http::nothing_there)).prepare()
 }
 
-/// Small answers leave at once; who vanished without a word is noticed.
+/// Disables Nagle's algorithm and enables TCP keepalive.
 fn tune(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     socket2::SockRef::from(stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_EVERY))

@@ -1,6 +1,7 @@
-//! How a member starts: it takes its directory and its ports, loads its checkpoint, opens its log, and only then speaks and serves.
+//! Starts a member: locks the data directory, binds the ports, loads the checkpoint, opens the log, and then contacts peers and
+//! serves clients.
 //!
-//! `member` names the phases. Until the log is open, a word to stop ends the process at once.
+//! Until the log is open, a stop signal ends the process at once.
 
 pub(crate) mod bootstrap;
 pub mod cli;
@@ -55,9 +56,9 @@ use crate::tls::Tls;
 use crate::transport::{ConnectionPurpose, Hello, Identities, Local, Peers};
 use crate::{api, random, transport};
 
-/// Answers given before the end leave within this.
+/// The time for the last responses to be sent.
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
-/// What a member does after it was told to stop is done after an election timeout and this. Later it hangs.
+/// A shutdown that takes longer than an election timeout plus this is considered hung.
 const STOPS_WITHIN: Duration = Duration::from_secs(2);
 /// Bounds the log tail in memory. A member with a raised `--snapshot-catchup-entries` gets the core's larger bound.
 const CATCHUP_BYTES_DEFAULT: usize = 32 << 20;
@@ -74,7 +75,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let Some(listeners) = interrupts.unless_told(AllListeners::bind(&args)).await? else { return Ok(()) };
     tokio::spawn(tls.clone().keep_fresh());
     restore::force_new_cluster(&args, &tls.peer).await?;
-    // Gigabytes, or a disk that does not answer.
+    // This can take long: the checkpoint may be gigabytes, or the disk may hang.
     let Some(found) = interrupts.unless_told(load_checkpoint(&args)).await? else { return Ok(()) };
     let boot_nonce = random()?;
     let recovered = recover(&args, &tls, &listeners, boot_nonce, &found, &mut interrupts).await?;
@@ -105,7 +106,7 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     let registers = Registers::new(handle.clone(), local.clone(), desk);
     let holds = VoteHoldService::new(handle.clone(), local.clone())?;
 
-    // First of all inputs: the core must know where the engine stands before it hears from anybody.
+    // The first input: the core must know the checkpoint's position before any peer message.
     if has_checkpoint {
         inbox.send(MemberInput::Persisted { meta: at_start.clone() })?;
     }
@@ -126,11 +127,11 @@ pub(crate) async fn member(args: Args, peers_runtime: Runtime) -> Result<()> {
     until_the_end(driver, served, interrupts, &inbox).await
 }
 
-/// Makes the data directory this process's own, and heeds signals from now on.
+/// Locks the data directory and installs the signal handlers.
 fn take_directory(args: &Args) -> Result<Interrupts> {
-    // A limit on the size of files is an error of the write that meets it, not the end of the process.
+    // A file size limit must fail the write, not kill the process.
     let _ = signal(SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw()))?;
-    // Whoever rotates logs may send one of these. They mean nothing here, and would end the process.
+    // Log rotation tools send these signals, whose default action would end the process.
     let _ = (signal(SignalKind::user_defined1())?, signal(SignalKind::user_defined2())?);
     let stops_within = STOPS_WITHIN + Duration::from_millis(args.election_timeout);
     tokio::spawn(end_in_any_case(Interrupts::new()?, stops_within));
@@ -140,7 +141,7 @@ fn take_directory(args: &Args) -> Result<Interrupts> {
     Interrupts::new()
 }
 
-/// Reads the newest state of the engine, unless the cluster has agreed on a version that this program does not know.
+/// Loads the newest checkpoint, unless its cluster version is newer than this program supports.
 async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
     let check =
         |agreed: Option<ClusterVersion>| agreed.and_then(versions::why_too_old).map_or(Ok(()), |why| bail!(why));
@@ -151,8 +152,8 @@ async fn load_checkpoint(args: &Args) -> Result<checkpoints::Opened> {
     Ok(found)
 }
 
-/// Opens the log, or founds or joins a cluster. Gives where the member begins; none if it was told to stop. A member that must not speak any more
-/// stays and tells why.
+/// Opens the log, or bootstraps or joins a cluster. Returns `None` after a stop signal. A member that has halted permanently
+/// keeps running and reports the reason.
 async fn recover(
     args: &Args,
     tls: &Tls,
@@ -183,7 +184,7 @@ async fn recover(
     Ok(None)
 }
 
-/// Where the member begins: what its log and its engine agree on.
+/// The starting state on which the log and the checkpoint agree.
 fn adopt(
     args: &Args,
     opened: &mut bootstrap::OpenedDirectory,
@@ -191,7 +192,7 @@ fn adopt(
     unreadable: &[Unreadable],
 ) -> Result<SnapshotMeta> {
     let mark = opened.recovered.snapshot.clone();
-    // The log was cut for a state that may be whole and cannot be read just now: that is no loss.
+    // The log was truncated for a checkpoint that may be intact but is unreadable right now, so no data is known to be lost.
     let hidden = unreadable.iter().find(|run| run.may_pass);
     if let Some(Unreadable { path, error, .. }) = hidden
         && engine.map_or(0, |meta| meta.index) < mark.index
@@ -218,12 +219,12 @@ fn adopt(
     }
 }
 
-/// Where a member notes that it may never speak again.
+/// The file that marks a member as permanently halted.
 pub(crate) fn halted_file(args: &Args) -> std::path::PathBuf {
     args.data_dir.join(layout::HALTED)
 }
 
-/// Why an earlier run found that this member may never speak again.
+/// The reason for which an earlier run halted this member permanently.
 fn why_halted(args: &Args) -> Result<Option<String>> {
     match std::fs::read_to_string(halted_file(args)) {
         Ok(why) => Ok(Some(why.trim_end().to_owned())),
@@ -232,7 +233,7 @@ fn why_halted(args: &Args) -> Result<Option<String>> {
     }
 }
 
-/// A flush older than this is a hanging disk: slow is not dead.
+/// A flush that takes longer than this counts as a stalled disk.
 pub(crate) fn stall_us(args: &Args) -> u64 {
     (args.election_timeout * 1_000).max(500_000)
 }
@@ -417,7 +418,7 @@ fn serve_peers(
     Ok(())
 }
 
-/// What a member does by itself, beside answering.
+/// Starts the background tasks.
 fn start_services(
     args: &Args,
     handle: &Handle,
@@ -452,13 +453,13 @@ async fn until_the_end(
         interrupts.next().await;
         tracing::info!("told to stop");
         inbox.tell(MemberInput::Stop);
-        // A person who asks twice means it.
+        // A second signal skips the graceful shutdown.
         interrupts.next().await;
     };
     tokio::select! {
         ended = tokio::task::spawn_blocking(move || driver.join()) => {
             let result = ended?.map_err(|_| anyhow::anyhow!("the driver panicked: a broken invariant"))?;
-            // What was answered last is still on its way out.
+            // The last responses may not have been sent yet.
             tokio::time::sleep(LAST_ANSWERS).await;
             result
         }
@@ -467,7 +468,7 @@ async fn until_the_end(
     }
 }
 
-/// Ends the process some time after it was told to stop, whatever a disk, a name server or a bug keeps it waiting for.
+/// Ends the process some time after a stop signal, even if a disk, a name server or a bug blocks the shutdown.
 async fn end_in_any_case(mut interrupts: Interrupts, within: Duration) {
     interrupts.next().await;
     tokio::time::sleep(within).await;

@@ -21,10 +21,10 @@ use crate::mailbox::channels::{DriverInput, PeerInput};
 use crate::system::connections::Seats;
 use crate::tls::{Stream, is_silence};
 
-/// A stranger has this long to say who it is.
+/// The time for a caller to send its hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// What one connection may have waiting for the driver; beyond, it is read no further.
+/// A connection is not read further while this much of its input waits for the driver.
 const WAITING_KIB_MAX: u32 = 64 << 10;
 /// A question about the members is answered within this, or not at all.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,7 +73,7 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     }
     let checked = {
         let (local, hello) = (local.clone(), hello.clone());
-        // Noting an identity flushes a file.
+        // Recording an identity flushes a file.
         tokio::task::spawn_blocking(move || check(&local, &hello)).await?
     };
     if let Err(refused) = checked {
@@ -132,7 +132,7 @@ async fn share_known_starts(stream: &mut Stream, local: &Local, to: MemberId) ->
 pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     let own = &local.hello;
     if hello.purpose == ConnectionPurpose::Members {
-        // Who has no identity yet shows the token, if it was told one; later the cluster id stands for it.
+        // A joining member has no cluster ID yet, so it presents the cluster token if it has one.
         let is_same = hello.token_hash == own.token_hash || [hello.token_hash, own.token_hash].contains(&NO_TOKEN);
         return if is_same {
             Ok(())
@@ -160,7 +160,7 @@ pub(super) fn check(local: &Local, hello: &Hello) -> Result<(), Refused> {
     }
     if hello.member == own.member {
         let why = format!("member id {} is this very member: two processes run with one identity", hello.member);
-        // An address of another member that leads here is no second process.
+        // This member may have dialed itself through another member's outdated address.
         let halts = hello.boot_nonce != own.boot_nonce;
         if halts {
             local.inbox.tell(DriverInput::Halt { why: why.clone() });
@@ -193,7 +193,7 @@ async fn messages(stream: &mut Stream, local: &Local, hello: &Hello) -> Result<(
     let room = Arc::new(Semaphore::new(WAITING_KIB_MAX as usize));
     loop {
         let (mut inputs, mut bytes) = (Vec::new(), 0);
-        // What has arrived together is handed on together: each hand-over may wake the driver.
+        // Frames that arrived together are passed on together, because each send may wake the driver.
         while inputs.is_empty() || begins_with_frame(stream.buffer()) {
             let frame = read_frame(&mut stream).await?;
             bytes += frame.size_bytes();

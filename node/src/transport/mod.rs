@@ -1,9 +1,9 @@
 //! Messages between members over TCP, plain or TLS.
 //!
-//! Each member dials each other one twice: a control connection for everything small, so that votes and answers never
-//! queue behind entries, and a bulk connection for appends and forwarded proposals. Snapshots dial a connection of their
-//! own. What cannot be sent now is dropped. Of appends the core is told at once, and again when their connection ends, for
-//! that takes along what was under way; all else the core repeats by itself.
+//! Each member dials every other member twice: a control connection for small messages, so that votes and responses never queue
+//! behind entries, and a bulk connection for appends and forwarded proposals. Snapshots use their own connection. A message
+//! that cannot be sent is dropped. The core is told about a dropped append at once, and again when the bulk connection ends,
+//! which loses the appends in flight. It retries all other messages by itself.
 //!
 //! Must not decide anything about consensus, and must not block the driver.
 
@@ -61,12 +61,12 @@ use crate::transport::versions::ConnectedVersions;
 
 /// Bytes queued for one connection; beyond, messages are dropped as a network would.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The driver writes frames up to this size itself; encoding and copying larger ones is the task's.
+/// The driver writes frames up to this size itself. The connection's task encodes and copies larger ones.
 const DIRECT_BYTES_MAX: usize = 16 << 10;
 /// Writes of clients are queued in portions of about this size.
 const PORTION_BYTES: usize = 1 << 20;
-/// Connections to somebody who is in no configuration are kept this long after the last message: long enough to tell a
-/// member that it was removed.
+/// Connections to a member that is in no configuration stay open this long after the last message, so that it can learn of its
+/// removal.
 const STRANGER_KEPT_US: u64 = 60_000_000;
 
 /// What every connection needs to know.
@@ -139,7 +139,7 @@ pub(crate) struct Queue {
 #[derive(Debug)]
 pub(crate) enum FrameWriter {
     Driver(Arc<TcpStream>),
-    /// TLS has a state of its own between two writes, which is the task's.
+    /// TLS keeps state between writes, which only the task may touch.
     Task,
 }
 
@@ -219,8 +219,8 @@ impl Peers {
         Peers { local, runtime, peers: BTreeMap::new() }
     }
 
-    /// Takes note of where members are, and connects to each: an election must not begin with dialling, and members
-    /// that never talk must still know each other's identities.
+    /// Records the members' addresses and connects to each, so that an election does not wait for dialing and all members learn
+    /// each other's identities.
     pub(crate) fn set_members(&mut self, config: &Membership) {
         for (id, info) in &config.members {
             self.local.learn_urls(*id, &info.peer_urls);
@@ -230,7 +230,7 @@ impl Peers {
         }
     }
 
-    /// Tells those who ask which configuration is committed.
+    /// Publishes the committed configuration to joining members.
     pub(crate) fn set_committed(&self, at: ConfigId, config: Arc<Membership>) {
         *self.local.members.lock().unwrap_or_else(PoisonError::into_inner) = (at, config);
     }
@@ -258,7 +258,7 @@ impl Peers {
         }
     }
 
-    /// Sends what was queued in as few writes as may be. Gives what the member must hear about what did not leave this process.
+    /// Sends the queued messages in as few writes as possible. Returns the inputs that report dropped messages to the member.
     pub(crate) fn flush(&mut self) -> Vec<MemberInput> {
         let mut unsent = Vec::new();
         for (to, peer) in &mut self.peers {
@@ -280,7 +280,7 @@ impl Peers {
         unsent
     }
 
-    /// Ends connections to those who left. Dropping the queues ends their tasks.
+    /// Closes the connections to removed members. Dropping the queues ends their tasks.
     pub(crate) fn forget_strangers(&mut self, now: Time, config: &Membership) {
         self.peers.retain(|id, peer| config.contains(*id) || now.since(peer.used) < STRANGER_KEPT_US);
         self.local.traffic.forget_strangers(config);
@@ -322,15 +322,15 @@ impl Peers {
         before.iter().for_each(AbortHandle::abort);
     }
 
-    /// Snapshots are the leader's to send: those of a former one would only be in the way of its successor's.
+    /// Only the leader sends snapshots. Those of a former leader would displace its successor's.
     pub(crate) fn stop_snapshots(&mut self) {
         self.peers.values_mut().filter_map(|peer| peer.snapshot.take()).for_each(|sending| sending.abort());
     }
 }
 
 impl Peer {
-    /// Gives refusals for those that there is no room for. They go in portions: all that waited for a new leader may be more than a
-    /// queue ever takes at once, and the first of them get through.
+    /// Returns refusals for the writes that do not fit. Writes are queued in portions, because those that waited for a new
+    /// leader may exceed the queue, and the first ones must get through.
     fn push_forwards(&mut self, to: MemberId) -> Vec<MemberInput> {
         let mut refusals = Vec::new();
         let mut forwards = std::mem::take(&mut self.forwards).into_iter().map(Frame::Peer).peekable();
@@ -349,7 +349,7 @@ impl Peer {
     }
 }
 
-/// What the member hears of a write that did not leave this process: it is in no log, so somebody else may take it.
+/// The refusal of a write that did not leave this process. It is in no log, so it can be sent to another leader.
 fn refused(leader: MemberId, forward: &Frame) -> Option<MemberInput> {
     let Frame::Peer(PeerMessage::Forward { number, term, .. }) = forward else { return None };
     let refusal = ForwardRefusal::NotLeading;
@@ -367,7 +367,7 @@ fn dial(local: &Arc<Local>, runtime: &tokio::runtime::Handle, to: MemberId, purp
 /// Of a member that was given no token, as one that joins by what `etcdctl member add` prints. No token has this hash.
 pub(crate) const NO_TOKEN: u64 = 0;
 
-/// The index of a snapshot that never was.
+/// The index reported for a snapshot that could not be started.
 pub(crate) const NO_SNAPSHOT: Index = 0;
 
 #[cfg(test)]
@@ -387,7 +387,7 @@ mod tests {
         Ended(usize),
     }
 
-    /// A peer that welcomes whoever comes, takes what it is sent, and never says that it has a snapshot.
+    /// A peer that accepts every connection and all data, and never confirms a snapshot.
     async fn slow_peer(listener: TcpListener, purpose: ConnectionPurpose, seen: mpsc::UnboundedSender<ConnectionTurn>) {
         let count = Arc::new(AtomicUsize::new(0));
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_append_that_is_dropped_is_told_and_one_that_is_sent_is_not() {
+    async fn only_dropped_appends_are_reported() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_more_writes_than_a_queue_takes_the_first_get_through() {
+    async fn the_first_writes_get_through_when_the_queue_overflows() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Bulk).await;
         let mut peers = Peers::new(local, tokio::runtime::Handle::current());
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_dials_a_member_that_left_for_long() {
+    async fn dialing_stops_some_time_after_a_member_has_left() {
         let member = small_member(20);
         let (local, mut told) = beside_slow_peer(&member, ConnectionPurpose::Control).await;
         let mut peers = Peers::new(local.clone(), tokio::runtime::Handle::current());

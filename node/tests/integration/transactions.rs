@@ -186,7 +186,7 @@ async fn reads_from_b(member: &Member) -> Option<()> {
 }
 
 #[tokio::test]
-async fn a_participant_that_is_founded_anew_is_soon_known_to_every_member() {
+async fn every_member_soon_recognizes_a_recreated_participant() {
     let mut clusters = [Cluster::start(3, &[]), Cluster::start(1, &[])];
     introduce(&clusters, &NAMES, "http").await;
     for member in &clusters[0].members {
@@ -204,7 +204,7 @@ async fn a_participant_that_is_founded_anew_is_soon_known_to_every_member() {
 }
 
 #[tokio::test]
-async fn only_the_leader_tells_how_long_something_is_in_doubt() {
+async fn only_the_leader_reports_the_age_of_a_transaction_in_doubt() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let mut participant = ParticipantClient::new(channel(&cluster.members[leader]));
@@ -234,7 +234,7 @@ async fn only_the_leader_tells_how_long_something_is_in_doubt() {
     }
 }
 
-/// Whatever was asked for, nobody holds a lock on it and nothing is under way.
+/// Asserts that the keys are unlocked and that no transaction is open.
 async fn is_untouched(member: &Member, keys: &[&str]) {
     for key in keys {
         member.put(key, "free").await.expect("nobody holds a lock on it");
@@ -280,9 +280,9 @@ async fn a_bad_request_is_refused_with_the_reason_and_locks_nothing() {
     is_untouched(member, &["k0", "k1"]).await;
 }
 
-/// The other cluster's part is played here: it says that it was restored, or that this one was.
+/// The test acts as the other cluster, and reports that one of the two was restored.
 #[tokio::test]
-async fn after_a_restore_nobody_decides_but_a_person_and_only_what_is_safe() {
+async fn after_a_restore_only_a_safe_manual_decision_is_accepted() {
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
     let member = &clusters[0].members[0];
@@ -314,7 +314,7 @@ async fn after_a_restore_nobody_decides_but_a_person_and_only_what_is_safe() {
     transactions(member).resolve(resolve(Decision::Abort)).await.expect("a person may");
     is_untouched(member, &["x"]).await;
 
-    // One that its coordinator has never heard of was aborted, whatever a person wants.
+    // A transaction that its coordinator does not know was aborted, whatever an administrator requests.
     assert!(participant.prepare(prepare(id(own), own)).await.expect("it answers").into_inner().yes);
     let commit = pb::ResolveRequest { id: id(own), decision: Decision::Commit.into(), ..Default::default() };
     let refused = transactions(member).resolve(commit).await.expect_err("it would not be safe");
@@ -337,7 +337,7 @@ async fn many_in_doubt_whose_coordinator_is_gone_hold_up_no_other() {
             (participant.clone(), pb::PrepareRequest { id, to: Some(own), share, ..Default::default() });
         async move { assert!(participant.prepare(request).await.expect("it answers").get_ref().yes) }
     };
-    // The cluster with id 1 comes first in every order, and nobody knows it.
+    // Cluster 1 sorts first and is not configured.
     futures::future::join_all((1..=LOST).map(|number| prepare(format!("1.1.{number}"), format!("lost/{number}"))))
         .await;
     prepare(format!("{:x}.{}.1", own.cluster_id, own.incarnation), "x".to_owned()).await;
@@ -359,7 +359,7 @@ async fn watched(member: &Member, id: &str) -> Vec<Transaction> {
 }
 
 #[tokio::test]
-async fn a_watch_tells_every_state_from_what_is_there_to_the_end() {
+async fn a_watch_reports_every_state_until_the_transaction_ends() {
     const WINDOW_BYTES: u32 = 4_096;
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
@@ -384,7 +384,7 @@ async fn a_watch_tells_every_state_from_what_is_there_to_the_end() {
     let refused = transactions(member).watch(unknown).await.expect_err("there is none");
     assert_eq!(refused.code(), Code::NotFound);
 
-    // Who does not read misses changes sooner or later, and is told so.
+    // A watcher that does not read falls behind and gets an error.
     let client = transactions(member);
     let many = (0..3_000).map(|_| {
         let (mut client, shares) = (client.clone(), vec![share("a", vec![], vec![get("x")])]);
@@ -659,7 +659,7 @@ async fn clusters_reach_each_other_over_tls() {
 async fn with_three_phases_participants_go_on_without_the_coordinator() {
     let names = ["a", "b", "c", "coordinator"];
     let mut clusters: Vec<Cluster> = names.iter().map(|_| Cluster::start(1, &[])).collect();
-    // The coordinator alone knows all of them. Nobody votes for what could lock its keys for good.
+    // Only the coordinator knows all clusters. The participants vote no, because they could not take over.
     introduce(&clusters[3..], &names[3..], "http").await;
     let url = |at: usize| format!("http://{}", clusters[at].members[0].client_address());
     let settings: std::collections::HashMap<_, _> =
@@ -677,7 +677,7 @@ async fn with_three_phases_participants_go_on_without_the_coordinator() {
     let refused = pb::ExecuteRequest { protocol: pb::Protocol::ThreePhase.into(), ..Default::default() };
     let refused = transactions(&clusters[3].members[0]).execute(refused).await.expect_err("nobody takes part");
     assert!(refused.message().contains("needs at least 3 participants"), "{refused:?}");
-    // One after the other, until the coordinator is killed while somebody is in doubt.
+    // Runs transactions until the coordinator is killed while a participant is in doubt.
     let (channel, committed) = (channel(&clusters[3].members[0]), Arc::new(AtomicU64::new(0)));
     let counter = committed.clone();
     let client = tokio::spawn(async move {
