@@ -1,4 +1,4 @@
-//! What is worth telling a person once: from the step that was taken and from what changed in the status.
+//! Derives Events from the step that a pass executed and from changes in the status.
 //!
 //! Pure. Kubernetes publishes these as Events, local mode prints them.
 
@@ -30,11 +30,11 @@ impl EventDraft {
     }
 }
 
-/// Of what was published, so much is remembered until the status says it.
+/// How many published Events are remembered until the status is written.
 const AHEAD_MAX: usize = 32;
 
-/// What a cluster was told so far, beyond what its status says: that forgets the leader and what goes on whenever nobody leads, and
-/// cannot always be written.
+/// What has been published about a cluster. The status alone is not enough to avoid duplicates: it omits the leader and the operation
+/// during an election, and cannot always be written.
 #[derive(Debug, Default)]
 pub struct Published {
     /// Published since the status was last written, newest first.
@@ -45,14 +45,14 @@ pub struct Published {
 
 #[derive(Debug, Default, Clone)]
 struct LastPublished {
-    /// The last there was.
+    /// The last known leader.
     leader: Option<LeaderStatus>,
-    /// Nothing before the first pass: the status says it then.
+    /// None before the first pass, which takes it from the status.
     upgrading: Option<bool>,
 }
 
 impl Published {
-    /// The news of one pass, oldest first: what it did, and what it found differ from what the status says.
+    /// The Events of one pass, oldest first: its step, and the differences from the stored status.
     pub fn events_of(&mut self, status: Option<&ConsistentClusterStatus>, pass: &PassResult) -> Vec<EventDraft> {
         let mut before = status.cloned().unwrap_or_default();
         before.leader = self.told.leader.take().or(before.leader);
@@ -70,7 +70,7 @@ impl Published {
         done.into_iter().chain(news).collect()
     }
 
-    /// It has arrived.
+    /// Records that the Event was delivered.
     pub fn is_published(&mut self, note: EventDraft) {
         match note.reason {
             EventReason::LeaderChanged => self.told.leader.clone_from(&self.found.leader),
@@ -81,7 +81,7 @@ impl Published {
         self.ahead.insert(0, note);
     }
 
-    /// The status says all that was found.
+    /// Records that the stored status is up to date.
     pub fn is_in_status(&mut self) {
         self.told = self.found.clone();
         self.ahead.clear();
@@ -150,7 +150,7 @@ fn changed_settings(settings: &BTreeMap<String, String>) -> String {
             domain => format!("member {id} is in the failure domain {domain}"),
         },
         "" => format!("{name} is back at its default"),
-        // Of no use to anybody who reads Events.
+        // PEM would make the Event unreadable.
         value if value.contains("-----BEGIN") => format!("{name} has new certificates"),
         value => format!("{name} is {value} now"),
     });
@@ -233,7 +233,7 @@ fn leader_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) 
     Some(EventDraft::new(EventReason::LeaderChanged, format!("{} leads term {}{from}{took}", new.name, new.term)))
 }
 
-/// An election among a majority is told as a change of leader; this is about what nobody can elect away.
+/// Warns when `DataConsistent` becomes False.
 fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> Option<EventDraft> {
     let is_violated = |status: &ConsistentClusterStatus| {
         status.condition("DataConsistent").is_some_and(|condition| condition.status == ConditionStatus::False)
@@ -242,7 +242,7 @@ fn violation_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatu
     (is_violated(now) && !is_violated(before)).then(|| EventDraft::new(EventReason::ConsistencyViolated, message))
 }
 
-/// Transactions in doubt, and participants that are not ready, when that begins; and what waits for transactions.
+/// Warns when transactions become in doubt, when participants become unready, and when a stop begins to wait for transactions.
 fn transactions_notes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraft> {
     let news = |kind: &str, bad: ConditionStatus, reason: EventReason| {
         let is_bad = |status: &ConsistentClusterStatus| status.condition(kind).filter(|c| c.status == bad).cloned();
@@ -319,13 +319,13 @@ fn upgrades(status: &ConsistentClusterStatus) -> bool {
     status.operation.as_ref().is_some_and(|o| o.kind == "Upgrade")
 }
 
-/// Something else may come between, and while nobody leads nothing is known of it.
+/// Another operation may interrupt an upgrade, and its progress is unknown without a leader.
 fn still_upgrades(upgrading: bool, pass: &PassResult) -> bool {
     let is_over = pass.plan.report.operation.is_none() && last_member(pass).is_some();
     upgrades(&pass.status) || (upgrading && !is_over)
 }
 
-/// With every template as it should be: who is still on the way, if anybody.
+/// Some if every template is current, with the member that is still restarting, if any.
 fn last_member(pass: &PassResult) -> Option<Option<&str>> {
     match &pass.plan.next {
         Decision::Steady => Some(None),
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_is_told_once_with_the_time_it_took() {
+    fn a_new_leader_is_reported_once_with_the_failover_time() {
         let mut now = led("b", 5);
         assert_eq!(leader_note(&led("b", 5), &now), None);
         now.failover = Some(FailoverStatus { count: 1, last_duration_ms: Some(412), last_reason: None });
@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_quorum_is_told_when_it_is_lost_and_when_it_is_back() {
+    fn the_loss_and_the_return_of_a_quorum_are_reported() {
         let up = answering(3, available(ConditionStatus::True));
         let down = answering(1, available(ConditionStatus::False));
         assert_eq!(quorum_note(&up, &down).unwrap().reason.as_str(), "QuorumLost");
@@ -488,7 +488,7 @@ mod tests {
         news.iter().map(|note| note.reason.as_str()).collect()
     }
 
-    /// Tells all of it, and gives the reasons.
+    /// Publishes all Events and returns their reasons.
     fn published(told: &mut Published, status: &ConsistentClusterStatus, pass: &PassResult) -> Vec<&'static str> {
         let news = told.events_of(Some(status), pass);
         let reasons = reasons(&news);
@@ -499,7 +499,7 @@ mod tests {
     const NOTHING: [&str; 0] = [];
 
     #[test]
-    fn what_was_told_is_not_told_again_because_the_status_cannot_be_written() {
+    fn a_failed_status_write_does_not_repeat_events() {
         let mut told = Published::default();
         let (old, new) = (led("a", 4), found(led("b", 5), Decision::Steady));
         told.events_of(Some(&old), &new);
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reading_without_a_leader_makes_no_leader_new() {
+    fn a_pass_without_a_leader_does_not_cause_a_leader_change_event() {
         let mut told = Published::default();
         let (led_by_a, nobody) = (led("a", 4), ConsistentClusterStatus::default());
         assert_eq!(published(&mut told, &led_by_a, &found(nobody.clone(), Decision::Steady)), NOTHING);
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_told_once_when_it_begins_and_once_when_its_last_member_is_on_its_way() {
+    fn an_upgrade_emits_one_start_and_one_finish_event() {
         let upgrading = ConsistentClusterStatus {
             operation: Some(OperationStatus { kind: "Upgrade".to_owned(), ..OperationStatus::default() }),
             ..ConsistentClusterStatus::default()
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_is_told_each_time() {
+    fn every_executed_step_emits_its_event() {
         let mut told = Published::default();
         let steady = ConsistentClusterStatus::default();
         let mut pass = found(steady.clone(), Decision::Steady);

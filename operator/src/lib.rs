@@ -1,8 +1,8 @@
-//! The shell of the operator: observes, hands the observation to the planner, carries out the one step it gets back, and tells
-//! the status from the same observation.
+//! The operator's shell. It observes a cluster, runs the planner, executes its step, and reports the status from the same
+//! observation.
 //!
-//! Two worlds, one loop: `kubernetes` (objects of an API server) and `local` (processes and directories). Nothing here decides
-//! about members; that is `quorate_plan`.
+//! The same loop serves two platforms: `kubernetes` (API objects) and `local` (processes and directories). `quorate_plan` makes all
+//! decisions about members.
 
 pub mod args;
 mod auth;

@@ -1,7 +1,6 @@
-//! `quorate_operator_*`: the operator's own metrics, set from what passes found. The same in every platform.
+//! The operator's metrics, `quorate_operator_*`, on both platforms.
 //!
-//! What is known of a cluster is kept as numbers and written out when it is asked for, so that ages are true at that moment and a
-//! cluster that is gone leaves nothing behind.
+//! Per-cluster values are stored and rendered at scrape time, so that ages are current and a deleted cluster leaves no series.
 
 #[cfg(feature = "kubernetes")]
 mod backups;
@@ -18,15 +17,15 @@ use quorate_plan::{Decision, Intent, Role};
 use crate::reconcile::{Acted, PassResult};
 
 const CLUSTER: [&str; 2] = ["namespace", "name"];
-/// A pass is some API requests and a round to the members.
+/// A pass takes a few API requests and one round trip to the members.
 const PASS_SECONDS: [f64; 8] = [0.01, 0.03, 0.1, 0.3, 1.0, 2.0, 5.0, 10.0];
-/// A step of an operation is a call, a pod's start, or a learner's long way.
+/// A step ranges from a single call to the catch-up of a learner.
 const STEP_SECONDS: [f64; 9] = [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0, 300.0, 1_000.0];
 
-/// ClusterHealth that was read longer ago is no longer told: nobody may be woken for it, or sleep because of it.
+/// Older health values are withheld, so that they neither raise nor suppress an alert.
 const HEALTH_KEPT: Duration = Duration::from_secs(60);
 
-/// What one pass told of a cluster.
+/// The values of a cluster from one pass.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct ClusterFacts {
     health: ClusterHealth,
@@ -35,13 +34,13 @@ struct ClusterFacts {
     config_index: f64,
     budget: f64,
     failovers: f64,
-    /// Nothing before the first one.
+    /// None before the first failover.
     failover_seconds: Option<f64>,
     waiting: Option<&'static str>,
     blocked: Option<&'static str>,
 }
 
-/// How a cluster is. What is not known is not here: it is neither well nor ill.
+/// The health of a cluster. Unknown values are None and are not exported.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct ClusterHealth {
     tolerates: Option<f64>,
@@ -53,14 +52,14 @@ struct ClusterHealth {
     ready: Option<f64>,
     available: Option<f64>,
     writable: Option<f64>,
-    /// By member; who is not heard by the leader is not here.
+    /// By member, without those that do not answer the leader.
     lags: Vec<(String, f64)>,
 }
 
 /// What is remembered of a cluster between passes.
 #[derive(Debug)]
 struct ClusterMetrics {
-    /// A namesake made later starts anew.
+    /// A re-created cluster with the same name starts with fresh values.
     uid: String,
     facts: ClusterFacts,
     /// When the last pass was.
@@ -71,7 +70,7 @@ struct ClusterMetrics {
     promised: Promised,
 }
 
-/// What may only grow or stay.
+/// Values that must never decrease or change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Promised {
     pub cluster_id: Option<u64>,
@@ -189,7 +188,7 @@ impl Metrics {
             backups: backups::BackupMetrics::new(&registry),
             registry,
         };
-        // Counters that may stay at nothing are there from the start, or nobody could watch them rise.
+        // These counters start at zero, because `increase()` cannot see the first sample of a series.
         made.errors.with_label_values(&["StatusNotWritten"]).inc_by(0);
         for invariant in ImpossibleReading::ALL {
             made.violations.with_label_values(&[invariant.as_str()]).inc_by(0);
@@ -224,7 +223,7 @@ impl Metrics {
         known.promised = promised(known.promised, pass);
     }
 
-    /// The time a step took is known when another one follows.
+    /// Records the duration of a step when the next one begins.
     fn operation(&self, known: &mut ClusterMetrics, pass: &PassResult) {
         let now = pass.status.operation.as_ref().map(|o| (o.kind.clone(), o.step.clone().unwrap_or_default()));
         let before = known.operation.as_ref().map(|(kind, step, _)| (kind.clone(), step.clone()));
@@ -241,21 +240,21 @@ impl Metrics {
         self.errors.with_label_values(&[reason]).inc();
     }
 
-    /// The cluster is gone, and so are its numbers.
+    /// Drops the metrics of a deleted cluster.
     pub fn forget(&self, namespace: &str, name: &str) {
         let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
         clusters.remove(&(namespace.to_owned(), name.to_owned()));
     }
 
-    /// Forgets clusters that are there no more: their end may not have been seen.
+    /// Drops the metrics of clusters whose deletion the operator missed.
     pub fn keep(&self, is_there: impl Fn(&str) -> bool) {
         let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
         clusters.retain(|_, known| is_there(&known.uid));
     }
 
-    /// Everything, as Prometheus reads it.
+    /// Renders the Prometheus text format.
     pub fn text(&self) -> String {
-        // Held to the end: another scrape must not find half of it.
+        // The lock is held throughout, so that a concurrent scrape sees no partial state.
         let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
         let gauges = self.of_cluster.iter().map(|(gauge, _)| gauge);
         gauges.chain([&self.age, &self.lag, &self.waiting, &self.blocked]).for_each(GaugeVec::reset);
@@ -297,7 +296,7 @@ fn number(value: i64) -> f64 {
     value as f64
 }
 
-/// Voters the spec asks for; none when it is refused or on its way out.
+/// `spec.replicas`, or 0 if the spec is invalid or the cluster is being deleted.
 fn wanted(intent: &Intent) -> f64 {
     match intent {
         Intent::Run(cluster) => f64::from(u32::try_from(cluster.replicas).unwrap_or(u32::MAX)),
@@ -335,7 +334,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
         ConditionStatus::Unknown => None,
     };
     let seen = &pass.seen.observation;
-    // Asleep, nobody has to be heard.
+    // A cluster that is scaled to zero has no members to answer.
     let is_heard = !seen.reports.is_empty() || status.replicas == 0;
     let ready_pods = || {
         let pods = seen.records.iter().filter_map(|record| record.pod.as_ref());
@@ -356,7 +355,7 @@ fn health(pass: &PassResult) -> ClusterHealth {
     }
 }
 
-/// What members must never say.
+/// Reports that would violate an invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImpossibleReading {
     TwoLeadersOfOneTerm,
@@ -380,7 +379,7 @@ impl ImpossibleReading {
     }
 }
 
-/// Compares a pass with what was promised before. Only a confirmed leader's report counts for what must grow.
+/// Compares a pass with the earlier ones. Only a confirmed leader's report is checked for monotonicity.
 fn violations(before: &Promised, pass: &PassResult) -> Vec<ImpossibleReading> {
     let reports = &pass.seen.observation.reports;
     let leads = |term: u64| reports.iter().filter(move |w| w.role == Role::Leader && w.term == term).count();
@@ -392,7 +391,7 @@ fn violations(before: &Promised, pass: &PassResult) -> Vec<ImpossibleReading> {
     if now.term == 0 || now.incarnation != before.incarnation {
         return found;
     }
-    // A leader of an earlier term may still be heard for a moment; what it knows is old, and no lie.
+    // A leader of an earlier term may still answer briefly. Its report is outdated, not a violation.
     if now.term >= before.term && now.config_index < before.config_index {
         found.push(ImpossibleReading::ConfigurationWentBack);
     }
@@ -497,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_has_its_numbers_until_it_is_forgotten() {
+    fn a_cluster_has_metrics_until_it_is_deleted() {
         let metrics = Metrics::new();
         let waits = pass(Decision::Wait(Waiting::ChangeInFlight), vec![report(1, Role::Leader, 4, 9)]);
         metrics.observe(&intent(), &waits, Duration::from_millis(5));
@@ -521,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_of_a_cluster_is_neither_well_nor_ill() {
+    fn unknown_health_is_not_exported() {
         let metrics = Metrics::new();
         let told = |status: ConditionStatus, replicas: i32| {
             let mut pass = pass(Decision::Steady, Vec::new());
@@ -586,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_never_be_is_counted() {
+    fn invariant_violations_are_counted() {
         let led = |term, index| pass(Decision::Steady, vec![report(1, Role::Leader, term, index)]);
         let before = promised(Promised::default(), &led(4, 9));
         assert_eq!(violations(&before, &led(5, 9)), []);

@@ -1,7 +1,7 @@
-//! One pass: observe, validate, plan, act, tell. The same for every platform.
+//! One reconciliation pass on any platform: observe, validate, plan, act and report.
 //!
-//! A pass never asks why it was called, takes at most one step, and builds the status on every path from the observation its
-//! plan was made on. `check_cache` runs a pass that takes no step.
+//! A pass does not depend on what triggered it. It takes at most one step, and always builds the status from the observation that it
+//! planned on. `check_cache` runs a pass that takes no step.
 
 use quorate_api::{ConsistentClusterStatus, names};
 use quorate_plan::{Decision, Intent, Plan, StatusInput, Step};
@@ -71,8 +71,7 @@ async fn in_span<W: Observer + Executor + Sync>(
     told(intent, PassResult { seen, plan, status: ConsistentClusterStatus::default(), acted }, previous)
 }
 
-/// Runs one pass on a reading that may lag. Nothing when there is none, or when a step follows from it: what a step rests on is
-/// read live.
+/// Runs one pass on cached objects. Returns None if the cache is not ready or a step is due, because steps need a live read.
 pub async fn check_cache<W: Observer + Sync>(
     platform: &W,
     members: &MemberClients,

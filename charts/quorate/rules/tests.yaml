@@ -44,7 +44,7 @@ tests:
               description: "The condition Writable names the cause. See `kubectl quorate status orders -n shop`."
               runbook_url: docs/alerts.md#quoratewritesrefused
       - { alertname: QuorateWritesRefused, eval_time: 4m, exp_alerts: [] }
-  - name: a cluster that is still made alarms nobody
+  - name: a cluster that is being created raises no alert
     interval: 15s
     input_series:
       - series: 'quorate_operator_available{namespace="shop",name="orders"}'
@@ -186,7 +186,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{}', value: 0 }
-  - name: an operator that is cut off from healthy members wakes nobody
+  - name: an operator that is cut off from healthy members raises no critical alert
     interval: 15s
     input_series:
       - series: 'quorate_operator_reconcile_errors_total{reason="StatusNotWritten"}'
@@ -208,7 +208,7 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="QuorateStatusOld", severity="warning"}', value: 1 }
-  - name: members that are all gone are told of, whoever hears them
+  - name: the loss of all members raises an alert
     interval: 15s
     input_series:
       - series: 'quorate_operator_reconcile_errors_total{reason="StatusNotWritten"}'

@@ -1,7 +1,6 @@
-//! What users of the operator write and read: the `ConsistentCluster` resource, its names, labels and units.
+//! The custom resources of the operator, with their names, labels and units.
 //!
-//! Pure: no clock, no I/O, no client. A field that has no effect is not here. The CRD in `crds/` is generated from these
-//! types, and a test keeps it in step.
+//! The crate has no clock, I/O or client. The CRDs in `crds/` are generated from these types, and a test keeps them current.
 
 pub mod backup;
 pub mod guarantees;

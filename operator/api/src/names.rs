@@ -73,14 +73,14 @@ pub const FINALIZER_CLUSTER: &str = "quorate.dev/cluster";
 /// The data directory of a member, relative to the root of its volume.
 pub const DATA_DIRECTORY: &str = "member";
 
-/// Characters of a member's suffix. No vowels and no look-alikes, so that no word and no misreading comes out.
+/// The characters of a member's suffix. Without vowels and look-alikes, it forms no word and is hard to misread.
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjkmnpqrstvwxz2456789";
 const SUFFIX_CHARS: usize = 5;
 
-/// The incarnation a cluster is born with. Only a reviewed recovery or a restore raises it.
+/// The incarnation of a new cluster. Only a recovery or a restore raises it.
 pub const FIRST_INCARNATION: u64 = 1;
 
-/// A number that belongs to this cluster alone, from which its members' names follow.
+/// A hash of the cluster's UID, from which its members' names are derived.
 pub fn seed(cluster_uid: &str) -> u64 {
     // FNV-1a: stable across releases, which the standard hasher does not promise.
     cluster_uid
@@ -135,11 +135,11 @@ pub fn leader_service(cluster: &str) -> String {
 pub fn budget(cluster: &str) -> String {
     cluster.to_owned()
 }
-/// Secret of the cluster's certificate authority; nobody mounts it.
+/// The Secret of the cluster's CA. No pod mounts it.
 pub fn authority_secret(cluster: &str) -> String {
     format!("{cluster}-tls-ca")
 }
-/// Secret that the operator shows to members.
+/// The Secret with the operator's client certificate.
 pub fn admin_secret(cluster: &str) -> String {
     format!("{cluster}-admin-tls")
 }
@@ -151,11 +151,11 @@ pub fn client_secret(cluster: &str) -> String {
 pub fn member_secret(record: &str) -> String {
     format!("{record}-tls")
 }
-/// Certificate of cert-manager, and the Secret it is filled into, for a record's peers.
+/// The cert-manager Certificate, and its Secret, for a member's peer listener.
 pub fn peer_certificate(record: &str) -> String {
     format!("{record}-peer-tls")
 }
-/// Certificate of cert-manager, and the Secret it is filled into, for what a record shows to clients.
+/// The cert-manager Certificate, and its Secret, for a member's client listener.
 pub fn server_certificate(record: &str) -> String {
     format!("{record}-server-tls")
 }

@@ -19,11 +19,11 @@ pub const ANNOTATION_REPLACE: &str = "quorate.dev/replace";
 pub struct Requests {
     pub transfer: Option<Transfer>,
     pub fenced: BTreeSet<String>,
-    /// UID of the pod that is to go, by member.
+    /// The UID of the pod to restart, by member.
     pub restarts: BTreeMap<String, String>,
-    /// Hexadecimal id of the member that is to go, by name.
+    /// The hexadecimal ID of the member to replace, by name.
     pub replaced: BTreeMap<String, String>,
-    /// What cannot be read, one sentence each.
+    /// One sentence for each invalid request.
     pub problems: Vec<String>,
 }
 
@@ -35,7 +35,7 @@ pub struct Transfer {
 }
 
 impl Requests {
-    /// Reads the annotations. What makes no sense is named in `problems` and has no effect.
+    /// Reads the annotations. An invalid request is listed in `problems` and has no effect.
     pub fn of(annotations: Option<&BTreeMap<String, String>>) -> Requests {
         let text = |key: &str| annotations.and_then(|a| a.get(key)).map_or("", String::as_str);
         let mut problems = Vec::new();
@@ -49,7 +49,7 @@ impl Requests {
         }
     }
 
-    /// The annotations that say this; nothing for one that is to go.
+    /// The annotations for these requests. None removes an annotation.
     pub fn annotations(&self) -> [(&'static str, Option<String>); 4] {
         let filled = |text: String| (!text.is_empty()).then_some(text);
         let joined = |map: &BTreeMap<String, String>| {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_what_is_read() {
+    fn requests_round_trip_through_annotations() {
         let asked = Requests {
             transfer: Some(Transfer { to: "b".into(), term: 7 }),
             fenced: ["c".to_owned(), "d".to_owned()].into(),
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_named_and_has_no_effect() {
+    fn invalid_requests_are_listed_and_have_no_effect() {
         let asked = of(&[
             (ANNOTATION_TRANSFER, "b"),
             (ANNOTATION_RESTART, "b, c@u-2 ,"),

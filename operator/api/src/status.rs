@@ -123,7 +123,7 @@ pub struct RaftStatus {
     pub pending_entries: i64,
     /// Longest time since a follower last heard from the leader.
     pub leader_heartbeat_age_ms: i64,
-    /// Largest number of elections that one of the running members has seen since it started, including those that nobody won.
+    /// Largest number of elections that one of the running members has seen since it started, including those without a winner.
     pub elections: i64,
 }
 

@@ -1,6 +1,6 @@
-//! What Kubernetes and the members tell beside the status: where each runs, what it uses, and what went wrong with its pod last.
+//! Collects what the status lacks: each member's node, resource usage and latest warning Event.
 //!
-//! Whoever may not read one thing sees the others.
+//! A missing permission hides only the details that need it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::connect::Connection;
 
-/// A member that takes longer to tell its numbers is shown without them.
+/// A member whose metrics take longer is shown without them.
 const FIGURES_LIMIT: Duration = Duration::from_secs(2);
 /// A page of metrics is some twenty kilobytes.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
@@ -24,7 +24,7 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 /// By member.
 pub type DetailsByMember = BTreeMap<String, MemberDetails>;
 
-/// What is not known is not there.
+/// Unknown values are None.
 #[derive(Deserialize, Debug, Clone, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct MemberDetails {
@@ -35,7 +35,7 @@ pub struct MemberDetails {
     pub restarts: Option<i32>,
     /// Why its process ended last, such as `OOMKilled`.
     pub ended: Option<String>,
-    /// The newest about its pod, or about its record while there is no pod.
+    /// The latest warning about its pod, or about its StatefulSet while it has no pod.
     pub warning: Option<Warning>,
     pub figures: Figures,
 }
@@ -49,7 +49,7 @@ pub struct Warning {
     pub at_ms: Option<i64>,
 }
 
-/// In bytes, out of the member's own metrics.
+/// Sizes in bytes, from the member's metrics.
 #[derive(Deserialize, Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Figures {
@@ -59,7 +59,7 @@ pub struct Figures {
     pub quota: Option<u64>,
 }
 
-/// Of every member the status names.
+/// The details of every member in the status.
 pub async fn details(connection: &Connection, cluster: &ConsistentCluster) -> DetailsByMember {
     let pods: Api<Pod> = Api::namespaced(connection.client.clone(), &connection.namespace);
     let events: Api<Event> = Api::namespaced(connection.client.clone(), &connection.namespace);
@@ -112,7 +112,7 @@ fn newest(member: &str, has_pod: bool, warnings: &[Event]) -> Option<Warning> {
         match object.kind.as_deref() {
             Some("Pod") => name == Some(&pod),
             Some("PersistentVolumeClaim") => name == Some(&claim),
-            // It told why there was no pod; now there is one.
+            // The StatefulSet's warning is obsolete once the pod exists.
             Some("StatefulSet") => name == Some(member) && !has_pod,
             _ => false,
         }
@@ -122,7 +122,7 @@ fn newest(member: &str, has_pod: bool, warnings: &[Event]) -> Option<Warning> {
     Some(Warning { reason: event.reason.clone().unwrap_or_default(), message: one_line, at_ms: at_ms(event) })
 }
 
-/// When it happened last.
+/// The time of the Event's latest occurrence.
 fn at_ms(event: &Event) -> Option<i64> {
     let repeated = event.series.as_ref().and_then(|series| Some(series.last_observed_time.as_ref()?.0));
     let last = repeated.or_else(|| Some(event.last_timestamp.as_ref()?.0));
@@ -130,7 +130,7 @@ fn at_ms(event: &Event) -> Option<i64> {
     last.map(|time| time.as_millisecond())
 }
 
-/// Asks the member for its metrics, which are plain text for whoever may open a port-forward.
+/// Reads the member's metrics through a port-forward. They need no TLS.
 async fn figures(pods: &Api<Pod>, pod: &Pod) -> Option<Figures> {
     let containers = &pod.spec.as_ref()?.containers;
     let ports = containers.iter().flat_map(|c| c.ports.iter().flatten());
@@ -142,7 +142,7 @@ async fn figures(pods: &Api<Pod>, pod: &Pod) -> Option<Figures> {
     Some(read_figures(&page(stream).await?))
 }
 
-/// An HTTP answer, up to the length it tells: the way back may stay open.
+/// Reads an HTTP response up to its Content-Length, because the stream may stay open.
 async fn page(stream: impl AsyncRead + Unpin) -> Option<String> {
     let mut stream = stream.take(PAGE_BYTES_MAX);
     let mut answer = Vec::new();
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_member_is_told_from_what_runs_beside_it() {
+    fn restarts_of_a_sidecar_are_not_counted() {
         let pod: Pod = serde_json::from_value(json!({
             "metadata": {"name": "orders-b7xk2-0"}, "spec": {"nodeName": "node-1", "containers": []},
             "status": {"containerStatuses": [
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn numbers_are_read_from_an_answer_whose_way_stays_open() {
+    async fn metrics_are_read_from_a_stream_that_stays_open() {
         let metrics =
             "# HELP quorate_db_size_bytes x\nquorate_db_size_bytes 7\nquorate_quota_bytes 9\nquorate_quota_bytes_x 1\n";
         let (ours, mut theirs) = tokio::io::duplex(64);

@@ -1,6 +1,6 @@
-//! A ConsistentCluster as a person wants to see it. Pure: object and time in, text out.
+//! Renders the status of a ConsistentCluster as text.
 //!
-//! Says nothing the status does not say, and says how old it is.
+//! It warns if the status is old or the pods contradict it.
 
 use std::fmt::Write as _;
 
@@ -13,14 +13,14 @@ use quorate_api::{
 use crate::colors::{Colors, Tone};
 use crate::details::{DetailsByMember, Figures, MemberDetails};
 
-/// The operator writes a status at least every half minute; an older one means that nobody looks, in milliseconds.
+/// A running operator writes the status about every 30 s, so an older one means that it has stopped.
 const STALE_MS: i64 = 75_000;
-/// Width of the words on the left.
+/// The width of the left column.
 const LABEL: usize = 10;
 const UNKNOWN: &str = "-";
-/// Members that do not answer and are explained.
+/// How many unresponsive members are explained.
 const EXPLAINED_MAX: usize = 3;
-/// Of the quota: what is above is soon too much, in percent.
+/// The quota usage, in percent, that is shown as a warning.
 const NEARLY_FULL: u64 = 90;
 
 /// One cluster on one screen.
@@ -223,7 +223,7 @@ fn next_step(status: &ConsistentClusterStatus, colors: Colors) -> String {
     let waits = || colors.tone(Tone::Warning, &format!("waits: {}", message(status.condition("Progressing"))));
     match &first.waits {
         None => step,
-        // Nothing is held up but the look at what comes back.
+        // The operator is only waiting, so there is no step to name.
         Some(_) if first.step == "Observe" => waits(),
         Some(_) => format!("{step} {}", waits()),
     }
@@ -237,26 +237,25 @@ fn blocker(status: &ConsistentClusterStatus, colors: Colors) -> String {
     held.or(failed).map_or("none".to_owned(), |c| format!("{}: {}", colors.tone(Tone::Bad, &c.reason), c.message))
 }
 
-/// Nothing while all is well.
+/// The condition's reason and message if it is False.
 fn trouble(status: &ConsistentClusterStatus, kind: &str, colors: Colors) -> Option<String> {
     let condition = status.condition(kind).filter(|condition| condition.status == ConditionStatus::False)?;
     Some(format!("{}: {}", colors.tone(Tone::Bad, &condition.reason), condition.message))
 }
 
-/// Nothing while no transaction waits for another cluster.
 fn in_doubt(status: &ConsistentClusterStatus, colors: Colors) -> Option<String> {
     let condition = status.condition("TransactionsInDoubt").filter(|c| c.status == ConditionStatus::True)?;
     Some(colors.tone(Tone::Bad, &condition.message))
 }
 
-/// Nothing for a cluster that speaks plain text.
+/// None for a cluster without TLS.
 fn tls(status: &ConsistentClusterStatus, colors: Colors) -> Option<String> {
     let condition = status.condition("TLSReady")?;
     let tone = if condition.status == ConditionStatus::True { Tone::Good } else { Tone::Bad };
     Some(format!("{}: {}", colors.tone(tone, &condition.reason), condition.message))
 }
 
-/// Of the fullest member and the fullest disk.
+/// The usage of the fullest member and of the fullest disk.
 fn space(details: &DetailsByMember, colors: Colors) -> Option<String> {
     let figures = || details.values().map(|detail| detail.figures);
     let used = figures().filter_map(|f: Figures| Some((f.state?, f.quota.filter(|quota| *quota > 0)?)));
@@ -273,7 +272,7 @@ fn space(details: &DetailsByMember, colors: Colors) -> Option<String> {
     Some(format!("{}: {} of {}{free}", colors.tone(tone, &told), size(state), size(quota)))
 }
 
-/// With the unit that Kubernetes writes, rounded down.
+/// Formats a size with a Kubernetes unit, rounded down.
 fn size(bytes: u64) -> String {
     let units = ["", "Ki", "Mi", "Gi", "Ti"];
     let mut unit = 0;
@@ -288,7 +287,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// Why what is shown may not be what is.
+/// Reasons why the status may not describe the current state.
 fn caveats(cluster: &ConsistentCluster, status: &ConsistentClusterStatus, is_outdated: bool) -> Vec<String> {
     let mut caveats = Vec::new();
     if is_outdated {
@@ -314,7 +313,7 @@ pub(crate) fn ago(ms: i64) -> String {
     }
 }
 
-/// Requests that still stand; what is moot is not shown.
+/// The requests that are not fulfilled yet.
 fn requests(asked: &Requests, status: &ConsistentClusterStatus) -> Vec<String> {
     let is_member = |name: &str| status.members.iter().any(|m| m.name == name);
     let term = status.leader.as_ref().map_or(0, |l| l.term);
@@ -361,7 +360,7 @@ fn row(member: &MemberStatus, detail: &MemberDetails) -> [String; 10] {
     ]
 }
 
-/// Why members do not answer, and where to look. Who is stopped on purpose needs no explanation.
+/// Explains why members do not answer, except those that were stopped on purpose.
 fn silent(status: &ConsistentClusterStatus, asked: &Requests, details: &DetailsByMember, now_ms: i64) -> Vec<String> {
     let nowhere = MemberDetails::default();
     let is_silent = |m: &&MemberStatus| m.source == "None" || m.role == "Unknown";
@@ -383,7 +382,7 @@ fn explained(member: &str, detail: &MemberDetails, now_ms: i64) -> String {
     format!("{member} {what}{ended}; look at: {look}{warning}")
 }
 
-/// Columns as wide as what is in them, two spaces apart. Of those behind the first `always`, only what is known of somebody.
+/// Aligns the rows in columns. After the first `always` columns, a column is omitted if all its values are unknown.
 pub(crate) fn table<const N: usize>(head: &[&str; N], rows: &[[String; N]], always: usize) -> String {
     let width = |column: usize| {
         let cells = rows.iter().map(|row| row[column].chars().count());

@@ -47,7 +47,7 @@ use observe::cache;
 use observe::participants::NeighbourDirectory;
 use render::objects;
 
-/// Less than a pod gets to end.
+/// Shorter than the pod's termination grace period.
 pub const SEE_OFF_MAX: Duration = Duration::from_secs(20);
 const SEE_OFF_LOOK: Duration = Duration::from_millis(250);
 
@@ -88,7 +88,7 @@ impl Observer for KubernetesPlatform {
     }
 
     async fn equip(&self, intent: &Intent, seen: &mut ObservedCluster) {
-        // Certificates end whatever else is held up.
+        // Certificates are renewed even if everything else is blocked.
         match intent {
             Intent::Run(cluster) if !is_identity_settled(cluster, &seen.observation) => {}
             Intent::Run(cluster) => {
@@ -117,7 +117,7 @@ impl KubernetesPlatform {
         self.tries.lock().expect("no panic happens while tries are counted").put_off(uid, Instant::now())
     }
 
-    /// As they were kept last.
+    /// Adds the last known state of the certificates, and the credentials, to the observation.
     fn show_certificates(&self, intent: &Intent, seen: &mut ObservedCluster) {
         let identity = intent.identity();
         seen.observation.tls = self.certificates.status(&identity.uid);
@@ -128,7 +128,7 @@ impl KubernetesPlatform {
 }
 
 impl ObservedCluster {
-    /// Shows `access` to every member that wants to see a certificate.
+    /// Sets the credentials for every member whose admin port uses TLS.
     pub fn equip(&mut self, identity: &ClusterIdentity, access: &Arc<AdminCredentials>) {
         let by_tls = self.admin_urls.iter().filter(|(_, url)| url.starts_with("https://"));
         let of = |(record, url): (&String, &String)| {
@@ -158,7 +158,7 @@ impl Executor for KubernetesPlatform {
     }
 }
 
-/// Reconciles until it is told to stop, or until another operator holds the Lease (an error: the next process starts clean).
+/// Reconciles until the process is signalled. Losing the Lease is an error, so that the next process starts from a clean state.
 ///
 /// # Errors
 /// Flags contradict each other, there is no API server to talk to, or the Lease was lost.
@@ -166,8 +166,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
     args.check()?;
     let mut config =
         config::load(None, None).await.context("no Kubernetes API server: run in a pod, or set KUBECONFIG")?;
-    // What was refused is decided anew on a new reading: a step that is asked for again and again, such as an eviction that a
-    // budget forbids, would act on an old one.
+    // A refused step must be planned again from a new observation. An automatic retry, such as of a refused eviction, would act on
+    // an old one.
     config.default_retry = false;
     let client = Client::try_from(config).context("cannot make a client of the Kubernetes API server")?;
     let metrics = Arc::new(Metrics::new());
@@ -220,8 +220,8 @@ pub async fn run(args: RunArgs) -> Result<()> {
     outcome
 }
 
-/// A namespace that is deleted with its operator and clusters in it waits for both: the operator goes on until it holds none of them
-/// any more, or its time is up.
+/// If the operator's own namespace is being deleted, keeps working until the finalizers of the clusters in it are removed, or until
+/// `SEE_OFF_MAX`.
 async fn see_off(client: &Client, home: &str) {
     if !observe::namespace_ends(client, home).await {
         return;
@@ -243,7 +243,7 @@ mod testing {
     use quorate_api::{ConsistentCluster, ConsistentClusterSpec};
     use quorate_plan::{ClusterIdentity, Intent, ValidatedCluster};
 
-    /// That cluster, as an empty spec wants it.
+    /// The test cluster with a default spec.
     pub fn cluster() -> ValidatedCluster {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         (cluster.metadata.namespace, cluster.metadata.uid) = (Some("shop".to_owned()), Some("2f1c".to_owned()));
@@ -253,7 +253,7 @@ mod testing {
         }
     }
 
-    /// Of the cluster that tests are about.
+    /// The identity of the test cluster.
     pub fn identity() -> ClusterIdentity {
         ClusterIdentity::new("orders", "shop", "2f1c", 1)
     }

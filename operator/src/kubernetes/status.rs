@@ -1,4 +1,4 @@
-//! Tells what a pass found: the status, Events, and the addresses behind the leader's and the members' Services. Decides nothing.
+//! Publishes the result of a pass: the status, Events, and the endpoints of the leader's and the members' Services.
 
 use std::borrow::Borrow;
 use std::collections::HashMap;
@@ -31,7 +31,7 @@ use crate::{clock, events};
 
 /// The API server rejects an Event with a longer note.
 const NOTE_BYTES_MAX: usize = 1_024;
-/// Numbers that move all the time reach the status this often when nothing else changes.
+/// How often the status is written if only volatile numbers have changed.
 const VOLATILE_EVERY: Duration = Duration::from_secs(30);
 
 pub(super) struct Publisher {
@@ -39,7 +39,7 @@ pub(super) struct Publisher {
     reporter: Reporter,
     /// The namespace of this operator.
     home: String,
-    /// What each cluster was told, by UID.
+    /// What has been published, by cluster UID.
     told: Mutex<HashMap<String, PublishState>>,
 }
 
@@ -48,7 +48,7 @@ struct PublishState {
     news: events::Published,
     /// When the status was last written.
     wrote: Option<Instant>,
-    /// What was told beside it, and is not told again.
+    /// The last text of `tell_once`.
     once: Option<String>,
 }
 
@@ -80,7 +80,7 @@ impl Publisher {
                 self.detach_from_service(identity, pod).await;
             }
         }
-        // Also while the cluster is paused: it takes nothing from a member, and may save its data.
+        // This also runs while the cluster is paused, because it disrupts nothing and may save a member's data.
         for volume in &pass.seen.prunable {
             self.keep_from_pruning(identity, volume).await;
         }
@@ -128,7 +128,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Tells what no status says, until something else is told so.
+    /// Publishes an Event, unless its text is that of the previous call.
     pub async fn tell_once(&self, cluster: &ConsistentCluster, reason: EventReason, text: String) {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         if self.told(uid, |told| told.once.replace(text.clone())) == Some(text.clone()) {
@@ -160,19 +160,19 @@ impl Publisher {
             secondary: None,
         };
         let regarding = cluster.object_ref(&());
-        // A recorder that is kept would fold this into an earlier Event of the same reason, and lose which member it is about.
+        // A shared recorder would merge this into an earlier Event with the same reason, and lose the member's name.
         let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
         timed(recorder.publish(&event, &regarding)).await
     }
 
-    /// The leader Service has an endpoint only while its leader serves, as far as anybody can be asked.
+    /// Points the leader Service at the serving leader, or at nothing if there is none.
     async fn point_to_leader(&self, identity: &ClusterIdentity, pass: &PassResult) -> Result<(), kube::Error> {
         let objects = &pass.seen.observation.objects;
         if !pass.seen.has_leader_service || objects.finalizer == Presence::Absent {
             return Ok(());
         }
         let api = Api::<EndpointSlice>::namespaced(self.client.clone(), &identity.namespace);
-        // Read each time: somebody may have deleted or changed them.
+        // The slices are read each time, because they may have been edited or deleted.
         let of_leader = format!("{},{LABEL_SLICE_MANAGED_BY}={SLICE_MANAGED_BY}", names::selector(&identity.lineage));
         let live = timed(api.list(&ListParams::default().labels(&of_leader))).await?.items;
         let leader = match leads_to(&pass.status, &live) {
@@ -188,9 +188,9 @@ impl Publisher {
         Ok(())
     }
 
-    /// The Service of a member leads to its pod whether that is ready or not, or members could not find each other at first; and so
-    /// it would lead to the pod's address for a while after nobody answers there any more. A client that dials it then waits for up to
-    /// twenty seconds before it tries again. While nothing is behind the Service it is refused at once. Connections that stand go on.
+    /// Removes a terminating pod from its member's Service. That Service includes unready pods so that members can find each other at
+    /// startup, and would otherwise keep a dead address for a while. A client that dials it would wait up to twenty seconds, whereas
+    /// a Service without endpoints refuses at once. Established connections continue.
     async fn detach_from_service(&self, identity: &ClusterIdentity, pod: &TerminatingPod) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let unlabel = json!({"metadata": {"uid": pod.uid, "labels": {names::LABEL_INCARNATION: null}}});
@@ -213,8 +213,7 @@ impl Publisher {
         }
     }
 
-    /// Kubernetes counts pods by the name of their revision. Without this, an alert that many have would say for ever that the
-    /// StatefulSet is not rolled out.
+    /// Updates the pod's revision label. Otherwise, a common alert would report indefinitely that the StatefulSet is not rolled out.
     async fn count_as_rolled_out(&self, identity: &ClusterIdentity, renamed: &RenamedRevision) {
         let api = Api::<Pod>::namespaced(self.client.clone(), &identity.namespace);
         let label = json!({"metadata": {"uid": renamed.uid, "labels": {LABEL_REVISION: renamed.revision}}});
@@ -249,7 +248,7 @@ impl Publisher {
         let status = ConsistentClusterStatus { operator, ..pass.status.clone() };
         let mut body = json!({
             "apiVersion": ConsistentCluster::api_version(&()), "kind": ConsistentCluster::kind(&()),
-            // A namesake made since then gets a conflict, not somebody else's status.
+            // The UID makes the write conflict if the cluster has been re-created.
             "metadata": {"name": identity.name, "uid": identity.uid},
             "status": status,
         });
@@ -263,7 +262,7 @@ impl Publisher {
         };
         match result {
             Ok(_) => {}
-            // Gone, which is what a finished deletion looks like.
+            // The cluster has been deleted.
             Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => return Ok(()),
             Err(error) => return Err(error),
         }
@@ -274,7 +273,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// The cluster is gone.
+    /// Drops the state of a deleted cluster.
     pub fn forget(&self, uid: &str) {
         self.told.lock().expect("no panic happens while this is noted").remove(uid);
     }
@@ -292,7 +291,7 @@ fn drop_undeclared(status: &mut serde_json::Value, error: &kube::Error) -> bool 
     fields.len() < before
 }
 
-/// Nothing of it is changed: it is paused, or goes as a whole.
+/// Whether the cluster is paused or being deleted.
 fn is_left_alone(cluster: &ConsistentCluster, intent: &Intent) -> bool {
     cluster.spec.paused || matches!(intent, Intent::Delete(_))
 }
@@ -301,8 +300,8 @@ fn leader_serves(status: &ConsistentClusterStatus) -> ConditionStatus {
     status.condition("LeaderServing").map_or(ConditionStatus::False, |c| c.status)
 }
 
-/// The record that the leader Service leads to: of the leader, while it serves. Where nobody could be asked, whoever it led to:
-/// that the operator is cut off says nothing about the leader.
+/// The member that the leader Service should point to. If no member answers, the current one is kept, because the operator's own
+/// isolation says nothing about the leader.
 fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]) -> Option<String> {
     match leader_serves(status) {
         ConditionStatus::True => status.leader.as_ref().map(|leader| leader.name.clone()),
@@ -315,7 +314,8 @@ fn leads_to(status: &ConsistentClusterStatus, now: &[impl Borrow<EndpointSlice>]
     }
 }
 
-/// What is to stand behind the leader Service, which stood at `now`. Without a word of a leader, only the very addresses that it led to.
+/// The desired EndpointSlices of the leader Service, given the current ones in `now`. While the leader is unknown, only unchanged
+/// addresses are kept.
 fn slices(
     identity: &ClusterIdentity,
     status: &ConsistentClusterStatus,
@@ -330,7 +330,8 @@ fn slices(
     objects::leader_slices(identity, None)
 }
 
-/// Whether all that a glance shows is told already: the status says it, the leader Service leads there, and no other to a pod that ends.
+/// Whether a cached pass leaves nothing to publish: the status and the leader Service are current, and no Service selects a
+/// terminating pod.
 pub(super) fn is_told(cache: &Cache, cluster: &ConsistentCluster, intent: &Intent, pass: &PassResult) -> bool {
     let identity = intent.identity();
     let now = cache.leader_slices(identity);
@@ -351,7 +352,7 @@ mod tests {
     use crate::kubernetes::testing;
 
     #[test]
-    fn the_leader_service_stays_where_it_was_while_nobody_can_be_asked() {
+    fn the_leader_service_is_unchanged_while_no_member_answers() {
         let identity = testing::identity();
         let status = |serving: ConditionStatus| {
             let condition = Condition {

@@ -1,4 +1,4 @@
-//! The local platform: what the planner calls records, pods and volumes, read from files and processes and changed there.
+//! The local platform, which implements records, pods and volumes as files, processes and directories.
 //!
 //! Preconditions hold here as on an API server: a record's UID and version, a volume's, a process's UID.
 
@@ -51,7 +51,7 @@ impl LocalPlatform {
         self.inner.lock().expect("a panic while the platform is held ends the command")
     }
 
-    /// Makes processes follow the records.
+    /// Starts and stops processes to match the records.
     pub fn tend(&self, intent: &Intent) {
         let PlatformState { store, supervisor } = &mut *self.lock();
         if let Intent::Run(cluster) = intent {
@@ -60,7 +60,7 @@ impl LocalPlatform {
         supervisor.tend(store);
     }
 
-    /// Who this cluster is, with a generation that moves whenever the manifest does. The first name that is given stays.
+    /// The cluster's identity. Its generation rises when the manifest changes, and its first name is kept.
     pub fn identity(&self, namespace: &str, name: Option<&str>, manifest: &str) -> Result<ClusterIdentity> {
         let store = &mut self.lock().store;
         let fresh = || -> Result<ClusterFile> {
@@ -85,7 +85,7 @@ impl LocalPlatform {
             manifest.clone_into(&mut cluster.manifest);
         }
         let identity = ClusterIdentity::new(&cluster.name, namespace, &cluster.uid, cluster.generation);
-        // A manifest that makes no sense must not give a new directory its name.
+        // An invalid manifest must not name a new directory.
         if store.cluster.as_ref() != Some(&cluster) && !cluster.name.is_empty() {
             store.cluster = Some(cluster);
             store.save_cluster()?;
@@ -147,7 +147,7 @@ impl Observer for LocalPlatform {
 }
 
 fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
-    // Members listen on this machine alone: nothing that the manifest does not ask for.
+    // Members listen only on loopback, so TLS and a NetworkPolicy are off by default.
     let defaults = Some(Defaults::V1);
     let Some(cluster) = cluster else { return SharedObjects { defaults, ..SharedObjects::default() } };
     SharedObjects {
@@ -165,7 +165,7 @@ fn shared_objects(cluster: Option<&ClusterFile>) -> SharedObjects {
     }
 }
 
-/// A directory has no class: it is of the one that is wanted.
+/// A directory has no storage class, so it reports the class in the spec.
 fn volume(file: VolumeFile, class: Option<String>) -> Volume {
     Volume {
         name: file.record.clone(),
@@ -209,7 +209,7 @@ fn pod(record: &str, supervisor: &Supervisor) -> Option<Pod> {
     Some(Pod {
         uid: process.uid.clone(),
         phase,
-        // What the planner counts on is the member's own report; a process that runs is as much as can be seen from outside.
+        // A running process counts as ready. The planner relies on the member's own report anyway.
         readiness: if process.is_running() { PodReadiness::Ready } else { PodReadiness::NotReady },
         termination: if process.is_stopping() { Termination::Terminating } else { Termination::No },
         ends_ms: None,
@@ -343,7 +343,7 @@ impl PlatformState {
         self.store.save_cluster().map_err(|e| failed(&e))
     }
 
-    /// The record, if it is the very one that was read.
+    /// The record, if it has not changed since it was read.
     fn record(&self, expect: &RecordRef) -> Result<&RecordFile, ActError> {
         let known = self.store.records.get(&expect.name);
         known
@@ -414,7 +414,7 @@ impl PlatformState {
         if self.store.volume(&record.name).map_err(|e| failed(&e))?.is_some() {
             return Err(news(format!("volume {} exists", record.name)));
         }
-        // What is left of a half-made or half-removed volume serves nobody.
+        // Removes the remains of a partly created or partly deleted volume.
         let dir = self.store.volume_dir(&record.name);
         if dir.exists() {
             fs::remove_dir_all(&dir).map_err(|e| ActError::Failed(format!("{}: {e}", dir.display())))?;

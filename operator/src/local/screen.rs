@@ -1,4 +1,4 @@
-//! What a person sees: a table redrawn in place on a terminal, otherwise a line whenever something changes.
+//! The display of local mode: a table that is redrawn on a terminal, and otherwise one line per change.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,26 +12,26 @@ use super::words::of_processes;
 use crate::events::{EventDraft, Severity};
 use crate::reconcile::PassResult;
 
-/// News lines kept under the table.
+/// How many Events are shown under the table.
 const NEWS_MAX: usize = 6;
-/// What is said besides lines of members.
+/// The keys of `said` that are not member names.
 const OTHER_KEYS: [&str; 4] = ["manifest", "ready", "waits", "failure"];
 const UNKNOWN: &str = "-";
 
 #[derive(Debug)]
 pub(super) struct Screen {
-    /// Whoever reads it, or does not: the cluster runs on.
+    /// Non-blocking, so that a slow reader cannot stall the cluster.
     out: Log,
     is_terminal: bool,
     file: PathBuf,
-    /// Of endpoints.
+    /// The file that lists the client endpoints.
     endpoints: PathBuf,
     /// The client in the suggested command. Without it, the command uses curl.
     etcdctl: Option<PathBuf>,
     /// Lines of the last drawing.
     drawn_lines: usize,
     news: Vec<String>,
-    /// What was last said about each member, the cluster and the try line; for plain output.
+    /// The last line printed for each member and each of `OTHER_KEYS`, when the output is not a terminal.
     said: BTreeMap<String, String>,
 }
 
@@ -55,7 +55,7 @@ impl Screen {
         self.drawn_lines = 0;
     }
 
-    /// The last report may be on its way still.
+    /// Flushes pending output.
     pub fn finish(&self) {
         self.out.finish();
     }
@@ -76,7 +76,7 @@ impl Screen {
         }
     }
 
-    /// One line when the manifest is refused for another reason than before, and one when it is taken again.
+    /// Returns a line when the manifest becomes invalid for a new reason, and when it becomes valid again.
     fn refused(&mut self, pass: &PassResult) -> Option<String> {
         let file = self.file.display();
         let text = match &pass.plan.next {
@@ -139,7 +139,7 @@ impl Screen {
         })
     }
 
-    /// The text if it is news under this key. Numbers alone are not.
+    /// Returns the text if it differs from the last one under this key in more than its digits.
     fn changed(&mut self, key: &str, text: String) -> Option<String> {
         let plain: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();
         let is_news = key == "ready" || self.said.get(key).is_none_or(|known| *known != plain);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_alone_are_no_news() {
+    fn a_change_in_digits_alone_prints_no_line() {
         let mut screen = Screen::new(false, Path::new("c.yaml"), PathBuf::new(), None);
         assert!(screen.changed("a-1", "a-1 Leader lag 3".into()).is_some());
         assert!(screen.changed("a-1", "a-1 Leader lag 4".into()).is_none());

@@ -1,4 +1,4 @@
-//! The way to the members: their own report, a linearizable round, and changes of membership.
+//! The client of the members' admin ports: status, alarms, a linearizable read, and membership changes.
 //!
 //! Every call has a deadline, and every membership call carries the configuration it was decided on. Nothing is retried here.
 
@@ -23,16 +23,16 @@ use tonic::{Code, Status};
 use crate::auth::AuthAdministrator;
 use crate::platform::{ActError, AdminTls, MemberUrls, ObservedCluster};
 
-/// A member that needs longer for a report about itself counts as silent.
+/// A member whose status takes longer counts as unreachable.
 const STATUS_LIMIT: Duration = Duration::from_millis(1_500);
-/// A linearizable round takes two network round trips; more than this is no service.
+/// A linearizable read takes two round trips. One that takes longer than this counts as failed.
 const PROBE_LIMIT: Duration = Duration::from_millis(2_500);
-/// A change is committed by the slower half of the members, on their disks.
+/// A change must be flushed to the disks of a majority.
 const CHANGE_LIMIT: Duration = Duration::from_secs(5);
-/// Connections kept, each of which takes 54 KiB (measured with TLS). Members beyond these are connected to anew at each look, which
-/// costs a handshake every few seconds.
+/// The size of the connection cache. Each connection takes 54 KiB, measured with TLS. Further members need a new handshake in every
+/// pass.
 const CHANNELS_MAX: usize = 96;
-/// A connection that was not used for this long makes room for another; every cluster that is looked after is looked at more often.
+/// A connection that is unused for this long may be evicted. Every managed cluster is polled more often.
 const UNUSED: Duration = Duration::from_secs(60);
 
 /// Connections to members.
@@ -53,8 +53,8 @@ impl Channels {
         Some(channel.clone())
     }
 
-    /// If there is room. Clusters come round one after the other: the one not used for longest is the next to be asked for, so
-    /// it must not make room for one that was just used.
+    /// Caches the channel if there is room. Clusters are polled in turn, so the least recently used channel is needed next and must
+    /// not be evicted.
     fn keep(&mut self, known_as: String, channel: Channel, now: Instant) {
         if self.0.len() >= CHANNELS_MAX {
             self.0.retain(|_, (_, used)| now.duration_since(*used) < UNUSED);
@@ -65,16 +65,16 @@ impl Channels {
     }
 }
 
-/// What the operator shows to members, and whom it trusts.
+/// The operator's client certificate and the CAs that it trusts.
 #[derive(Clone)]
 pub struct AdminCredentials {
     authorities: Certificate,
     own: Identity,
-    /// Tells one from another.
+    /// Identifies these credentials.
     pub sha256: String,
 }
 
-/// Says nothing: a key is part of it.
+/// Omits the private key.
 impl std::fmt::Debug for AdminCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AdminCredentials").field("sha256", &self.sha256).finish_non_exhaustive()
@@ -176,7 +176,7 @@ fn config_at(at: ConfigId) -> wire::ConfigId {
 }
 
 impl MemberClients {
-    /// Asks every member for its own report, then one of them for a linearizable round, and adds both to the reading.
+    /// Adds each member's report and alarms, a linearizable read and the authentication status to the observation.
     pub async fn ask(&self, seen: &mut ObservedCluster) {
         let asked = seen.observation.records.iter().filter_map(|record| {
             let pod_uid = record.pod.as_ref()?.uid.clone();
@@ -223,7 +223,7 @@ impl MemberClients {
         url: &str,
         tls: Option<&AdminTls>,
     ) -> Result<(MemberReport, Instant, Vec<wire::TlsPlane>), Option<String>> {
-        // The answer is at least as young as the question.
+        // The age counts from the request, so it is never understated.
         let asked = Instant::now();
         let mut client = self.client(url, tls).map_err(|error| Some(error.to_string()))?;
         let answer = tokio::time::timeout(STATUS_LIMIT, client.status(wire::StatusRequest {})).await;
@@ -253,7 +253,7 @@ impl MemberClients {
         }
     }
 
-    /// Through the newest leader if somebody claims to be one, or else through anybody.
+    /// Reads through the leader of the highest term, or through any member if none leads.
     async fn probe(&self, told: &[(MemberReport, Instant)], seen: &ObservedCluster) -> Option<Probe> {
         let (report, _) = told.iter().max_by_key(|(w, _)| (w.role == Role::Leader, w.term, w.ready))?;
         let url = seen.admin_urls.get(&report.record)?;
@@ -292,8 +292,7 @@ impl MemberClients {
     /// Carries out one member call.
     ///
     /// # Errors
-    /// `News` when the member refused because of what it knows better (configuration, term, lag); `Failed` when the outcome is
-    /// not known.
+    /// `Conflict` if the member refused because of a changed configuration, term or lag. `Failed` if the outcome is unknown.
     pub async fn call(&self, call: MemberCall, seen: &ObservedCluster) -> Result<(), ActError> {
         let Some(url) = seen.admin_url_of(call.to) else {
             return Err(ActError::Conflict(format!("member {} has no address now", call.to)));
@@ -333,7 +332,7 @@ impl MemberClients {
         Ok(channel)
     }
 
-    /// A connection that does not answer may lead to a machine that is no more.
+    /// Drops an unresponsive connection, whose peer may no longer exist.
     fn forget(&self, url: &str) {
         let mut channels = self.channels.lock().expect("no panic happens while connections are looked up");
         channels.0.retain(|known_as, _| known_as.split(' ').next() != Some(url));
@@ -354,7 +353,7 @@ async fn send(channel: Channel, request: MemberRequest) -> Result<(), Status> {
     }
 }
 
-/// Why a member that runs gives no answer, to the cause. None where nobody listens yet: that is how every member starts.
+/// The root cause of a failed request. None for a refused connection, which is normal while a member starts.
 fn why_unreachable(status: &Status) -> Option<String> {
     let causes = || std::iter::successors(status.source(), |error| (**error).source());
     let io = causes().find_map(|error| error.downcast_ref::<std::io::Error>());
@@ -377,7 +376,7 @@ fn refusal(status: &Status) -> ActError {
     }
 }
 
-/// Reads a member's answer. Nothing when somebody else answered under this address.
+/// Converts a status response. None if another member answered at this address.
 fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: String) -> Option<MemberReport> {
     if answer.name != record.name {
         tracing::debug!(member = record.name, answered = answer.name, "another member answers at this address");
@@ -432,7 +431,7 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
     })
 }
 
-/// From 0.1 on. Members that agree on an earlier version, or do not tell, would refuse them.
+/// Settings need cluster version 0.1. Members that report an earlier version, or none, would refuse them.
 fn knows_settings(cluster_version: &str) -> bool {
     let parts =
         cluster_version.split_once('.').and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)));
@@ -505,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_compare_and_set_is_news_and_silence_is_a_failure() {
+    fn a_refused_compare_and_set_is_a_conflict_and_a_timeout_is_a_failure() {
         assert!(matches!(refusal(&Status::failed_precondition("configuration moved on")), ActError::Conflict(_)));
         assert!(matches!(refusal(&Status::unavailable("closed")), ActError::Failed(_)));
         assert!(matches!(refusal(&Status::deadline_exceeded("late")), ActError::Failed(_)));

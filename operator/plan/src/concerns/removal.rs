@@ -207,7 +207,7 @@ pub(crate) fn at_risk(leader: ConfirmedLeader<'_>, after: &[MemberId], member: &
     })
 }
 
-/// When scaling in, removes a voter that is down or doomed before any rolling update, which that voter may be blocking. A voter that
+/// When scaling in, removes a voter that is down or deleted before any rolling update, which it may be blocking. A voter that
 /// the rolling update itself is restarting does not count as down.
 pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let is_lost = |r: &MemberRecord| is_down(leader, r) && !is_coming_back(pass, leader, r);
@@ -230,7 +230,7 @@ fn is_down(leader: ConfirmedLeader<'_>, record: &MemberRecord) -> bool {
     record.member_id.is_some_and(|id| !leader.is_caught_up(id))
 }
 
-/// Prefers voters that are down, then doomed, then in the most crowded zone, then the newest. The leader is chosen last.
+/// Prefers voters that are down, then deleted, then in the most crowded zone, then the newest. The leader is chosen last.
 fn victim<'a>(
     pass: &Pass<'a>,
     leader: ConfirmedLeader<'_>,

@@ -1,4 +1,4 @@
-//! Selects voters to replace: those that are unreachable, and those that are doomed because their volume or record was deleted.
+//! Selects voters to replace: those that are unreachable, and those whose volume or record was deleted.
 //!
 //! `removal::mark_leavers` handles a proven loss at once. Silence is no proof, so the unreachable voter is marked and swapped out
 //! only when a new learner has caught up. If the voter returns or the spec changes before that, the learner is removed instead. A
@@ -20,7 +20,7 @@ pub(crate) fn replaced<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Opti
     replaceable(pass, leader).into_iter().next()
 }
 
-/// The candidates for replacement: one unreachable voter, or otherwise all doomed voters with the leader last.
+/// The candidates for replacement: one unreachable voter, or otherwise all deleted voters with the leader last.
 pub(crate) fn replaceable<'a>(pass: &Pass<'a>, leader: ConfirmedLeader<'_>) -> Vec<Replaced<'a>> {
     let keepers = pass.keepers(leader);
     // A surplus voter is removed rather than replaced.

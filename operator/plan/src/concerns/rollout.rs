@@ -16,7 +16,7 @@ use crate::view::{ClusterView, ConfirmedLeader, quorum};
 const SIZE_WITHOUT_MARGIN: usize = 2;
 
 pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
-    // A restart would destroy the data of a doomed member, so it is replaced instead.
+    // A restart would destroy a member whose volume or record was deleted, so it is replaced instead.
     let members: Vec<_> = pass.keepers(leader).into_iter().filter(|r| doomed(pass, leader, r).is_none()).collect();
     let works = members.iter().any(|r| runs(r, &pass.template_hash) && is_up(pass, leader, r));
     let healed = heal(pass, &members, works);

@@ -77,7 +77,7 @@ pub(crate) fn finish_volumes(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -
         since_ms.filter(is_older).is_some_and(|ms| pass.now_ms.saturating_sub(ms) > REMOUNT_AFTER_MS)
     };
     let rank = |r: &&MemberRecord| (r.member_id == Some(leader.id()), r.name.clone());
-    // A restart would destroy the data of a doomed member.
+    // A restart would destroy a member whose volume or record was deleted.
     let stays = |r: &&MemberRecord| doomed(pass, leader, r).is_none();
     let record = pass.keepers(leader).into_iter().filter(waits).filter(stays).min_by_key(rank)?;
     if pass.cluster.approval != Approval::Automatic {

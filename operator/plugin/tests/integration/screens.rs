@@ -1,4 +1,4 @@
-//! What a person sees in each situation. Golden: `UPDATE=1 cargo test -p quorate-kubectl --test integration screens` rewrites the texts.
+//! Golden tests of the status screen. `UPDATE=1 cargo test -p quorate-kubectl --test integration screens` rewrites them.
 
 #![allow(clippy::unwrap_used, reason = "a file or an answer that is not there is a failed test")]
 
@@ -29,7 +29,7 @@ fn situations() -> Vec<(String, ConsistentCluster)> {
     paths.into_iter().map(read).collect()
 }
 
-/// What Kubernetes and the members tell beside the status; nothing in most situations.
+/// The member details of a situation. Most situations have none.
 fn details(name: &str) -> DetailsByMember {
     let text = std::fs::read_to_string(directory().join("details").join(format!("{name}.yaml")));
     text.map_or_else(
@@ -47,7 +47,7 @@ fn named(name: &str) -> ConsistentCluster {
 }
 
 #[test]
-fn every_situation_looks_as_it_did() {
+fn every_screen_matches_its_golden_file() {
     let mut differing = Vec::new();
     for (name, cluster) in situations() {
         let now = screen(&name, &cluster, NOW_MS, Colors::NONE);
@@ -79,7 +79,7 @@ fn colours_change_nothing_but_colours() {
 }
 
 #[test]
-fn an_old_status_is_told_to_be_old() {
+fn an_old_status_is_marked_as_old() {
     let cluster = named("healthy");
     assert!(!screen("healthy", &cluster, NOW_MS, Colors::NONE).contains("NOTE"));
     let later = screen("healthy", &cluster, NOW_MS + 600_000, Colors::NONE);
@@ -87,7 +87,7 @@ fn an_old_status_is_told_to_be_old() {
 }
 
 #[test]
-fn a_screen_fits_a_screen() {
+fn a_screen_has_at_most_forty_lines() {
     for (name, cluster) in situations() {
         let text = screen(&name, &cluster, NOW_MS, Colors::NONE);
         assert!(text.lines().count() <= 40, "{name} has {} lines", text.lines().count());

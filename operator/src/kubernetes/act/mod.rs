@@ -34,9 +34,10 @@ use super::render::placement::Predecessor;
 use super::render::{network, objects, pod};
 use crate::platform::{ActError, ObservedCluster};
 
-/// The mark of the bootstrap has a manager of its own: applying the Services anew must not take it away.
+/// The bootstrap marker has its own field manager, so that applying the Services again does not remove it.
 const MANAGER_BOOTSTRAP: &str = "quorate-operator-bootstrap";
-/// The budget's controller may lag behind; a refusal that lasts is overruled, since every attempt was planned with margin.
+/// The budget's controller may lag. After this many refusals the pod is deleted, because the planner checked the quorum for every
+/// attempt.
 const EVICTIONS_REFUSED_MAX: u32 = 10;
 
 type ActResult = Result<(), ActError>;
@@ -85,7 +86,7 @@ impl KubernetesPlatform {
                     "spec": {"resources": {"requests": {"storage": size}}},
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // The API server speaks of the claim, which nobody edited.
+                    // The API server's message names the claim, but the user edited the spec.
                     ActError::Failed(why) if why.contains("support resize") => ActError::Failed(format!(
 "spec.storage.size is {size}, but {NOT_EXPANDABLE}; with spec.storage.changePolicy Replace, members move to new volumes")),
 ActError::Failed(why) => ActError::Failed(format!("spec.storage.size is {size}: {why}")),
@@ -105,7 +106,7 @@ news @ ActError::Conflict(_) => news,
 
     fn eviction_refused(&self, pod_uid: &str) -> u32 {
         let mut refused = self.refused.lock().expect("no panic happens while refusals are counted");
-        // Pods come and go; what is old is of no use.
+        // Bounds the map, whose entries for deleted pods are never removed otherwise.
         if refused.len() > 1_000 {
             refused.clear();
         }
@@ -163,10 +164,10 @@ impl Act<'_> {
             .map_err(|e| verdict(what, &e))
     }
 
-    /// One that is refused keeps none of the others from being applied. What is told is the first refusal.
+    /// Applies all objects even if one is refused, and returns the first refusal.
     async fn apply_objects(&self, hash: &str, policy: Option<&str>) -> ActResult {
         let mut refused = self.apply_policy(policy).await.err();
-        // Before the Services: nobody finds the first member before it is known who may reach it.
+        // A new cluster gets no Services until its NetworkPolicy exists.
         if self.seen.observation.objects.bootstrapped.is_none()
             && let Some(refused) = refused
         {
@@ -201,7 +202,7 @@ impl Act<'_> {
         let what = format!("NetworkPolicy {name}");
         let Some(hash) = hash else {
             let Some(live) = timed(api.get_opt(&name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(()) };
-            // One that somebody else made is theirs.
+            // A policy that the cluster does not own is left alone.
             if live.owner_references().iter().any(|o| o.uid == self.identity.uid) {
                 return delete(&api, &name, live.uid().unwrap_or_default(), live.resource_version(), &what).await;
             }
@@ -212,7 +213,7 @@ impl Act<'_> {
         patch(&api, &name, patch_params(MANAGER).force(), Patch::Apply(&policy)).await.map_err(|e| verdict(&what, &e))
     }
 
-    /// An object that somebody else made under our name is left alone, and said so.
+    /// Returns an error if an object with this name exists and does not belong to the cluster.
     async fn refuse_foreign<K>(&self, api: &Api<K>, name: &str, owner: &str) -> Result<Option<K>, ActError>
     where
         K: Resource<Scope = k8s_openapi::NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
@@ -222,7 +223,7 @@ impl Act<'_> {
         let what = format!("{kind} {name}");
         let Some(live) = timed(api.get_opt(name)).await.map_err(|e| verdict(&what, &e))? else { return Ok(None) };
         let owned = live.meta().owner_references.iter().flatten().any(|o| o.uid == owner);
-        // Its record may have been taken away from over it; the label says whose it is.
+        // Its owner may have been deleted, in which case the label identifies it.
         let label = live.labels().get(names::LABEL_CLUSTER_UID);
         if owned || label == Some(&self.identity.lineage) {
             return Ok(Some(live));
@@ -295,7 +296,7 @@ impl Act<'_> {
         create(&self.api(), &set).await.map_err(|e| verdict(&format!("StatefulSet {name}"), &e))
     }
 
-    /// Changes a record if it still is the very one that was read.
+    /// Updates a record unless it has changed since it was read.
     async fn edit_record(&self, expect: &RecordRef, edit: impl FnOnce(&mut StatefulSet)) -> ActResult {
         let api = self.api::<StatefulSet>();
         let what = format!("StatefulSet {}", expect.name);
@@ -344,7 +345,7 @@ impl Act<'_> {
         self.edit_record(record, |set| self.render(set, cluster, start, template_hash)).await
     }
 
-    /// Renders the template of a record anew; a record that retires keeps its pods out of the budget.
+    /// Renders the record's pod template. The pods of a retiring member stay out of the disruption budget.
     fn render(&self, set: &mut StatefulSet, cluster: &ValidatedCluster, start: Option<StartAs>, template_hash: &str) {
         let name = set.name_any();
         let is_voter = !set.annotations().contains_key(names::ANNOTATION_RETIRING);
@@ -359,19 +360,19 @@ impl Act<'_> {
         }
     }
 
-    /// Where the member is whose place this one is to take, as long as it is there.
+    /// The location of the member that this one will replace, while that member has a pod.
     fn predecessor(&self, set: &StatefulSet, cluster: &ValidatedCluster) -> Option<Predecessor> {
         let name = set.annotations().get(names::ANNOTATION_SUCCEEDS)?;
         let record = self.seen.observation.records.iter().find(|r| r.name == *name)?;
         Predecessor::of(cluster, record.pod.as_ref()?)
     }
 
-    /// The member answered in this pass: there is something to lose.
+    /// Whether the member answered in this pass.
     fn runs(&self, record: &RecordRef) -> bool {
         self.seen.observation.reports.iter().any(|report| report.record == record.name)
     }
 
-    /// The pod's label first: a crash between the two leaves the budget too strict, never too lax.
+    /// The pod's label is removed first, so that a crash between the two writes leaves the budget too strict rather than too lax.
     async fn mark_retiring(
         &self,
         record: &RecordRef,
@@ -379,7 +380,7 @@ impl Act<'_> {
         config_at: ConfigId,
         reason: RetireReason,
     ) -> ActResult {
-        // Whoever has changed the record since would have the second writing refused, and the pod without its label.
+        // If the record has changed, the second write would fail and leave the pod without its label.
         self.live_record(&self.api::<StatefulSet>(), record).await?;
         let pods = self.api::<Pod>();
         let known = self.seen.observation.records.iter().find(|r| r.uid == record.uid);
@@ -432,7 +433,7 @@ impl Act<'_> {
         refused: impl FnOnce(&str) -> u32,
     ) -> ActResult {
         if self.runs(record) {
-            // Its template may be refused by what was not there when the pod was made.
+            // An admission rule or quota may have been added since the pod was created.
             dry_run::check_restart(self.client, &self.live_record(&self.api(), record).await?).await?;
         }
         match evict {
@@ -514,7 +515,7 @@ where
     timed(api.patch(name, &params, &patch)).await.map(drop)
 }
 
-/// Deletes this object and no namesake.
+/// Deletes the object only if it has this UID.
 async fn delete<K>(api: &Api<K>, name: &str, uid: String, resource_version: Option<String>, what: &str) -> ActResult
 where
     K: Clone + DeserializeOwned + Debug,
@@ -524,7 +525,7 @@ where
     timed(api.delete(name, &params)).await.map(drop).map_err(|e| verdict(what, &e))
 }
 
-/// Policies that make a budget for every workload leave pods with two, which nobody can evict.
+/// A policy engine that creates a budget for every workload leaves pods with two budgets, and the API server refuses to evict those.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }

@@ -1,6 +1,6 @@
-//! Calls the loop for each cluster: when something of it changed, and in any case every few seconds, so that the status is true.
+//! Schedules a pass for each cluster when one of its objects changes, and every few seconds to keep the status current.
 //!
-//! A hundred clusters that need nothing cost the API server next to nothing: they are looked at through what watches have told.
+//! Steady clusters are checked against the watch cache, so they put almost no load on the API server.
 
 pub(super) mod lease;
 mod ownership;
@@ -27,20 +27,20 @@ use crate::metrics::Metrics;
 use crate::reconcile::{self, Acted, PassResult};
 use lease::Lease;
 
-/// Something moves: look again soon, whether or not an event comes.
+/// The polling interval during an operation.
 const MOVING: Duration = Duration::from_secs(1);
-/// Nothing moves: often enough that a status is never wrong for ten seconds.
+/// The polling interval of a steady cluster. It keeps the status less than ten seconds old.
 const STEADY: Duration = Duration::from_secs(4);
-/// A cluster that is only glanced at is read live this often all the same: watches may lag.
+/// How often a steady cluster is read live, because watches may lag.
 const LIVE_EVERY: Duration = Duration::from_secs(25);
-/// After a step, a moment for what it set in motion.
+/// The delay after a step, for its effects to appear.
 const AFTER_STEP: Duration = Duration::from_millis(50);
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
-/// Spread by a quarter, it is still less than the ten seconds in which a status is to be true again.
+/// With jitter, this is still below the ten seconds within which the status must be current.
 const BACKOFF_MAX: Duration = Duration::from_secs(6);
-/// Whether another operator still keeps a cluster is looked at this often.
+/// How often to check whether another operator still manages a cluster.
 const STEPPED_BACK: Duration = Duration::from_secs(15);
-/// What is gone is looked for this often.
+/// How often to look for deleted clusters and orphaned objects.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 struct Context {
@@ -59,9 +59,9 @@ struct Context {
 struct ClusterMemory {
     /// Refusals in a row.
     refusals: u32,
-    /// The last live reading, if nothing was to be done then and everything could be read.
+    /// The last live pass, if it read everything and took no step.
     steady: Option<LastSteady>,
-    /// Another operator that says it keeps this cluster.
+    /// Another operator that claims this cluster.
     other: Option<ownership::Other>,
 }
 
@@ -71,7 +71,7 @@ struct LastSteady {
     requested: RequestedState,
 }
 
-/// What a person asks of a cluster.
+/// The parts of the resource that the user controls.
 #[derive(Debug, PartialEq, Eq)]
 struct RequestedState {
     generation: Option<i64>,
@@ -86,7 +86,7 @@ impl RequestedState {
 }
 
 impl ClusterMemory {
-    /// Whether what watches have told may be enough: not when somebody wants something new.
+    /// Whether a cached pass may be enough. It is not after the spec or an annotation has changed.
     fn may_use_cache(&self, intent: &Intent, cluster: &ConsistentCluster, now: Instant) -> bool {
         let is_steady = |steady: &LastSteady| {
             now.duration_since(steady.at) < LIVE_EVERY && steady.requested == RequestedState::of(cluster)
@@ -134,7 +134,7 @@ pub(super) async fn run(
                 tracing::debug!("{error}");
             }
         });
-    // Where no cluster is left, nothing else would ask for a sweep.
+    // The sweep needs its own timer, because no pass runs once the last cluster is gone.
     tokio::select! { () = reconciles => {}, _ = sweeps => {} }
 }
 
@@ -158,7 +158,7 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
         return Ok(Action::await_change());
     };
     let intent = Intent::of(&cluster);
-    // What is deleted goes, whoever sees to it.
+    // Any operator may complete a deletion.
     if !matches!(intent, Intent::Delete(_))
         && let Some(other) = context.kept_by_another(&cluster)
     {
@@ -170,7 +170,7 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
-        // What watches told said something else. They may catch up soon, or not: somebody took a label away.
+        // The cache disagreed with the status. It may stay wrong, for example if a label was removed, so it is not trusted yet.
         let is_steady = is_steady(&pass) && !matches!(check_cache, CacheCheck::Outdated);
         known.steady = is_steady.then(|| LastSteady { at: started, requested: RequestedState::of(&cluster) });
     });
@@ -189,16 +189,16 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
     Ok(Action::requeue(context.pause(uid, &pass)))
 }
 
-/// What came of looking at a cluster through what watches have told.
+/// The result of a cached pass.
 enum CacheCheck {
-    /// All is as it was told before, and nothing is to be done.
+    /// The status is current, and no step is due.
     Current(Action),
     Outdated,
-    /// It was not the time for one.
+    /// A live pass was due.
     Skipped,
 }
 
-/// Nothing was to be done, everything could be read, and no certificate is on its way.
+/// Whether the pass read everything and took no step, and no certificate change is pending.
 fn is_steady(pass: &PassResult) -> bool {
     let seen = &pass.seen.observation;
     let certificates = seen.tls.as_ref().is_none_or(|report| report.fault.is_none() && report.waits.is_none());
@@ -212,7 +212,7 @@ fn error_policy(cluster: Arc<ConsistentCluster>, error: &kube::Error, context: A
 }
 
 impl Context {
-    /// Changes nothing and tells nothing: what a watch told may be old.
+    /// Changes and publishes nothing, because the cache may be outdated.
     async fn check_cache(&self, cached: &ConsistentCluster) -> CacheCheck {
         let started = Instant::now();
         let intent = Intent::of(cached);
@@ -230,14 +230,14 @@ impl Context {
         CacheCheck::Current(Action::requeue(self.pause(&identity.uid, &pass)))
     }
 
-    /// The namespace of another operator that keeps this cluster.
+    /// The namespace of another operator that manages this cluster.
     fn kept_by_another(&self, cluster: &ConsistentCluster) -> Option<String> {
         let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
         let told = cluster.status.as_ref().and_then(|status| status.operator.as_ref());
         self.note(uid, |known| ownership::other_keeper(&mut known.other, told, &self.platform.home, Instant::now()))
     }
 
-    /// Leaves the cluster to another operator, and tells so once.
+    /// Leaves the cluster to another operator, and emits one Event.
     async fn step_back(&self, cluster: &ConsistentCluster, other: &str) {
         let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
         self.metrics.forget(&namespace, &name);
@@ -255,7 +255,7 @@ impl Context {
         look(self.known.lock().expect("no panic happens while this is noted").entry(uid.to_owned()).or_default())
     }
 
-    /// The cluster is gone.
+    /// Drops the state of a deleted cluster.
     fn forget(&self, namespace: &str, name: &str, uid: &str) {
         self.metrics.forget(namespace, name);
         self.forget_uid(uid);
@@ -270,8 +270,8 @@ impl Context {
         self.platform.tries.lock().expect("no panic happens while tries are counted").forget(uid);
     }
 
-    /// Forgets clusters whose end nobody saw here, now and then: somebody took their finalizer away, or the answer that it is gone
-    /// was lost.
+    /// Periodically drops the state of clusters whose deletion this operator missed, because the finalizer was removed externally or
+    /// a response was lost.
     fn sweep(&self) {
         {
             let mut swept = self.swept.lock().expect("no panic happens while this is noted");
@@ -301,10 +301,10 @@ impl Context {
         }
     }
 
-    /// Doubles up to the most, and is spread, so that an API server that comes back is not met by everybody at once.
+    /// Exponential backoff with jitter, so that a recovering API server does not get all retries at once.
     fn backoff(&self, uid: &str) -> Duration {
         let count = self.note(uid, |known| {
-            // What failed is looked at live.
+            // After a failure, the next pass reads live.
             known.steady = None;
             known.refusals = known.refusals.saturating_add(1);
             known.refusals
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_glance_is_enough_for_a_while_and_for_nobody_who_wants_something_else() {
+    fn the_cache_is_used_until_it_expires_or_the_resource_changes() {
         let mut cluster = ConsistentCluster::new("orders", ConsistentClusterSpec::default());
         cluster.metadata.generation = Some(7);
         let now = Instant::now();

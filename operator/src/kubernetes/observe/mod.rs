@@ -1,5 +1,5 @@
-//! Reads one cluster's objects: live, since what authorises a step must not come from a watch that lags, or out of what watches
-//! have told, to say how the cluster is.
+//! Reads one cluster's objects, either live or from the watch cache. The cache may lag, so it is used only for the status and never
+//! for a step.
 //!
 //! Objects are listed by the cluster's name and joined by lineage and UID. Those of other lineages appear only in the inventory.
 
@@ -39,7 +39,7 @@ use super::render::{network, objects, pod};
 use crate::platform::{ObservedCluster, PrunableVolume, RenamedRevision, TerminatingPod};
 use cache::Cache;
 
-/// The retirement mark as it stands in the annotation.
+/// The JSON form of the retirement mark in its annotation.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct RetirementMark {
@@ -53,18 +53,18 @@ pub struct RetirementMark {
     pub marked_ms: u64,
 }
 
-/// A node is asked for its zone again after this long: one of the same name may be made anew elsewhere.
+/// How long a node's zone is cached. A node can be re-created with the same name in another zone.
 const ZONE_KEPT: Duration = Duration::from_secs(60);
 
-/// What is told of these when they could not be read begins so.
+/// The prefixes of the entries in `Observation::unread` for these objects.
 const RECORDS: &str = "member records";
 const PODS: &str = "pods";
 
 const ANNOTATION_RESTARTED: &str = "kubectl.kubernetes.io/restartedAt";
-/// By which Kubernetes counts the pods of a StatefulSet that have its newest template.
+/// The label by which Kubernetes counts the pods that have a StatefulSet's newest template.
 pub(super) const LABEL_REVISION: &str = "controller-revision-hash";
 
-/// Whether it is known which members there are, whatever else could not be read.
+/// Whether the records and pods could be read.
 pub(super) fn knows_members(observed: &Observation) -> bool {
     !observed.unread.iter().any(|what| [RECORDS, PODS].iter().any(|members| what.starts_with(members)))
 }
@@ -73,7 +73,7 @@ pub(super) fn knows_members(observed: &Observation) -> bool {
 #[derive(Debug, Default)]
 pub struct Zones(Mutex<HashMap<String, (Instant, Option<String>)>>);
 
-/// One cluster's objects, or what bears their names.
+/// The objects that carry one cluster's name.
 #[derive(Debug, Default)]
 pub struct Objects {
     pub cluster: Option<Arc<ConsistentCluster>>,
@@ -83,7 +83,7 @@ pub struct Objects {
     pub sets: Vec<Arc<StatefulSet>>,
     pub pods: Vec<Arc<core::Pod>>,
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
-    /// Why a record's pod is not made, or has not started on its node, by the record's UID.
+    /// Why a record's pod cannot be created or started, by record UID.
     pub refusals: HashMap<String, String>,
     pub namespace_ends: bool,
     pub recoveries: Vec<Arc<ConsistentRecovery>>,
@@ -91,12 +91,12 @@ pub struct Objects {
     pub authority: Option<ObjectMeta>,
 }
 
-/// A live reading. `home` is the namespace the operator runs in; who does not know it takes what the NetworkPolicy says.
+/// Reads the objects live. `home` is the operator's namespace. If it is None, it is taken from the NetworkPolicy.
 pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Option<&str>) -> ObservedCluster {
     let identity = intent.identity();
     let (mut unread, mut unread_shared) = (Vec::new(), Vec::new());
     let objects = live(client, identity, &mut unread, &mut unread_shared).await;
-    // What goes with the cluster anyhow keeps nobody from deleting it.
+    // Unreadable shared objects do not block a deletion, which removes them anyway.
     if !matches!(intent, Intent::Delete(_)) {
         unread.append(&mut unread_shared);
     }
@@ -106,7 +106,7 @@ pub async fn observe(client: &Client, zones: &Zones, intent: &Intent, home: Opti
     seen
 }
 
-/// A reading out of what watches have told; nothing until they have told everything.
+/// Reads the objects from the watch cache. None until the cache is complete.
 pub(super) async fn observe_cached(
     cache: &Cache,
     client: &Client,
@@ -120,7 +120,7 @@ pub(super) async fn observe_cached(
     Some(read(objects, &zones, identity, home))
 }
 
-/// What could not be read is noted, apart where it is nothing of a member's.
+/// Read errors are added to `shared` for shared objects, and to `unread` for the others.
 async fn live(
     client: &Client,
     identity: &ClusterIdentity,
@@ -143,7 +143,7 @@ async fn live(
     let claims = claims.unwrap_or_else(|e| unreadable(unread, "volumes", &e));
     let cluster = cluster.unwrap_or_else(|e| unreadable(unread, "the ConsistentCluster", &e));
     let goes = |meta: &ObjectMeta| meta.deletion_timestamp.is_some();
-    // Whoever deletes a namespace deletes all that is in it, pods first.
+    // The deletion of a namespace shows first on the objects in it.
     let may_end = cluster.iter().any(|c| goes(&c.metadata)) || pods.iter().any(|pod| goes(&pod.metadata));
     let peer = names::peer_service(&identity.name);
     let has_peer = services
@@ -186,13 +186,13 @@ fn optional<T: Default>(result: Result<T, kube::Error>) -> Result<T, kube::Error
     }
 }
 
-/// Whether a namespace is being deleted. Who may not read it does not know, and goes on as if it stayed.
+/// Whether the namespace is being deleted. False if it cannot be read.
 pub(super) async fn namespace_ends(client: &Client, name: &str) -> bool {
     let found = timed(Api::<Namespace>::all(client.clone()).get_opt(name)).await.ok().flatten();
     found.is_some_and(|namespace| namespace.metadata.deletion_timestamp.is_some())
 }
 
-/// What the objects say, however they were come by. What is somebody else's is not there.
+/// Converts objects into an observation. Objects that belong to another cluster are ignored.
 pub(super) fn read(
     objects: Objects,
     zones: &BTreeMap<String, String>,
@@ -204,7 +204,7 @@ pub(super) fn read(
     let Objects { cluster, mut services, budget, policy, sets, pods, claims, refusals, namespace_ends, .. } = objects;
     services.retain(|service| !is_of_other_lineage(&service.metadata, identity));
     seen.observation.objects.namespace_ends = namespace_ends;
-    // What somebody else changed is not as it was applied, whatever its stamp says.
+    // An object that was edited externally counts as missing, whatever its hash annotation says.
     let budget = own(budget, identity).filter(|budget| drift::is_ours(&budget.metadata, drift::BUDGET));
     let policy = own(policy, identity).filter(|policy| drift::is_ours(&policy.metadata, drift::POLICY));
     let cluster = cluster.filter(|c| c.metadata.uid.as_deref() == Some(&identity.uid));
@@ -270,8 +270,7 @@ fn own<K: Resource>(object: Option<Arc<K>>, identity: &ClusterIdentity) -> Optio
     object.filter(|object| is_controlled_by(object.meta(), &identity.uid))
 }
 
-/// Reads the Services, the budget and what the cluster was founded under. What is missing or made by somebody else is not there,
-/// and is applied again.
+/// Reads the Services, the budget and the recorded defaults. A Service that is missing or not owned is applied again.
 fn shared_objects(
     services: &[Arc<Service>],
     budget: Option<&PodDisruptionBudget>,
@@ -283,7 +282,7 @@ fn shared_objects(
         services.iter().find(|s| s.metadata.name.as_deref() == Some(name) && is_controlled_by(&s.metadata, owner))
     };
     let cluster = &identity.name;
-    // What somebody else changed is applied again. What it says of the cluster holds all the same.
+    // An externally edited Service is applied again, but its annotations still count.
     let as_applied = |service: &&Arc<Service>| {
         let is_leaders = service.metadata.name.as_ref() == Some(&names::leader_service(cluster));
         drift::is_ours(&service.metadata, if is_leaders { drift::LEADER_SERVICE } else { drift::SERVICE })
@@ -307,7 +306,7 @@ fn shared_objects(
     objects.unserved = unserved;
     let founded = |meta: &ObjectMeta| Defaults::parse(annotation(meta, names::ANNOTATION_DEFAULTS));
     let (said, by_policy) = (peer.map(|s| founded(&s.metadata)), policy.map(|p| founded(&p.metadata)));
-    // Should somebody delete the Service that says it, or its mark, the policy still knows: nobody loses TLS by that.
+    // The NetworkPolicy also records the defaults, so deleting the Service or its annotation does not turn TLS off.
     objects.defaults = said.max(by_policy);
     objects.applied_hash = hash.filter(|_| said == objects.defaults);
     objects.founding_image = peer.and_then(|s| annotation(&s.metadata, names::ANNOTATION_IMAGE)).map(str::to_owned);
@@ -374,7 +373,7 @@ pub fn member_record(set: &StatefulSet, pod: Option<Pod>) -> MemberRecord {
             Some("member") => Some(StartAs::Member),
             _ => None,
         },
-        // A template that somebody else changed is nobody's requested.
+        // An externally edited template matches no hash.
         template_hash: text(names::ANNOTATION_TEMPLATE_HASH)
             .filter(|_| !drift::is_touched(meta, drift::TEMPLATE))
             .unwrap_or_default()
@@ -442,8 +441,8 @@ fn scheduled_ms(pod: &core::Pod) -> Option<u64> {
     Some(millis(scheduled.last_transition_time.as_ref()))
 }
 
-/// A pod that ends in order and that the Service of its member still selects. One that is not ready may be deleted because its node
-/// does not answer, and go on there for long: other members must find it.
+/// A ready pod that is terminating and that its member's Service still selects. An unready one is exempt: it may keep running on an
+/// unresponsive node, and its peers must still reach it.
 fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     let meta = &pod.metadata;
     let is_selected = meta.labels.as_ref().is_some_and(|labels| labels.contains_key(names::LABEL_INCARNATION));
@@ -453,15 +452,14 @@ fn ending(pod: &core::Pod) -> Option<TerminatingPod> {
     Some(TerminatingPod { name: meta.name.clone()?, uid: meta.uid.clone()? })
 }
 
-/// `kubectl rollout restart` writes down when, on the template alone: a pod that was made from it has the same.
+/// `kubectl rollout restart` puts a timestamp on the template. A pod created afterwards has the same one.
 fn is_restart_asked(set: &StatefulSet, pod: &core::Pod) -> bool {
     let template = set.spec.as_ref().and_then(|spec| spec.template.metadata.as_ref());
     let asked = template.and_then(|meta| annotation(meta, ANNOTATION_RESTARTED));
     asked.is_some() && asked != annotation(&pod.metadata, ANNOTATION_RESTARTED)
 }
 
-/// A pod that needs no restart, though the template of its record is another one for Kubernetes: that of the first member does not
-/// found a cluster any more, for one.
+/// A pod that needs no restart although Kubernetes sees a newer revision of its template, as after the seed is sealed.
 fn renamed(set: &StatefulSet, record: &MemberRecord, pod: &core::Pod) -> Option<RenamedRevision> {
     let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation)?;
     let revision = status.update_revision.as_ref()?;
@@ -483,21 +481,21 @@ fn is_ready(pod: &core::Pod) -> bool {
     conditions.into_iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
-/// Reasons that pass by themselves; the pod is being made.
+/// The waiting reasons of a normal start.
 const PASSING: [&str; 3] = ["ContainerCreating", INITIALIZING, "Completed"];
 const INITIALIZING: &str = "PodInitializing";
 
-/// Others may be injected beside it, and say nothing of the member.
+/// Ignores injected sidecars.
 pub(super) fn member_container(pod: &core::Pod) -> Option<&core::ContainerStatus> {
     pod.status.as_ref()?.container_statuses.iter().flatten().find(|c| c.name == pod::CONTAINER)
 }
 
-/// That of an injected container may stand first.
+/// An injected container may come first.
 fn member_image(spec: &core::PodSpec) -> Option<String> {
     spec.containers.iter().find(|c| c.name == pod::CONTAINER)?.image.clone()
 }
 
-/// How the process ended that ended last.
+/// The reason for the member's last exit.
 fn last_exit(member: &core::ContainerStatus) -> Option<String> {
     let ended = |state: &Option<core::ContainerState>| state.as_ref()?.terminated.clone();
     let ended = ended(&member.state).or_else(|| ended(&member.last_state))?;
@@ -512,7 +510,7 @@ pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let told = |c: &core::ContainerStatus| c.state.as_ref()?.waiting.as_ref()?.reason.clone();
     let passes = |reason: &String| !PASSING.contains(&reason.as_str());
-    // Until containers that must run before it have done so, the member waits for them.
+    // The member waits for init containers, so their reason applies.
     let before = || status.init_container_statuses.iter().flatten().filter_map(told).find(passes);
     let reason = match member_container(pod).and_then(told) {
         Some(reason) if reason == INITIALIZING => before().map(|reason| format!("Init:{reason}")),
@@ -527,7 +525,7 @@ pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
     reason.or_else(placement)
 }
 
-/// What the scheduler says of a pod that no node takes.
+/// The scheduler's condition on a pod that it cannot place.
 pub(super) fn unplaced(pod: &core::Pod) -> Option<&core::PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")
@@ -548,7 +546,7 @@ fn bracketed(ip: &str) -> String {
     if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() }
 }
 
-/// Volumes have no owner, and those of earlier operators bear the label by which other tools prune.
+/// Claims of earlier operator releases have no owner and carry the label by which other tools prune objects.
 fn prunable(meta: &ObjectMeta) -> Option<PrunableVolume> {
     meta.labels.as_ref()?.get(names::LABEL_INSTANCE)?;
     Some(PrunableVolume { name: meta.name.clone()?, uid: meta.uid.clone()? })
@@ -596,9 +594,9 @@ impl Zones {
             return zone.clone();
         }
         let zone = match timed(Api::<Node>::all(client.clone()).get_opt(node)).await {
-            // Its label may still come.
+            // A missing zone label is not cached, because it may still be added.
             Ok(found) => Some(found.and_then(|n| n.metadata.labels?.remove(FailureDomainKey::Zone.as_str()))?),
-            // Namespaced operators may not read nodes. Others ask again.
+            // A namespaced operator may not read nodes, so this result is cached. Other errors are retried.
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             Err(_) => return known.and_then(|(_, zone)| zone),
         };
@@ -636,7 +634,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_members_own_container_speaks_for_the_member() {
+    fn sidecars_do_not_affect_the_state_of_a_member() {
         let waits = |reason: &str| serde_json::json!({"waiting": {"reason": reason}});
         let runs = || serde_json::json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}});
         let killed = || serde_json::json!({"terminated": {"reason": "OOMKilled", "exitCode": 137}});
@@ -672,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_no_node_takes_is_told_in_the_words_of_the_scheduler() {
+    fn an_unschedulable_pod_reports_the_schedulers_message() {
         let words = "0/3 nodes are available: pod has unbound immediate PersistentVolumeClaims";
         let set: StatefulSet = serde_json::from_value(serde_json::json!({
             "metadata": {"name": "orders-x", "uid": "s1", "labels": {names::LABEL_INCARNATION: "1"}},
@@ -695,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_set_by_hand_is_applied_again_and_takes_nothing_away_that_is_known() {
+    fn an_edited_selector_is_reapplied_and_annotations_still_count() {
         let mut cluster = testing::cluster();
         cluster.defaults = Defaults::V3;
         let read = |edited: &str, fields: serde_json::Value| {
@@ -722,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_that_asks_for_no_restart_is_the_pods_and_one_that_does_is_heard() {
+    fn a_new_revision_restarts_a_pod_only_after_rollout_restart() {
         let read = |template_hash: &str, restarted: Option<&str>, seen_generation: i64| {
             let asked: BTreeMap<_, _> = restarted.map(|at| (ANNOTATION_RESTARTED, at)).into_iter().collect();
             let set: StatefulSet = serde_json::from_value(serde_json::json!({
@@ -754,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_kept_from_a_pod_that_ends_in_order() {
+    fn only_a_ready_terminating_pod_is_detached_from_its_service() {
         let pod = |is_ready: bool, is_ending: bool, labels: &[&str]| core::Pod {
             metadata: ObjectMeta {
                 name: Some("orders-x-0".to_owned()),
@@ -781,7 +779,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_that_other_tools_would_prune_is_noticed_and_a_new_one_is_none() {
+    fn only_claims_with_the_instance_label_are_prunable() {
         let wanted = quorate_api::ConsistentCluster::new("orders", quorate_api::ConsistentClusterSpec::default());
         let Intent::Run(wanted) = Intent::of(&wanted) else { panic!("the default spec is valid") };
         let mut claim = objects::claim(&wanted, "orders-x", "s1");
@@ -796,12 +794,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_cluster_was_founded_under_is_read_and_not_lost_with_one_mark() {
+    fn recorded_defaults_survive_the_loss_of_one_annotation() {
         use Defaults::{V1, V2, V3, V4};
         let (there, again) = (Some("h".to_owned()), None);
         for (services, policy, founded, applied) in [
             (None, None, None, &again),
-            // Of an operator that knew no marks: nothing is written, nobody is changed.
+            // A cluster from an operator that recorded no defaults is left unchanged.
             (Some(V1), None, Some(V1), &there),
             // The same, and its spec asks for a policy.
             (Some(V1), Some(V1), Some(V1), &there),
