@@ -82,7 +82,6 @@ pub mod users;
 pub mod view;
 
 pub use concerns::authentication::supports_authentication;
-pub use concerns::budget::budget_floor;
 pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use model::defaults::Defaults;
@@ -106,6 +105,7 @@ pub use model::step::{Eviction, MemberStep, ObjectStep, RecordFor, Step, StepNam
 pub use participants::{FoundParticipant, Standing, authorities_by_cluster};
 pub use planner::plan;
 pub use status::{StatusInput, shown, status};
+pub use view::budget_floor;
 
 pub use model::{intent, observation, report, step};
 

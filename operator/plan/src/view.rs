@@ -265,3 +265,11 @@ impl<'a> ConfirmedLeader<'a> {
 pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
+
+/// The `minAvailable` for this many voters: all but one, and at least a quorum.
+///
+/// It is absolute because `maxUnavailable: 1` admits further evictions while the number of pods changes.
+pub fn budget_floor(voters: usize) -> u32 {
+    let floor = quorum(voters).max(voters.saturating_sub(1));
+    u32::try_from(floor).expect("a configuration has fewer than 2^32 voters")
+}

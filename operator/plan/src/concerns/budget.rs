@@ -8,15 +8,7 @@ use super::growth::is_about_to_promote;
 use crate::model::report::Decision;
 use crate::model::step::ObjectStep;
 use crate::pass::{Next, Pass};
-use crate::view::quorum;
-
-/// The `minAvailable` for this many voters: all but one, and at least a quorum.
-///
-/// It is absolute because `maxUnavailable: 1` admits further evictions while the number of pods changes.
-pub fn budget_floor(voters: usize) -> u32 {
-    let floor = quorum(voters).max(voters.saturating_sub(1));
-    u32::try_from(floor).expect("a configuration has fewer than 2^32 voters")
-}
+use crate::view::budget_floor;
 
 pub(crate) fn budget(pass: &mut Pass<'_>) -> Next {
     let current = pass.view.observed.objects.budget_min_available;

@@ -14,7 +14,7 @@ use crate::model::member::{Deletion, MemberId, MemberRecord, Running, record_ref
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::{MemberStep, ObjectStep, RecordFor};
 use crate::pass::{Next, Pass, Replaced, act, successor};
-use crate::view::{ClusterView, ConfirmedLeader, LAG_ENTRIES_MAX};
+use crate::view::{ClusterView, ConfirmedLeader, LAG_ENTRIES_MAX, budget_floor};
 
 /// Whether fewer voters stay than the spec requires.
 pub(crate) fn needs_voter(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
@@ -102,6 +102,8 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
+        // `budget` has tried to raise it and reports the error. With one more voter, drains could break the quorum.
+        None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
             // Another learner may be placed better.
             Decision::Wait(waiting @ (Waiting::DomainMajority { .. } | Waiting::PlacementUnknown { .. })) => {
@@ -115,6 +117,12 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
             decision => decision,
         }),
     }
+}
+
+/// Whether the cluster has a disruption budget that is too low for one more voter.
+fn has_low_budget(pass: &Pass<'_>, leader: ConfirmedLeader<'_>) -> bool {
+    let needed = budget_floor(leader.voters().count() + 1);
+    pass.view.observed.objects.budget_min_available.is_some_and(|current| current < needed)
 }
 
 /// Helps a learner that has not caught up, or gives up on it.

@@ -2,7 +2,7 @@
 //!
 //! `removal::mark_leavers` handles a proven loss at once. Silence is no proof, so the unreachable voter is marked and swapped out
 //! only when a new learner has caught up. If the voter returns or the spec changes before that, the learner is removed instead. A
-//! doomed voter is replaced in the same way, and counts for the disruption budget until then.
+//! deleted voter is replaced in the same way, and counts for the disruption budget until then.
 
 use super::health::{is_up, runs};
 use crate::model::member::{Deletion, MemberRecord, Pod, RetireReason, Running};

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
-use quorate_api::{ConsistentCluster, EventReason, names};
+use quorate_api::{AwaitedVoterStatus, ConsistentCluster, EventReason, names};
 use quorate_plan::{Decision, Intent, ObjectStep, Step};
 
 use super::KubernetesPlatform;
@@ -63,6 +63,8 @@ struct ClusterMemory {
     steady: Option<LastSteady>,
     /// Another operator that claims this cluster.
     other: Option<ownership::Other>,
+    /// A copy of the status field, which the CRD of release 0.3 cannot store.
+    awaited_voter: Option<AwaitedVoterStatus>,
 }
 
 #[derive(Debug)]
@@ -165,8 +167,13 @@ async fn reconcile(cached: Arc<ConsistentCluster>, context: Arc<Context>) -> Res
         context.step_back(&cluster, &other).await;
         return Ok(Action::requeue(STEPPED_BACK));
     }
-    let pass = reconcile::pass(&context.platform, &context.members, &intent, cluster.status.as_ref()).await;
     let uid = &intent.identity().uid;
+    let mut previous = cluster.status.clone();
+    if let Some(previous) = previous.as_mut().filter(|previous| previous.awaited_voter.is_none()) {
+        previous.awaited_voter = context.note(uid, |known| known.awaited_voter.clone());
+    }
+    let pass = reconcile::pass(&context.platform, &context.members, &intent, previous.as_ref()).await;
+    context.note(uid, |known| known.awaited_voter.clone_from(&pass.status.awaited_voter));
     context.platform.certificates.note_in_use(intent.identity(), &pass.seen);
     context.platform.users.note(&intent, &pass.seen);
     context.note(uid, |known| {
