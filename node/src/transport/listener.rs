@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quorate_log::{Boot, Lineage};
+use quorate_log::{Boot, LINEAGE_MAX, Lineage};
 use quorate_member::{MemberInput, ReadLevel};
 use quorate_raft::frame as envelope;
 use quorate_raft::io::ReadMode;
@@ -69,7 +69,9 @@ async fn connection(stream: TcpStream, address: SocketAddr, local: &Arc<Local>) 
     let Frame::Hello(mut hello) = first else { bail!("the first frame is not a hello") };
     let is_link = matches!(hello.purpose, ConnectionPurpose::Control | ConnectionPurpose::Bulk);
     if let Some(recorded) = local.identities.start_to_verify(&hello).filter(|_| is_link) {
-        hello.before = Lineage::of([ask_for_start(&mut stream, recorded).await?]);
+        // The reported start takes the place of the oldest one, so that the recent starts are still checked.
+        let reported = ask_for_start(&mut stream, recorded).await?;
+        hello.before = Lineage::of(hello.before.boots().take(LINEAGE_MAX - 1).chain([reported]));
     }
     let checked = {
         let (local, hello) = (local.clone(), hello.clone());
