@@ -76,7 +76,7 @@ pub struct Renewal {
 pub struct Lessor {
     /// The term in which this member leads.
     term: Term,
-    /// The last term that this member followed, and when it first saw that term's leader.
+    /// The last term in which this member followed or led, and since when.
     followed: Option<(Term, Time)>,
     /// How long the previous term lasted, as far as this member saw it.
     previous_term_us: u64,
@@ -104,9 +104,10 @@ impl Lessor {
         if term < self.term {
             return false;
         }
-        if term > self.term {
+        // `rest` sets `term` in advance, so the first call of a term can also find it equal.
+        if term > self.term || self.applied == 0 {
             let previous_term_us = self.followed.map_or(0, |(_, since)| now.since(since));
-            *self = Lessor { term, previous_term_us, looked: now, ..Lessor::default() };
+            *self = Lessor { term, followed: Some((term, now)), previous_term_us, looked: now, ..Lessor::default() };
         }
         self.clock_us += now.since(self.looked).min(STEP_US_MAX);
         self.looked = self.looked.max(now);

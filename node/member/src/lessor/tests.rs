@@ -130,6 +130,17 @@ fn one_failover_of_a_stable_cluster_records_no_remainders() {
 }
 
 #[test]
+fn a_member_that_leads_repeatedly_measures_its_own_previous_term() {
+    let (view, mut lessor) = (machine(&[60]).overview(), Lessor::default());
+    lessor.follow(1, at(0));
+    for (term, began, is_recorded) in [(2, 600, false), (3, 1_200, false), (5, 1_210, true)] {
+        assert!(lessor.look(at(began), term, &view) && lessor.look(at(began + 5), term, &view));
+        assert_eq!(lessor.note().is_some(), is_recorded, "term {term}");
+        lessor.rest(term);
+    }
+}
+
+#[test]
 fn every_later_leader_continues_from_the_remainder() {
     let mut machine = machine(&[3_600]);
     let mut lessor = Lessor::default();

@@ -36,6 +36,8 @@ pub(super) struct PendingChange {
     index: Index,
     /// The entry is a joint configuration, so the caller waits for the configuration after it.
     is_joint: bool,
+    /// When the leader gives up on committing the entry, if it can withdraw it.
+    deadline: Time,
 }
 
 impl Node {
@@ -100,9 +102,9 @@ impl Node {
     fn append_requested_config(&mut self, token: Token, next: Membership, out: &mut Vec<Effect>) {
         let is_joint = next.is_joint();
         self.append_config(next, out);
-        let index = self.log.last_index();
+        let (index, deadline) = (self.log.last_index(), self.now.after(self.settings.barrier_timeout_us()));
         if let Role::Leader(leader) = &mut self.role {
-            leader.change = Some(PendingChange { token, index, is_joint });
+            leader.change = Some(PendingChange { token, index, is_joint, deadline });
         }
     }
 
@@ -241,16 +243,27 @@ impl Node {
     /// This is safe because the entries are of this member's own term, it did not commit them, and it has not acknowledged them to
     /// a later leader. To the other members it is the same as a crash before the entries reached this disk.
     pub(super) fn withdraw_uncommitted_config(&mut self, out: &mut Vec<Effect>) {
+        if self.can_withdraw_config() {
+            self.truncate_to(self.history.newest().at.index - 1, out);
+        }
+    }
+
+    /// Whether this leader should step down to withdraw its change. Check-quorum does not notice a voter that answers
+    /// heartbeats but has stopped writing entries.
+    pub(super) fn is_change_stuck(&self, leader: &Leader) -> bool {
+        leader.change.as_ref().is_some_and(|change| self.now >= change.deadline) && self.can_withdraw_config()
+    }
+
+    fn can_withdraw_config(&self) -> bool {
         let ConfigEntry { at, config: next } = self.history.newest();
         if at.index <= self.commit || at.term != self.hard.term {
-            return;
+            return false;
         }
-        // In these cases every quorum of `next` is also a quorum of `previous`, so going back cannot make an election harder.
+        // In these cases every quorum of `next` is also a quorum of `previous`, so going back cannot make an election
+        // harder.
         let previous = &self.history.at(at.index - 1).config;
         let is_stricter = next.is_joint() || (!previous.is_joint() && previous.voters.len() % 2 == 1);
-        if is_stricter && !has_same_voters(previous, next) {
-            self.truncate_to(at.index - 1, out);
-        }
+        is_stricter && !has_same_voters(previous, next)
     }
 }
 

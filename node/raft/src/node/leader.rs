@@ -282,7 +282,7 @@ impl Node {
     pub(super) fn tick_leader(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let heard = self.quorum_heard(leader);
-        if self.now.since(heard) > self.settings.quorum_us() {
+        if self.now.since(heard) > self.settings.quorum_us() || self.is_change_stuck(leader) {
             self.step_down(StepDown::QuorumLost, out);
             return self.withdraw_uncommitted_config(out);
         }
