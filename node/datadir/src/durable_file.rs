@@ -1,11 +1,11 @@
-//! Small files that must survive power loss, and who may read a data directory.
+//! Small files that must survive a power loss, and the permissions of a data directory.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// All that a member makes in its data directory.
+/// Everything that a member creates in its data directory.
 const OWN_NAMES: [&str; 14] = [
     "log",
     "snap",
@@ -23,12 +23,12 @@ const OWN_NAMES: [&str; 14] = [
     ROOM,
 ];
 const GROUP_AND_OTHERS: u32 = 0o077;
-/// A file that only takes room, for small files on the day the volume is full.
+/// A file that reserves space, so that small files can be written on a full volume.
 const ROOM: &str = "room";
 const ROOM_BYTES: usize = 64 << 10;
 
-/// Makes the data directory and closes it to everybody but the member's user, also what an earlier release left open. Files of
-/// others are not touched: the directory itself is left as it is beside them.
+/// Creates the data directory and restricts the member's files to its user, including files from earlier releases. If
+/// the directory also has other files, those and the directory itself keep their permissions.
 pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     fs::create_dir_all(data_dir)?;
     let mut is_shared = false;
@@ -46,10 +46,10 @@ pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A directory with all that is in it.
+/// Restricts a path recursively.
 fn close(path: &Path) {
     close_one(path);
-    // What cannot be listed is told by whoever needs it.
+    // A directory that cannot be listed causes an error later, when it is used.
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         match entry.file_type() {
             Ok(kind) if kind.is_dir() => close(&entry.path()),
@@ -75,7 +75,7 @@ fn close_one(path: &Path) {
     }
 }
 
-/// Makes sure that some room is set aside in a data directory. Without, small files are written for as long as there is any.
+/// Reserves space in a data directory. If that fails, small files can be written only while the volume has free space.
 pub fn set_room_aside(data_dir: &Path) {
     let file = data_dir.join(ROOM);
     if fs::metadata(&file).is_ok_and(|found| found.len() == ROOM_BYTES as u64) {
@@ -90,8 +90,8 @@ pub fn set_room_aside(data_dir: &Path) {
     }
 }
 
-/// Writes a file whole: temporary name, flush, rename, flush of the directory. Durable on return. On a full volume it takes the
-/// room that was set aside: who else may speak, and that this member may not, is noted there, too.
+/// Atomically and durably replaces a file. On a full volume it uses the reserved space, because peer identities and a
+/// halt must be recorded even then.
 pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written = write_at_once(path, bytes);
     let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
@@ -100,7 +100,7 @@ pub fn write_durably(path: &Path, bytes: &[u8]) -> io::Result<()> {
     };
     fs::remove_file(dir.join(ROOM))?;
     let written = write_at_once(path, bytes);
-    // The file that was replaced has given its own room back.
+    // Replacing the old file has freed space for a new reserve.
     set_room_aside(dir);
     written
 }
@@ -113,8 +113,8 @@ fn write_at_once(path: &Path, bytes: &[u8]) -> io::Result<()> {
     rename_durably(&temporary, path)
 }
 
-/// The text and its checksum as one line: a flipped bit may turn one digit into another. Who reads it back takes nothing but what
-/// this would give, whatever else would parse.
+/// The text and its checksum as one line, so that a flipped bit cannot turn one digit into another unnoticed. Readers
+/// accept only this exact form.
 pub fn checked_line(text: &str) -> String {
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }

@@ -1,8 +1,8 @@
-//! What the services may ask of this member. Cheap to clone; knows no transport and no gRPC.
+//! The services' interface to the member. It is cheap to clone and independent of the transport and gRPC.
 //!
-//! Promise kept with the driver's [`quorate_member::Member`]: an `Ok` of [`Handle::propose`] means committed by a majority, applied on
-//! this member, and answered by the machine. [`CallError::Unknown`] means it may or may not take effect; every other
-//! error means it certainly did not.
+//! An `Ok` from [`Handle::propose`] means that the command is committed and applied on this member. After
+//! [`CallError::Unknown`], [`CallError::Timeout`] or [`CallError::Stopped`], it may or may not take effect. After any
+//! other error it never does.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,18 +36,17 @@ pub use quorate_member::CallError;
 
 /// Batches of watch events that a slow subscriber may lag behind before it must read history from a view.
 pub const EVENT_BATCHES_BUFFERED: usize = 4096;
-/// Requests end in the driver after the time they have; this long after it nobody waits for the driver any more.
+/// The driver enforces request timeouts. If it has not responded this long after one, the caller stops waiting.
 const DRIVER_LATE: Duration = Duration::from_secs(1);
 
 pub(crate) const INITIALIZATION_POLL: Duration = Duration::from_millis(20);
-/// Of a member that can serve: an election timeout, within these bounds.
+/// The bounds of the probe interval of a ready member, which is otherwise the election timeout.
 const PROBE_EVERY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The services' way in.
 #[derive(Clone, Debug)]
 pub struct Handle {
     pub(crate) shared: Arc<Shared>,
@@ -73,12 +72,12 @@ impl Handle {
         self.status().raft.leader.is_none()
     }
 
-    /// Whether a call that began then has waited long enough for somebody to lead.
+    /// Whether there is no leader, and a call that started at `began` has waited long enough for one.
     pub fn is_in_vain_since(&self, began: tokio::time::Instant) -> bool {
         self.is_leaderless() && began.elapsed() >= self.leaderless_patience()
     }
 
-    /// How long those wait who need a leader while there is none. An ordinary election is over long before.
+    /// How long a request waits while there is no leader. A normal election takes much less.
     pub fn leaderless_patience(&self) -> Duration {
         Duration::from_micros(self.shared.patience.leaderless_us)
     }
@@ -87,17 +86,17 @@ impl Handle {
         &self.shared.flushes
     }
 
-    /// What goes between this member and each other one.
+    /// Traffic counters for each peer.
     pub(crate) fn traffic(&self) -> &Traffic {
         &self.shared.traffic
     }
 
-    /// Parts of snapshots that this member has taken from others since its start.
+    /// The number of snapshot chunks that this process has received.
     pub(crate) fn snapshot_chunks(&self) -> u64 {
         self.shared.snapshots.chunks_taken()
     }
 
-    /// What the auditor found while this member led.
+    /// The auditor's findings from when this member was the leader.
     pub(crate) fn audit_findings(&self) -> &AuditFindings {
         &self.shared.audit
     }
@@ -106,22 +105,22 @@ impl Handle {
         &self.shared.key_changes
     }
 
-    /// What the disk under the log says of itself.
+    /// The health of the log's disk.
     pub fn disk(&self) -> &DiskHealth {
         &self.shared.disk
     }
 
-    /// What this process may take of the machine's memory.
+    /// The memory limits and budgets of this process.
     pub fn memory(&self) -> &Memory {
         &self.shared.memory
     }
 
-    /// Whether anything may grow.
+    /// Whether growth is refused.
     pub fn fullness(&self) -> &Fullness {
         &self.shared.fullness
     }
 
-    /// The machine's answer to `command`, once it is committed and applied on this member. Any member takes it.
+    /// Proposes `command` through any member, and returns its result once it is applied here.
     pub async fn propose(&self, command: &Command) -> Result<Applied, CallError> {
         self.propose_as(self.next_token(), command).await
     }
@@ -137,7 +136,8 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// The machine's answer once a write is executed because it is held as demanded, or dropped because it was not in time.
+    /// Proposes a write that is executed only if it is replicated as demanded within `timeout`, and is otherwise
+    /// dropped.
     pub async fn propose_pending(
         &self,
         write: Command,
@@ -147,7 +147,7 @@ impl Handle {
         let (kept, token) = (self.next_token(), self.next_token());
         let decided = self.shared.waiters.expect(token)?;
         let _give_up = GiveUp { waiters: &self.shared.waiters, inbox: &self.inbox, token };
-        // A leader that takes over gives it the whole time again.
+        // A new leader restarts the timeout.
         let limit = self.request_timeout() + 2 * timeout;
         self.inbox.send(MemberInput::AwaitDecision { token, kept, within_us: micros(limit) })?;
         let mut bytes = BytesMut::new();
@@ -175,8 +175,8 @@ impl Handle {
         Token(self.shared.numbers.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Who holds the entry at `index`, which is applied here, once that meets the demand or the time is over. None: no leader
-    /// could tell in time.
+    /// Reports the replicas of the applied entry at `index`, once they meet the demand or the time is up. Returns
+    /// `None` if no leader reported them in time.
     pub async fn replicas(
         &self,
         index: Index,
@@ -192,7 +192,7 @@ impl Handle {
             demand: Arc::new(demand),
             within_us: micros(within),
         })?;
-        // The driver answers soon after that time at the latest.
+        // The driver responds shortly after `within` at the latest.
         self.answer_within(within + self.request_timeout(), receiver).await
     }
 
@@ -254,14 +254,14 @@ impl Handle {
         tokio::time::sleep(if is_initialized { usual } else { INITIALIZATION_POLL }).await;
     }
 
-    /// How often this member looks whether it can serve.
+    /// How often this member checks its readiness.
     pub fn probe_every(&self) -> Duration {
         let (shortest, longest) = PROBE_EVERY;
         self.shared.election_timeout.clamp(shortest, longest)
     }
 
-    /// What the cluster has agreed on: this member's state, with everything that was committed two probes ago. A member that has just started,
-    /// or that was frozen, asks first, or its clients would be served by settings of long ago.
+    /// This member's state, including everything that was committed two probe intervals ago. A member that has just
+    /// started or was paused does a linearizable read first, so that it does not act on stale settings.
     pub async fn current_overview(&self) -> Result<Arc<Overview>, CallError> {
         let at_us = self.shared.current_at_us.load(Ordering::Acquire);
         if at_us == 0 || clock::now().0 > at_us + 2 * micros(self.probe_every()) {
@@ -275,7 +275,7 @@ impl Handle {
         self.shared.state.view()
     }
 
-    /// The same without the keys. Waits for nobody.
+    /// Like [`Handle::view`], without the keys. Never blocks.
     pub fn overview(&self) -> Arc<Overview> {
         self.shared.state.overview()
     }
@@ -292,7 +292,7 @@ impl Handle {
         self.answer(receiver).await
     }
 
-    /// Hands leadership to `to`. Only the leader takes it.
+    /// Transfers leadership to `to`. Fails unless this member is the leader.
     pub async fn transfer(&self, to: MemberId) -> Result<(), CallError> {
         let (sender, receiver) = oneshot::channel();
         self.inbox.send(DriverInput::Transfer { to, sender })?;
@@ -322,14 +322,14 @@ impl Handle {
         self.shared.transactions.subscribe()
     }
 
-    /// The term in which this member leads and has applied its own first entry, by its own word.
+    /// The term in which this member considers itself a ready leader. No quorum confirms this.
     pub(crate) fn term_led(&self) -> Option<Term> {
         let raft = &self.status().raft;
         let is_ready = raft.noop_index.is_some_and(|at| self.overview().applied_index() >= at);
         (raft.role == RoleName::Leader && is_ready).then_some(raft.term)
     }
 
-    /// The driver ends every request in time, and says what is certain. Who hears nothing all the same has a driver that hangs.
+    /// The driver resolves every request within its timeout. The timeout here fires only if the driver hangs.
     async fn answer<T>(&self, receiver: Answered<T>) -> Result<T, CallError> {
         self.answer_within(self.request_timeout(), receiver).await
     }

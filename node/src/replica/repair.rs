@@ -1,7 +1,7 @@
-//! Damage in the log: asks other members for the entries that are gone, so that the log becomes again what it was.
+//! Repairs a corrupt log with entries from other members.
 //!
-//! What is believed is the log's to judge, by the checksums it kept; see `quorate_log::Repair`. This file only carries
-//! questions and answers, at start for the whole log and, from the scrub, for finished segments of a log in use.
+//! `quorate_log::Repair` accepts or rejects each entry by the log's own checksums. This module only fetches the
+//! entries: at startup for the whole log, and during a scrub for finished segments.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -22,20 +22,21 @@ use crate::replica::shared::Shared;
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Hello};
 
-/// Members are asked this often before the log counts as beyond repair: those that restart at the same time come up.
+/// The number of attempts before the log counts as beyond repair. It allows for members that restart at the same time.
 const ROUNDS_MAX: u32 = 20;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// The scrub reads no faster than this: a fraction of what a slow disk gives.
+/// The scrub's read rate, which is a fraction of a slow disk's throughput.
 const SCRUB_BYTES_PER_SECOND: u64 = 8 << 20;
-/// How often the scrub looks whether the process is ending.
+/// How often the scrub checks whether the process is exiting.
 const SCRUB_NAP: Duration = Duration::from_millis(200);
 
-/// No start mends this and no other member can: whoever runs the cluster is told, and need not wait for a silence to last.
+/// Damage that neither a restart nor another member can repair. It is reported, so that the operator can replace the
+/// member without waiting for a timeout.
 #[derive(Debug, thiserror::Error)]
 #[error("what this member needs is lost for good")]
 pub(crate) struct LostForGood;
 
-/// Marks what stays as it is, however often it is tried.
+/// Marks an error as permanent if a retry cannot fix it.
 pub(crate) fn for_good(error: LogError) -> anyhow::Error {
     let is_final =
         matches!(error, LogError::Corrupt { .. } | LogError::LostVote { .. } | LogError::CheckpointBehind { .. });
@@ -43,13 +44,13 @@ pub(crate) fn for_good(error: LogError) -> anyhow::Error {
     if is_final { error.context(LostForGood) } else { error }
 }
 
-/// Whether an error of opening is damage that may be mended.
+/// Whether an error from opening the log is corruption that may be repairable.
 pub(crate) fn is_damage(error: &LogError) -> bool {
     matches!(error, LogError::Corrupt { .. } | LogError::Io { operation: "reading", .. })
 }
 
-/// Mends a log that could not be opened. `disk` is given back, its files whole; otherwise the error is the reason why the
-/// member must be replaced, and nothing was changed.
+/// Repairs a log that could not be opened, and returns `disk`. On an error nothing was changed, and the member must be
+/// replaced.
 pub(crate) async fn at_start(
     mut disk: RealDisk,
     options: &Options,
@@ -63,9 +64,9 @@ pub(crate) async fn at_start(
     let mut repair = Repair::new(*options, hints);
     for round in 0..ROUNDS_MAX {
         match repair.look(&mut disk, None).map_err(for_good).context("the log cannot be repaired")? {
-            // What failed was the reading, and it passed.
+            // The read error was transient.
             RepairStatus::Intact if found.is_of_reading() => return Ok(disk),
-            // Not damage of a kind that can be mended.
+            // This kind of damage cannot be repaired.
             RepairStatus::Intact => return Err(for_good(found)),
             RepairStatus::Repairable(mended) => {
                 repair.write(&mut disk)?;
@@ -97,7 +98,7 @@ fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {
     }
 }
 
-/// Everything others hold in the range: they may differ, and the log knows which is right.
+/// Fetches the range from every member. Their entries can differ, and the log's checksums decide.
 async fn ask(urls: &[String], plane: &Plane, hello: &Hello, range: MissingEntries) -> Vec<Entry> {
     let mut entries = Vec::new();
     for url in urls {
@@ -115,8 +116,8 @@ fn tell(mended: &[RepairNote]) {
     }
 }
 
-/// Reads finished segments again, for ever, one pass each `interval`, and mends what rotted while it is still in memory
-/// here or elsewhere.
+/// Rereads the finished segments once per `interval`, and repairs corruption while the entries are still in some
+/// member's memory.
 pub(crate) struct Scrubber {
     pub dir: PathBuf,
     pub interval: Duration,
@@ -135,7 +136,7 @@ impl Scrubber {
             if self.sleep(self.interval) {
                 return;
             }
-            // A failure of the scrub itself is no failure of the log: it is told and tried again with the next pass.
+            // A failed scrub does not mean that the log has failed. It is logged and retried in the next pass.
             if let Err(error) = self.pass(&mut known_bad) {
                 tracing::warn!("the scrub could not finish: {error:#}");
             }
@@ -189,7 +190,7 @@ impl Scrubber {
         }
     }
 
-    /// What is damaged on disk is still in this member's memory, or in another's.
+    /// Repairs from entries in the memory of this member or another.
     fn mend(&self, disk: &mut RealDisk) -> Result<()> {
         let hints = vec![];
         let mut repair = Repair::of_finished_segments(self.options, hints);

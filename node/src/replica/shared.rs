@@ -27,19 +27,19 @@ use crate::transport::Traffic;
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub identity: Identity,
-    /// The durable note that clients may be served.
+    /// The file that records that clients may be served.
     pub activated: PathBuf,
     /// Reads the newest state.
     pub state: StateReader,
     pub status: ArcSwap<NodeStatus>,
     pub leader: LeaderWatch,
     pub events: broadcast::Sender<Arc<EventBatch>>,
-    /// Whatever events there were up to this revision have been sent, or came in a snapshot and never will be.
+    /// All events up to this revision have been sent, or were skipped by a snapshot.
     pub revision_told: AtomicI64,
-    /// What happens to the records of transactions.
+    /// Changes of transaction records.
     pub transactions: broadcast::Sender<TransactionNews>,
     pub waiters: Waiters<Applied>,
-    /// Who waits for the replicas of a write. None: nobody can tell who holds it.
+    /// Callers that wait for the replicas of a write. `None` means that no leader reported them.
     pub replicas: Waiters<Option<ReplicationReport>>,
     pub numbers: AtomicU64,
     pub patience: Patience,
@@ -49,17 +49,17 @@ pub(crate) struct Shared {
     pub disk: DiskHealth,
     pub memory: Memory,
     pub fullness: Fullness,
-    /// Told with each turn that a compaction has not been carried out to its end.
+    /// Notified after each apply batch while a compaction is unfinished.
     pub compacting: tokio::sync::Notify,
     /// Held by the driver while it runs.
     pub ending: Arc<()>,
     /// See [`super::handle::Handle::initialized`].
     pub initialized: tokio::sync::watch::Sender<bool>,
-    /// True once this member stops and leads no more, or was removed: clients are sent to other members.
+    /// True once this member has been removed, or is stopping and is not the leader. Clients are then disconnected.
     pub leaving: tokio::sync::watch::Sender<bool>,
     /// Reads that wait for a view.
     pub reads: AtomicUsize,
-    /// When the newest read began that held all that was acknowledged anywhere. 0: none since the start.
+    /// When the most recent successful linearizable read began, or 0 if there has been none.
     pub current_at_us: AtomicU64,
     pub snapshots: Arc<Snapshots>,
     pub audit: AuditFindings,
@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     pub journal: SharedJournal,
 }
 
-/// One read that waits.
+/// Counts a waiting read until it is dropped.
 pub(super) struct Reading<'a>(&'a AtomicUsize);
 
 impl Drop for Reading<'_> {
@@ -82,7 +82,7 @@ impl Shared {
         state.catalog().incarnation().max(self.identity.incarnation)
     }
 
-    /// The process is about to end: nobody waits for anything.
+    /// Whether the driver has ended and the process is about to exit.
     pub fn is_ending(&self) -> bool {
         Arc::strong_count(&self.ending) == 1
     }
@@ -93,7 +93,7 @@ impl Shared {
         let _ = self.leaving.subscribe().wait_for(|leaving| *leaving).await;
     }
 
-    /// Of a member that has just started on an empty volume.
+    /// The state of a new member on an empty volume.
     #[cfg(test)]
     pub(crate) fn of(node: &quorate_raft::Node, volume: &std::path::Path) -> Shared {
         let status = NodeStatus::at_start(node.status(), 0, true);

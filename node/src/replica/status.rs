@@ -7,7 +7,7 @@ use quorate_member::monitoring::Monitored;
 use quorate_raft::types::MemberId;
 use quorate_state::{Event, EventKind};
 
-/// What a member says about itself. Instants are microseconds of the driver's clock.
+/// A snapshot of the member's status. Times are microseconds on the driver's clock.
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
     pub raft: quorate_raft::Status,
@@ -21,7 +21,7 @@ pub struct NodeStatus {
     pub last_failover_ms: u64,
     pub is_activated: bool,
     pub batch_sizes: BatchSizes,
-    /// Inputs handled so far: moves while the driver lives.
+    /// The number of inputs handled, which increases while the driver runs.
     pub inputs: u64,
 }
 
@@ -57,7 +57,7 @@ pub struct Identity {
     pub name: String,
 }
 
-/// Changes of keys that this member has applied since its start, whoever asked for them.
+/// The number of key changes that this process has applied, from all clients.
 #[derive(Debug, Default)]
 pub(crate) struct KeyChanges {
     pub puts: AtomicU64,

@@ -294,7 +294,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let file = dir.path().join("peers");
         let identities = Arc::new(Identities::open(file.clone()).expect("nothing there yet"));
-        // Opening a pipe for writing waits for a reader, as a write waits for a disk that hangs.
+        // Opening a pipe for writing blocks until it has a reader, which simulates a hung disk.
         let pipe = file.with_extension("tmp");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
         let (done, is_done) = std::sync::mpsc::channel();
@@ -305,7 +305,7 @@ mod tests {
         }
         assert!(!identities.is_revoked(MemberId(9), 1) && identities.started().is_empty());
         assert!(is_done.try_recv().is_err(), "it is not welcome before it is noted");
-        // The pipe cannot be flushed, which is an error and no more.
+        // A pipe cannot be flushed, so the write fails.
         drop(std::fs::File::open(&pipe).expect("somebody writes"));
         is_done.recv().expect("it ends").expect_err("nothing was noted");
         std::fs::remove_file(&pipe).expect("removable");

@@ -1,4 +1,4 @@
-//! Connections this member dials.
+//! Outgoing connections to other members.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,13 +23,13 @@ use crate::mailbox::channels::DriverInput;
 use crate::tls::{Mode, Plane, Stream};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes that nobody has acknowledged for this long break the connection.
+/// A connection is closed if sent data stays unacknowledged for this long.
 const VANISHED: Duration = Duration::from_secs(4);
-/// Pause between attempts: from the first to the last, doubling.
+/// The first and the longest pause between connection attempts. The pause doubles after each.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// A refusal does not go away quickly; asking all the time would fill both logs.
+/// A refusal usually persists, and frequent retries would fill both members' logs.
 const REFUSED_PAUSE: Duration = Duration::from_secs(3);
-/// Frames joined into one write.
+/// Queued frames are combined into writes of about this size.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// Reads one frame.
@@ -46,11 +46,11 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWriteExt + Unpin), frame
     let mut out = BytesMut::new();
     frame.encode(&mut out);
     stream.write_all(&out).await?;
-    // TLS may hold back the end of what was written.
+    // TLS can buffer the end of a write.
     Ok(stream.flush().await?)
 }
 
-/// Connects and introduces this member; an error says why the other side does not want it.
+/// Connects and completes the handshake. If the peer refuses, the error has its reason.
 pub(super) async fn connect(urls: &[String], plane: &Plane, hello: &Hello) -> Result<Stream> {
     connect_as(urls, plane, Caller { hello, local: None }).await
 }
@@ -78,15 +78,15 @@ async fn connect_as(urls: &[String], plane: &Plane, caller: Caller<'_>) -> Resul
     Err(last)
 }
 
-/// Names are resolved anew each time: a pod that comes back has another address.
+/// Resolves the name on every call, because a restarted pod has a new address.
 pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
     let found = tokio::time::timeout(CONNECT_TIMEOUT, lookup_host(authority(url)?)).await;
     let found = found.with_context(|| format!("no address within {} s", CONNECT_TIMEOUT.as_secs()))??;
     Ok(found.collect())
 }
 
-/// Tries each address of a URL. A name that leads to all members leads to this one, too, and often to it first: that it
-/// takes a connection and never answers must not keep it from the others.
+/// Tries each address of a URL. A name for all members includes this one, which may accept the connection and not
+/// respond yet. That must not keep it from trying the others.
 async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("its name has no address");
     for address in addresses {
@@ -99,7 +99,7 @@ async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, calle
     Err(last)
 }
 
-/// Small messages leave at once, and a host that vanished without a word is noticed: its address may have moved.
+/// Disables Nagle's algorithm, and detects a peer that has vanished without closing the connection.
 pub(super) fn tune(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);
@@ -113,7 +113,7 @@ struct RefusedByPeer(Refused);
 
 async fn dial(url: &str, address: SocketAddr, plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
     match introduced(url, address, plane, plane.mode, caller).await {
-        // Who does not speak TLS yet closes the connection without an answer to the first message of the handshake.
+        // A peer without TLS closes the connection instead of answering the ClientHello.
         Err(error) if plane.mode == Mode::Preferred && is_no_tls(&error) => {
             introduced(url, address, plane, Mode::Disabled, caller).await
         }
@@ -121,8 +121,8 @@ async fn dial(url: &str, address: SocketAddr, plane: &Plane, caller: Caller<'_>)
     }
 }
 
-/// Whether the other side does not know what TLS is. A certificate that is wrong is another matter: nobody falls back
-/// to plain text because of one.
+/// Whether the peer does not support TLS. An invalid certificate is different, and never causes a fallback to plain
+/// text.
 fn is_no_tls(error: &anyhow::Error) -> bool {
     let Some(error) = error.downcast_ref::<NoTls>() else { return false };
     matches!(error.0.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
@@ -163,7 +163,7 @@ async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, c
     }
 }
 
-/// Keeps one connection to `to`, until nobody can queue anything for it any more.
+/// Keeps one connection to `to` open until its queue is closed.
 pub(super) async fn keep(
     local: Arc<Local>,
     to: MemberId,
@@ -179,7 +179,7 @@ pub(super) async fn keep(
         let urls = local.urls_of(to);
         let connected = tokio::select! {
             connected = connect_as(&urls, &local.plane, Caller { hello: &hello, local: Some(&local) }) => connected,
-            // Its name may lead elsewhere by now.
+            // The peer has restarted, so its name may resolve to a new address.
             () = restarts.next() => {
                 pause = BACKOFF.0;
                 continue;
@@ -187,9 +187,9 @@ pub(super) async fn keep(
         };
         match connected {
             Ok(stream) => {
-                // Ends what "cannot connect" began. In etcd's words: start scripts of others wait for them.
+                // This is etcd's wording, because third-party start scripts wait for it.
                 tracing::info!(%to, ?purpose, "established TCP streaming connection with remote peer");
-                // Whoever saw the last connection may have queued for it after it had ended.
+                // The driver may have queued frames for the previous connection after it ended.
                 discard(&line, &mut queued);
                 (pause, told) = (BACKOFF.0, String::new());
                 let ended = match stream {
@@ -233,14 +233,14 @@ pub(super) async fn keep(
     }
 }
 
-/// What waited for a connection that is gone is stale; what is left of a frame that left by half even more.
+/// Drops what was queued for a closed connection. It is stale, and may start in the middle of a frame.
 fn discard(line: &ConnectionLine, queued: &mut mpsc::UnboundedReceiver<Queued>) {
     while let Ok(stale) = queued.try_recv() {
         line.queued_bytes.fetch_sub(stale.size_bytes(), Ordering::Release);
     }
 }
 
-/// Writes what is queued until the connection breaks; says why it did.
+/// Writes queued frames until the connection breaks, and returns the reason.
 async fn carry(
     stream: impl AsyncRead + AsyncWrite,
     line: &ConnectionLine,
@@ -266,13 +266,13 @@ async fn carry(
                     next = if out.len() < WRITE_BYTES { queued.try_recv().ok() } else { None };
                 }
                 let written = write_all(&mut writer, &out).await;
-                // Only now: as long as anything counts as queued, nobody else writes to this stream.
+                // This must follow the write, because the driver writes to the stream itself while nothing is queued.
                 line.queued_bytes.fetch_sub(bytes, Ordering::Release);
                 if let Err(error) = written {
                     return error.into();
                 }
             }
-            // The other side never speaks here, so this ends only with the connection.
+            // The peer never sends on this connection, so this read returns only when it closes.
             read = reader.read(&mut nothing) => match read {
                 Ok(0) => return anyhow::anyhow!("closed by the peer"),
                 Ok(_) => return anyhow::anyhow!("the peer spoke out of turn"),
@@ -287,7 +287,7 @@ async fn write_all(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::
     writer.flush().await
 }
 
-/// Asks any of `urls` who the members are.
+/// Requests the configuration from the first of `urls` that accepts a connection.
 pub(crate) async fn ask_members(urls: &[String], plane: &Plane, hello: &Hello) -> Result<Frame> {
     let hello = Hello { purpose: ConnectionPurpose::Members, ..hello.clone() };
     let mut stream = connect(urls, plane, &hello).await?;
@@ -301,7 +301,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn an_address_that_takes_connections_and_never_answers_keeps_nobody_from_the_next() {
+    async fn an_unresponsive_address_does_not_block_the_next() {
         let silent = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let other = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let addresses = [&silent, &other].map(|l| l.local_addr().expect("bound")).to_vec();

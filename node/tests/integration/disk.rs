@@ -1,4 +1,4 @@
-//! What members do when a disk loses or doubles what it was given. Nothing here is a matter of time.
+//! Corrupt, reverted and copied data directories.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn damage(data_dir: &Path) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_member_whose_log_rotted_mends_it_from_the_others_at_its_start() {
+async fn a_corrupt_log_is_repaired_from_peers_at_startup() {
     let mut cluster = Cluster::start(3, &[]);
     let value = "v".repeat(3000);
     for n in 0..60 {
@@ -52,7 +52,7 @@ async fn a_member_whose_log_rotted_mends_it_from_the_others_at_its_start() {
 }
 
 #[tokio::test]
-async fn a_member_alone_with_its_rot_says_why_and_stops() {
+async fn a_single_member_with_a_corrupt_log_reports_it_and_stops() {
     let mut cluster = Cluster::start(1, &[]);
     let value = "v".repeat(3000);
     for n in 0..40 {
@@ -71,12 +71,12 @@ async fn a_member_alone_with_its_rot_says_why_and_stops() {
 }
 
 #[tokio::test]
-async fn a_member_that_nobody_can_mend_tells_who_asks_and_changes_nothing() {
+async fn irreparable_damage_is_reported_and_left_unchanged() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.members[0].put_surely("k", "v").await;
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
-    // Who it is and whom it voted for: no other member can know.
+    // The identity and the vote cannot be restored from another member.
     let path = cluster.data_dir(2).join("log/meta");
     let damaged = vec![0xA5; std::fs::read(&path).expect("it is there").len()];
     std::fs::write(&path, &damaged).expect("it can be damaged");
@@ -105,7 +105,7 @@ async fn a_copy_of_a_data_directory_halts_with_its_original() {
     std::fs::rename(&copy, &original).expect("renamable");
     cluster.run(2, "new");
     until("the second one is told", || async { cluster.log(2).contains("has halted permanently").then_some(()) }).await;
-    // And for ever: whichever starts is halted.
+    // The halt is permanent, for either directory.
     cluster.members[2].kill();
     cluster.run(2, "new");
     until("it is told again", || async {

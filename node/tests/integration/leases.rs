@@ -52,7 +52,7 @@ async fn put(member: &Member, key: &str, lease: i64) -> Result<(), Status> {
 }
 
 #[tokio::test]
-async fn every_member_takes_every_call_about_leases() {
+async fn every_member_serves_every_lease_call() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;
@@ -116,7 +116,7 @@ async fn no_lease_ends_early_and_all_end_while_leaders_are_killed() {
             assert!(!ttls.contains(&0), "a lease ended early: {ttls:?}");
             seen += 1;
         } else {
-            // Some may have ended, and rightly so.
+            // Leases may expire once their TTL has passed.
             for (id, _) in (1..).zip(&ttls).filter(|(_, left)| **left == 0) {
                 until("it is granted again", || async { grant(&cluster.members[0], id, ttl).await.ok() }).await;
             }
@@ -226,7 +226,7 @@ async fn a_lock_goes_to_who_waited_longest_and_never_to_one_whose_lease_has_ende
     given_up.abort();
     in_line(3).await;
 
-    // It hears that at once, not only when its turn would have come.
+    // The waiter fails immediately, not when its turn would have come.
     revoke(&members[0], 2).await.expect("it is there");
     let refused = second.await.expect("no panic").expect_err("its lease has ended");
     assert_eq!(refused.message(), "mutex: session is expired");
@@ -237,9 +237,9 @@ async fn a_lock_goes_to_who_waited_longest_and_never_to_one_whose_lease_has_ende
     assert_eq!(none.code(), Code::NotFound);
 }
 
-/// Clients that hear nothing ask another member, with the same lease.
+/// A client that gets no response retries on another member with the same lease.
 #[tokio::test]
-async fn a_second_call_of_a_lease_owns_its_place_in_line() {
+async fn a_retried_lock_call_takes_over_its_place_in_the_queue() {
     let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.leader().await;
     let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -268,13 +268,13 @@ async fn a_second_call_of_a_lease_owns_its_place_in_line() {
 
     members[first].resume();
     members[first].put_surely("awake", "v").await;
-    // Long enough for what it would do to the place of a call that was given up meanwhile.
+    // Long enough for the abandoned call to remove the key, if it were going to.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
     assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from who has it");
     assert!(!behind.is_finished());
 
-    // Nobody stands before a key that the first call has put there, and that call hears nothing of it.
+    // The first call's key reaches the head of the queue, but that call does not learn of it.
     LockClient::new(channel(&members[leader])).unlock(UnlockRequest { key: "l/2".into() }).await.expect("unlocked");
     assert_eq!(behind.await.expect("no panic").expect("its turn").into_inner().key, "l/3");
     let early = lock(&members[first], 2);
@@ -291,7 +291,7 @@ async fn a_second_call_of_a_lease_owns_its_place_in_line() {
     in_line(&members[leader], 2).await;
     assert!(!behind.is_finished(), "the lock is taken from who has it");
 
-    // The member of the first call never wakes up, and the second one is given up.
+    // The first call's member stays paused, and the second call is cancelled.
     let early = lock(&members[first], 1);
     in_line(&members[leader], 3).await;
     cluster.members[first].kill();
@@ -304,7 +304,7 @@ async fn a_second_call_of_a_lease_owns_its_place_in_line() {
 }
 
 #[tokio::test]
-async fn one_candidate_after_the_other_is_elected_and_observers_hear_it() {
+async fn candidates_are_elected_in_order_and_observed() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;

@@ -17,11 +17,11 @@ use crate::api::{Api, ForLearner};
 use crate::features::leases::LeaseQuestion;
 use crate::system::memory::budget::BudgetKind;
 
-/// Keep-alives of one stream that are answered together: one proof of leadership serves all of them.
+/// The number of keep-alives of one stream that are processed concurrently, and so share a leadership confirmation.
 const KEPT_ALIVE_AT_ONCE: usize = 512;
 /// The memory of one keep-alive while it waits for the leader.
 const KEEP_ALIVE_BYTES: usize = 2 << 10;
-/// What is told of a lease that is not there.
+/// The TTL that is reported for an unknown lease.
 const TTL_OF_NONE: i64 = -1;
 const AGREED_POLL: Duration = Duration::from_millis(20);
 
@@ -36,8 +36,8 @@ pub(crate) struct Granted {
 }
 
 impl Api {
-    /// An id of 0 lets this member choose. A time shorter than an election is raised to that, or every change of leaders would
-    /// end the lease.
+    /// An ID of 0 lets this member choose one. A TTL shorter than an election is raised, or every leader change would
+    /// expire the lease.
     pub(crate) async fn grant(&self, id: i64, ttl: i64) -> Result<Granted, Status> {
         self.await_leases().await?;
         let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
@@ -52,7 +52,7 @@ impl Api {
         }
     }
 
-    /// A cluster that was founded just now knows within about a second that all its members can.
+    /// A new cluster needs up to a second to agree on a version that supports leases.
     async fn await_leases(&self) -> Result<(), Status> {
         let agreed = async {
             while self.handle().overview().require(Feature::Leases).is_err() {
@@ -66,7 +66,7 @@ impl Api {
 
     async fn keep_alive(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         self.authorize(&*self.recent_overview().await, |rights| rights.lease(KeyAccess::Write, id)).await?;
-        // Taken before: the lease was there at that revision.
+        // The revision is read first, so that the lease is known to exist at that revision.
         let header = Some(self.header(self.handle().overview().revision()));
         let renewed = self.leases().ask(LeaseQuestion::KeepAlive(id)).await.map_err(status::of_call)?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl: renewed.map_or(0, |time| time.remaining) })

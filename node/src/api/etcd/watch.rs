@@ -1,7 +1,7 @@
-//! `etcdserverpb.Watch`: one stream, many watchers.
+//! `etcdserverpb.Watch`: one stream with many watchers.
 //!
-//! The stream is driven by the connection that reads it: nothing is made before it can be sent, so a client that does
-//! not read costs its queue and no more.
+//! The connection drives the stream, and responses are built only when they can be sent. A client that stops reading
+//! costs only its queue.
 
 mod batching;
 mod permissions;
@@ -36,14 +36,14 @@ use crate::system::memory::budget::{BudgetKind, Reservation};
 use batching::{keep_bytes, parts};
 use permissions::WatchPermissions;
 
-/// What answers of no watcher in particular carry.
+/// The watch ID of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
 /// Events read from history at a time, and events joined into one response.
 const EVENTS_AT_ONCE: usize = 1_000;
-/// A response is closed when it has grown to this; one revision is never split unless the client allows it.
+/// The size at which a response is complete. A revision is split only if the client allows fragments.
 const RESPONSE_BYTES: usize = 1 << 20;
 
-/// Values read from history at a time: a client that is slow to take them keeps them in memory.
+/// The size of the values read from history at a time. A slow client keeps them in memory.
 const HISTORY_BYTES: usize = 4 << 20;
 /// The memory of one watcher in its stream and in the hub, without its keys.
 const WATCHER_BYTES: usize = 896;
@@ -82,7 +82,7 @@ struct StreamWatcher {
     filters: Filters,
     prev_kv: bool,
     fragment: bool,
-    /// When it was last told something, if it wants to be told that nothing happens.
+    /// When it last received a response, if it asked for progress notifications.
     told: Option<Instant>,
 }
 
@@ -260,7 +260,7 @@ impl Session {
 
     fn take(&mut self, request: Option<pb::WatchRequest>) {
         let Some(request) = request else {
-            // The client has nothing more to ask; what it watches goes on.
+            // The client has half-closed the stream. Its watchers continue.
             self.has_requests = false;
             return;
         };
@@ -278,7 +278,7 @@ impl Session {
                 self.progress_wanted = Some(self.api.handle().overview().revision());
                 self.progress();
             }
-            // A request of a later version: nothing to answer.
+            // An unknown kind of request gets no response.
             None => {}
         }
     }
@@ -360,7 +360,7 @@ impl Session {
     fn progress(&mut self) {
         let Some(wanted) = self.progress_wanted else { return };
         if self.watchers.is_empty() {
-            // There is nobody to be in step.
+            // There is no watcher to report progress for.
             self.progress_wanted = None;
             return;
         }
@@ -378,7 +378,7 @@ impl Session {
         for (key, watcher) in &mut self.watchers {
             if watcher.told.is_some_and(|told| told.elapsed() >= every) {
                 let one = std::iter::once(*key);
-                // Silence is right for one that is not in step.
+                // A watcher that is behind gets no notification.
                 self.api.hub().progress(one, Some(*key), &self.sink, 0);
                 watcher.told = Some(Instant::now());
             }
@@ -419,7 +419,7 @@ impl Session {
         Ok(())
     }
 
-    /// Adds what follows in the queue for the same watcher: fewer and larger responses when a client is slow.
+    /// Appends the next queued events of the same watcher, so that a slow client gets fewer and larger responses.
     fn join(&mut self, watcher: WatcherKey, events: &mut Vec<Event>) {
         let bytes = |events: &[Event]| events.iter().map(value_bytes).sum::<usize>();
         let mut weight = bytes(events);
@@ -472,7 +472,7 @@ impl Session {
         message.write(&mut self.outbox, encoding);
     }
 
-    /// Reads one stretch of history for the watcher that waits longest.
+    /// Reads one batch of history for the watcher that has waited longest.
     fn catch_up(&mut self) -> Result<(), Status> {
         let Some((key, from)) = self.behind.pop_front() else { return Ok(()) };
         let Some(watcher) = self.watchers.get(&key) else { return Ok(()) };
@@ -488,7 +488,7 @@ impl Session {
                 }
             }
             Err(_) => {
-                // The only refusal: what it wants to read is gone.
+                // The only possible error is that the revision has been compacted.
                 self.forget(key);
                 let response = pb::WatchResponse {
                     canceled: true,

@@ -1,7 +1,7 @@
-//! What stands before all services: a call is carried out only if it came as gRPC does, and is counted.
+//! The first layer of every service. It admits only well-formed gRPC calls, and counts them.
 //!
-//! A proxy that passes a call on as HTTP/1.1 cannot bring back the status, so its client takes success for failure and calls
-//! again. Such a call is refused before anything happens.
+//! A proxy that forwards a call as HTTP/1.1 cannot return its status, so the client would see a failure after a success
+//! and retry. Such a call is refused before it has any effect.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -26,7 +26,8 @@ use crate::api::request::headers;
 use crate::replica::handle::Shared;
 use crate::tls::CallRights;
 
-/// Services whose answers tell what their caller has seen. Whoever gets a lock must see what its last holder wrote.
+/// Services whose responses carry a session token. Locks are included, because a new holder must see the last holder's
+/// writes.
 const SEEN: [&str; 5] =
     ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/v3lockpb.Lock/", "/v3electionpb.Election/", headers::EXECUTE];
 const ENCODING: &str = "grpc-encoding";
@@ -35,7 +36,7 @@ const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum GateVerdict {
     Call,
-    /// Probes, metrics, and whatever else a browser would ask for.
+    /// Plain HTTP, such as probes and metrics.
     Plain,
     Refused(StatusCode, &'static str),
 }
@@ -81,14 +82,14 @@ pub(crate) struct Gated {
     pub gateway: Arc<gateway::GatewayOptions>,
 }
 
-/// All that an answer given now can hold: the state is published before anybody is answered from them.
+/// A token that covers any response sent now, because the state is published before it is used for responses.
 fn session_token(shared: &Shared, sent: Option<SessionToken>) -> Option<HeaderValue> {
     let overview = shared.state.overview();
     let (incarnation, index) = (shared.incarnation_of(&overview), overview.applied_index());
     let token = SessionToken { cluster_id: shared.identity.cluster_id, incarnation, index };
     let token = sent.map_or(token, |sent| token.at_least(sent));
     let mut value = HeaderValue::from_maybe_shared(Bytes::from(token.to_string())).ok()?;
-    // Hardly any comes twice: the compression of headers is not to remember it in place of what does.
+    // Tokens rarely repeat, so they should not evict useful entries from the HPACK table.
     value.set_sensitive(true);
     Some(value)
 }
@@ -133,7 +134,8 @@ impl Service<Request<Body>> for Gated {
         if let Some(refusal) = quarantine::refusal(&self.shared, request.uri().path()) {
             return Box::pin(std::future::ready(Ok(refusal.into_http())));
         }
-        // Who does not compress itself is not made to pay for it, as in etcd: most libraries name all encodings they know.
+        // As in etcd, responses are compressed only if the request is. Most libraries advertise every encoding that
+        // they support.
         if !request.headers().contains_key(ENCODING) {
             request.headers_mut().remove(ENCODINGS_TAKEN);
         }
@@ -172,7 +174,7 @@ impl Service<Request<Body>> for Gated {
     }
 }
 
-/// What the library refused by itself, as clients of etcd know it.
+/// Rewrites tonic's own errors into the form that etcd's clients expect.
 fn reworded(headers: &HeaderMap, uri: &Uri, calls: &CallCounts) -> Option<Status> {
     match code_in(headers)? {
         Code::Unimplemented if !headers.contains_key(Status::GRPC_MESSAGE) => Some(unknown(uri, calls)),
@@ -187,7 +189,7 @@ fn reworded(headers: &HeaderMap, uri: &Uri, calls: &CallCounts) -> Option<Status
     }
 }
 
-/// In the words that gRPC's own servers have for it.
+/// Uses the wording of gRPC's own servers.
 fn unknown(uri: &Uri, calls: &CallCounts) -> Status {
     let path = without_slash(uri);
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
@@ -205,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_came_as_grpc_does_is_carried_out() {
+    fn only_well_formed_grpc_calls_are_admitted() {
         let put = "/etcdserverpb.KV/Put";
         let refused = |code| Some(Some(code));
         for (method, path, version, kind, expected) in [
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_is_named() {
+    fn unknown_services_and_methods_are_named() {
         let named = |path: &'static str| unknown(&Uri::from_static(path), &CallCounts::default()).message().to_owned();
         assert_eq!(named("/etcdserverpb.KV/Get"), "unknown method Get for service etcdserverpb.KV");
         assert_eq!(named("/a.B/C"), "unknown service a.B");

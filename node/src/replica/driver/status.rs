@@ -1,4 +1,4 @@
-//! What a member tells about itself: counts, the published status, and a line of its own log for each event.
+//! The member's counters, its published status, and the log message for each Raft event.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use quorate_raft::types::Time;
 use super::Driver;
 use crate::replica::status::NodeStatus;
 
-/// The status is published this often while there is something to do.
+/// How often the status is published while the member is busy.
 const STATUS_EVERY_US: u64 = 20_000;
-/// And this often while there is not: a member that rests wakes for little else.
+/// How often it is published while the member is idle, when this is one of its few wake-ups.
 const STATUS_AT_REST_US: u64 = 250_000;
 
 /// Counts since this process started.
@@ -19,7 +19,7 @@ const STATUS_AT_REST_US: u64 = 250_000;
 pub(super) struct Counts {
     pub(super) inputs: u64,
     published: Time,
-    /// Inputs until then.
+    /// The value of `inputs` at the last publication.
     published_inputs: u64,
     leader_changes: u64,
     elections: Elections,
@@ -27,7 +27,7 @@ pub(super) struct Counts {
     led_since: Time,
     failovers: u64,
     last_failover_ms: u64,
-    /// Whether a leader was known and then lost since this process started: only then is a new one a failover.
+    /// Whether this process has known a leader before. Only then does a new leader count as a failover.
     had_leader: bool,
 }
 
@@ -70,7 +70,7 @@ impl Counts {
     }
 }
 
-/// Events that only people want to know of.
+/// Logs the events that affect no counter.
 fn tell(event: &RaftEvent) {
     match event {
         RaftEvent::ConfigActive { at, config } => {
