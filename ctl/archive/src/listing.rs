@@ -88,7 +88,7 @@ impl ArchiveListing {
     }
 
     /// The listing without what a failed replay has read. It decides which windows are reported, and when a base is
-    /// needed. Restores and retention use the whole listing, because points before the damage remain restorable.
+    /// needed. Restores use the whole listing and retention keeps it, because points before the damage remain restorable.
     #[must_use]
     pub fn intact(&self) -> ArchiveListing {
         let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
@@ -197,9 +197,11 @@ impl ArchiveListing {
         let chains = self.chains();
         let Some(now_us) = chains.last().map(|chain| chain.end.time_us) else { return Vec::new() };
         let horizon_us = now_us.saturating_sub(keep_us);
-        let oldest_needed = |chain: &LogChain| {
-            *chain.links.iter().rfind(|name| is_base(name) && name.time_us <= horizon_us).unwrap_or(&chain.links[0])
-        };
+        // A base that may be damaged does not replace the one before it.
+        let intact = self.intact();
+        let can_start =
+            |name: &&ArchiveName| is_base(name) && name.time_us <= horizon_us && intact.names.contains(*name);
+        let oldest_needed = |chain: &LogChain| *chain.links.iter().rfind(can_start).unwrap_or(&chain.links[0]);
         let kept: Vec<_> = chains.iter().filter(|chain| chain.end.time_us >= horizon_us).map(oldest_needed).collect();
         let registers = kept.iter().map(|base| base.time_us).min().and_then(|time_us| self.registers_at(time_us));
         let is_needed = |name: &ArchiveName| {

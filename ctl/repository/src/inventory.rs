@@ -117,6 +117,16 @@ impl Inventory {
         !self.incomplete.contains(&backup.manifest.data.folder)
     }
 
+    /// This inventory as it would be if every incomplete backup had failed verification.
+    #[must_use]
+    pub fn with_incomplete_failed(&self) -> Inventory {
+        let mut inventory = self.clone();
+        for backup in inventory.backups.iter_mut().filter(|backup| !self.is_complete(backup)) {
+            backup.health = BackupHealth::Failed(self.modified);
+        }
+        inventory
+    }
+
     /// Revisions order the backups of an identified history even if a clock was wrong.
     pub(crate) fn sort(&mut self) {
         self.backups.sort_by_key(|StoredBackup { manifest, .. }| {

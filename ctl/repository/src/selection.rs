@@ -80,7 +80,7 @@ impl Inventory {
     }
 
     pub fn last_verified(&self, history: HistoryId) -> Option<&StoredBackup> {
-        self.of_history(history).rfind(|backup| backup.health.is_verified())
+        self.of_history(history).rfind(|backup| backup.health.is_verified() && self.is_complete(backup))
     }
 
     /// The newest backup of a history that has not failed verification.

@@ -95,8 +95,7 @@ impl CommandReport {
     }
 
     pub fn add_history(&mut self, points: &RestorePoints, history: HistoryId) {
-        let is_usable = |backup: &&StoredBackup| backup.health.is_verified() && points.inventory.is_complete(backup);
-        self.last_verified = points.inventory.of_history(history).rfind(is_usable).map(Into::into);
+        self.last_verified = points.inventory.last_verified(history).map(Into::into);
         self.window = points.window(history);
         self.warnings.extend(points.inventory.warnings());
     }

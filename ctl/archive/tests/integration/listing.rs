@@ -69,6 +69,14 @@ fn a_failed_replay_is_left_out_of_the_reported_windows_until_it_expires() {
 }
 
 #[test]
+fn a_damaged_base_does_not_expire_its_predecessor() {
+    let mut listing = listing(&[base(2), segment(2, 5), base(5), segment(5, 9)]);
+    assert!(listing.expired(HOUR).contains(&base(2)));
+    listing.names.insert(ArchiveName { kind: ArchiveObjectKind::Failure { base: 5 }, ..base(5) });
+    assert_eq!(listing.expired(HOUR), []);
+}
+
+#[test]
 fn retention_keeps_every_point_in_the_period_even_if_interrupted() {
     let mut names: Vec<_> = (1..10).map(|step| segment(3 * step, 3 * step + 3)).collect();
     names.extend([3, 10, 21].into_iter().flat_map(|index| [base(index), base(index).part(0)]));

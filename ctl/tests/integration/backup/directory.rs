@@ -20,6 +20,23 @@ fn flip(shell: &BackupShell, backup: &str, object: &str) {
 }
 
 #[tokio::test]
+async fn a_backup_that_has_lost_a_part_does_not_displace_a_complete_one() {
+    let cluster = Testbed::start(1, &[]);
+    let shell = BackupShell::new().cluster(&cluster);
+    for name in ["good", "bad"] {
+        put(&cluster, "k", name).await;
+        shell.ok(&format!("create --name {name}"));
+    }
+    let objects = shell.files("repository", "/bad/");
+    fs::remove_file(objects.iter().find(|path| path.ends_with("part-000000")).unwrap()).unwrap();
+    assert_eq!(shell.ok("prune --keep 1")["lastVerified"]["name"], "good");
+    shell.fails("delete --backup good", "LastVerifiedBackup");
+    // An unattended restore must not settle for older data, because the part may only be late in a copy.
+    shell.fails("fetch out.db --if-exists", "Corrupt");
+    shell.ok("fetch out.db --backup good");
+}
+
+#[tokio::test]
 async fn one_flipped_byte_fails_verification_and_the_last_good_backup_survives() {
     let cluster = Testbed::start(1, &[]);
     let shell = BackupShell::new().cluster(&cluster);
