@@ -1,5 +1,6 @@
 //! A completed backup, and what the last check of the repository found.
 
+use quorate_api::ConditionStatus;
 use quorate_api::backup::{
     ANNOTATION_SOURCE_HASH, BackupCheck, BackupPhase, ConsistentBackup, ConsistentBackupStatus, READY,
     ScheduledBackupStatus, VerifiedBackup,
@@ -83,7 +84,7 @@ pub(super) fn record_check(resource: &mut ConsistentBackup, check: BackupCheck, 
     let (name, generation) = (backup_name(resource), resource.metadata.generation);
     let status = resource.status.get_or_insert_default();
     let writer = ConditionWriter { previous: &status.conditions, generation, now_ms };
-    let was_intact = status.last_check.as_ref().is_none_or(|last| last.reason == BackupCheck::INTACT);
+    let was_intact = status.conditions.first().is_some_and(|ready| ready.status == ConditionStatus::True);
     let ready = match check_problem(&check) {
         Some(problem) if check.is_lost() => Some(writer.write(READY, Err(problem))),
         Some(problem) => Some(writer.unknown(READY, problem)),

@@ -8,6 +8,7 @@ mod policy;
 mod scan;
 mod schedule;
 mod sources;
+mod status;
 pub(super) mod workload;
 
 use std::fmt::Debug;
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{DeleteParams, ListParams};
 use kube::runtime::controller::{Action, Config, Controller};
 use kube::runtime::events::{Event, EventType, Recorder};
 use kube::runtime::reflector::Store;
@@ -26,8 +27,8 @@ use quorate_api::backup::{ConsistentBackup, ConsistentScheduledBackup};
 use quorate_plan::backup::{BackupEvent, BackupProblem, backup_events};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 
+use self::status::UndeclaredFields;
 use super::client::request::{MANAGER, timed};
 use super::observe::cache;
 use crate::args::RunArgs;
@@ -45,6 +46,7 @@ struct BackupContext {
     metrics: Arc<Metrics>,
     backups: Store<ConsistentBackup>,
     schedules: Store<ConsistentScheduledBackup>,
+    undeclared: UndeclaredFields,
 }
 
 /// Runs until it is dropped. It idles while the CRDs are not installed.
@@ -58,6 +60,7 @@ pub(super) async fn run(client: &Client, args: &RunArgs, metrics: Arc<Metrics>) 
         metrics,
         backups: backups.clone(),
         schedules: schedules.clone(),
+        undeclared: UndeclaredFields::default(),
     });
     let config = Config::default().concurrency(args.concurrency);
     let backups = Controller::for_stream(touched_backups, backups).with_config(config.clone());
@@ -129,19 +132,6 @@ impl BackupScope<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Fails with a conflict if the resource has changed since it was read.
-    async fn write_status<K: NamespacedKind>(&self, resource: &K, status: &impl Serialize) -> kube::Result<()> {
-        let name = resource.name_any();
-        let body = json!({
-            "apiVersion": K::api_version(&()), "kind": K::kind(&()),
-            "metadata": {"name": name, "resourceVersion": resource.resource_version()},
-            "status": status,
-        });
-        timed(self.api::<K>().patch_status(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&body)))
-            .await
-            .map(drop)
     }
 
     async fn announce<K: NamespacedKind>(&self, resource: &K, before: &[Condition], after: &[Condition]) {

@@ -30,7 +30,8 @@ impl BackupScope<'_> {
             backup.metadata.namespace.as_ref() == Some(&self.namespace)
                 && live.iter().all(|other| other.metadata.name != backup.metadata.name)
         });
-        cached.iter().map(|backup| ConsistentBackup::clone(backup)).chain(live.iter().cloned()).collect()
+        let restored = cached.iter().map(|backup| self.context.undeclared.restore(ConsistentBackup::clone(backup)));
+        restored.chain(live.iter().cloned()).collect()
     }
 
     /// Takes one step of the scan that `owner` is responsible for. It supplies `input.pod` itself.
@@ -46,16 +47,23 @@ impl BackupScope<'_> {
         {
             plan = plan_scan(&ScanInput { pod: Some(&ScanPod::Finished(request, Err(problem))), ..input });
         }
+        let mut is_written = true;
         for changed in &plan.changed {
             let before = input.backups.iter().find(|backup| backup.metadata.name == changed.metadata.name);
             let (Some(before), Some(after)) = (before.and_then(|backup| backup.status.as_ref()), &changed.status)
             else {
                 continue;
             };
-            self.write_status(changed, after).await?;
-            self.announce(changed, &before.conditions, &after.conditions).await;
+            // A failure must not keep the schedule from starting backups. The next pass has the same findings.
+            match self.write_status(changed, after).await {
+                Ok(()) => self.announce(changed, &before.conditions, &after.conditions).await,
+                Err(error) => {
+                    tracing::warn!("ConsistentBackup {}/{}: {error}", self.namespace, changed.name_any());
+                    is_written = false;
+                }
+            }
         }
-        let is_finished = matches!(pod, Some(ScanPod::Finished(..)));
+        let is_finished = is_written && matches!(pod, Some(ScanPod::Finished(..)));
         let is_running = plan.start.is_some() || pod.is_some();
         Ok(FolderScan { plan, is_running, finished_pods: Vec::from_iter(is_finished.then_some(name)) })
     }
