@@ -79,15 +79,23 @@ impl Repository {
         policy: RetentionPolicy,
         failures: &mut Vec<RepositoryError>,
     ) -> Vec<&'a StoredBackup> {
-        let mut expired = policy.expired(inventory, history, Timestamp::now());
+        let (now, cautious) = (Timestamp::now(), inventory.with_incomplete_failed());
+        let mut expired = policy.expired(inventory, history, now);
+        // An incomplete backup displaces no other. It does not expire sooner either, in case the listing is wrong.
+        let dispensable = policy.expired(&cautious, history, now);
+        expired.retain(|backup| dispensable.iter().any(|other| other.manifest == backup.manifest));
         if expired.iter().all(|backup| backup.manifest.cut.is_empty()) {
             return expired;
         }
         match self.cut_members(inventory, history).await {
             Ok(members) => {
-                let usable = complete_cut(inventory, history, &members, |health| !health.is_failed());
-                let verified = complete_cut(inventory, history, &members, BackupHealth::is_verified);
-                expired.retain(|backup| ![usable, verified].contains(&Some(*backup)));
+                let cautious_members: Vec<_> =
+                    members.iter().map(|(name, theirs)| (*name, theirs.with_incomplete_failed())).collect();
+                for (own, members) in [(inventory, &members), (&cautious, &cautious_members)] {
+                    let usable = complete_cut(own, history, members, |health| !health.is_failed());
+                    let verified = complete_cut(own, history, members, BackupHealth::is_verified);
+                    expired.retain(|backup| ![usable, verified].contains(&Some(*backup)));
+                }
             }
             Err(error) => {
                 failures.push(error.about("cuts were kept, because the backups of a partner cannot be read"));

@@ -38,13 +38,17 @@ fn file_of(bytes: u64) -> NamedTempFile {
     file
 }
 
-/// `health` is `v` for verified, `u` for unverified or `f` for failed. Returns the folder.
+/// `health` is `v` for verified, `u` for unverified, `f` for failed, or `t` for verified and then truncated.
+/// Returns the folder.
 async fn store(repository: &Repository, manifest: BackupManifest, health: char) -> String {
     let stored = repository.upload(file_of(BACKUP_BYTES).path(), manifest, |_, _| {}).await.unwrap();
     let (folder, now) = (stored.manifest.data.folder, Timestamp::now());
     if health != 'u' {
-        let health = if health == 'v' { BackupHealth::Verified(now) } else { BackupHealth::Failed(now) };
+        let health = if health == 'f' { BackupHealth::Failed(now) } else { BackupHealth::Verified(now) };
         repository.put(&format!("{folder}/{}", health.marker()), Bytes::new()).await.unwrap();
+    }
+    if health == 't' {
+        repository.put(&format!("{folder}/part-000000"), Bytes::new()).await.unwrap();
     }
     folder
 }
@@ -106,6 +110,15 @@ async fn pruning_removes_what_a_dry_run_reports() {
 }
 
 #[tokio::test]
+async fn an_incomplete_backup_displaces_no_other_and_expires_no_sooner() {
+    for (own, stored) in [("av bv ct", "bc"), ("av bt cu", "abc"), ("at bv", "b")] {
+        let rig = Rig::new(own, "").await;
+        rig.prune().await;
+        assert_eq!(rig.stored().await, stored, "{own}");
+    }
+}
+
+#[tokio::test]
 async fn a_locked_backup_is_skipped_but_an_outage_ends_pruning() {
     for (error, reason, removed, stored) in
         [(ErrorKind::PermissionDenied, AccessDenied, "ac", "bd"), (ErrorKind::TimedOut, StorageUnreachable, "a", "bcd")]
@@ -151,6 +164,9 @@ async fn the_last_cuts_that_all_their_clusters_can_restore_are_kept() {
         ("1v 2f 3v", "1v 2v", "13"),
         ("1v 2v xv yv", "1v", "12y"),
         ("1u xv yv", "1u", "1y"),
+        ("1v 2v 3v", "1v 2t", "123"),
+        ("1v 2t 3v", "1v 2v", "123"),
+        ("1u 2u 3u", "1u 2t", "123"),
     ] {
         let rig = Rig::new(own, partner).await;
         assert_eq!(reasons(&rig.prune().await), []);
