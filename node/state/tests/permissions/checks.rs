@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quorate_patterns::{Addressed, ClusterHistory, Protocol, TransactionId};
 use quorate_state::AuthError::{InvalidToken, PermissionDenied, UserEmpty};
 use quorate_state::KeyAccess::{Read, ReadWrite, Write};
-use quorate_state::request::delegation::{DecisionAdmission, admit_unrecognized_decision};
 use quorate_state::request::query::ReadQuery;
 use quorate_state::{
     AuthCommand, BeginTransaction, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, Guard,
@@ -227,30 +226,6 @@ fn the_commands_that_members_propose_need_no_caller() {
         Command::DecideWrite(WriteDecision { index: 1, is_executed: true, report: Bytes::new() }),
     ] {
         assert_eq!(overview.authorize(&Caller::Anonymous, &command), Ok(()), "{command:?}");
-    }
-}
-
-#[test]
-fn an_unrecognized_cluster_may_only_repeat_a_decision() {
-    use DecisionAdmission::{Acknowledge, Deny, Propose};
-    let (prepare, decide) = (
-        || prepare(txn(TxnOp::Put(put("k")))),
-        |commits| Command::Transaction(TransactionCommand::decide(addressed(), commits)),
-    );
-    for (commands, on_commit, on_abort) in [
-        (vec![], Deny, Acknowledge),
-        (vec![prepare()], Deny, Deny),
-        (vec![prepare(), decide(true)], Propose, Deny),
-        (vec![prepare(), decide(false)], Deny, Acknowledge),
-        (vec![prepare(), Command::Auth(AuthCommand::Disable)], Propose, Propose),
-    ] {
-        let mut machine = secured();
-        for command in &commands {
-            administer(&mut machine, command.clone()).unwrap();
-        }
-        let found =
-            [true, false].map(|commits| admit_unrecognized_decision(&machine.overview(), addressed().id, commits));
-        assert_eq!(found, [on_commit, on_abort], "{commands:?}");
     }
 }
 

@@ -247,6 +247,7 @@ fn a_restore_never_disables_authentication_and_invalidates_every_token() {
         let store = overview.catalog().auth();
         assert_eq!((store.is_enabled(), store.is_in_use()), (is_enabled, is_in_use));
         let revisions = [target.catalog().auth().revision(), backup.catalog().auth().revision(), store.revision()];
+        assert_eq!(revisions[2] > revisions[0], is_in_use);
         let is_valid = |revision| overview.rights(&Caller::Token { user: "app".into(), revision }).is_ok();
         assert_eq!(revisions.map(is_valid), [!is_enabled, !is_enabled, true]);
     }
