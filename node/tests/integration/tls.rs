@@ -374,10 +374,7 @@ async fn leaf_and_ca_rotation_causes_no_failed_requests() {
     let good = cluster.file(0, "server.key");
     let key = std::fs::read_to_string(&good).expect("a key");
     std::fs::write(&good, old.issue("server", VALID).key).expect("writable");
-    until("the failed reload is logged", || async {
-        cluster.log(0).contains("keeping the certificate in use").then_some(())
-    })
-    .await;
+    until("a warning", || async { cluster.log(0).contains("keeping the certificate in use").then_some(()) }).await;
     writer.goes_on().await;
     std::fs::write(&good, key).expect("writable");
 
