@@ -1597,7 +1597,7 @@ spec:
                 type: object
               progressDeadline:
                 default: 10m
-                description: How long one step may take, such as 10m, before the condition Stalled becomes True.
+                description: How long one step, or the addition of one voter, may take before the condition Stalled becomes True, such as 10m.
                 maxLength: 20
                 pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                 type: string
@@ -2138,6 +2138,20 @@ spec:
               authenticationEnabled:
                 description: Whether clients must authenticate, as the members last reported.
                 type: boolean
+              awaitedVoter:
+                description: Set while the cluster needs a new voter, to scale out or to replace a member.
+                nullable: true
+                properties:
+                  since:
+                    description: When the need arose, or when the voters last changed. spec.progressDeadline counts from here, however many learners are tried.
+                    type: string
+                  votersHash:
+                    description: Hash of the IDs of the voters at that time.
+                    type: string
+                required:
+                - since
+                - votersHash
+                type: object
               clusterID:
                 nullable: true
                 type: string
@@ -2450,7 +2464,7 @@ spec:
                     format: int64
                     type: integer
                   elections:
-                    description: Largest number of elections that one of the running members has seen since it started, including those that nobody won.
+                    description: Largest number of elections that one of the running members has seen since it started, including those without a winner.
                     format: int64
                     type: integer
                   lastApplied:
