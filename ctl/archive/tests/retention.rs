@@ -121,6 +121,22 @@ fn a_failure_expires_with_the_objects_that_it_describes() {
 }
 
 #[test]
+fn a_base_that_a_failed_replay_has_read_does_not_replace_an_older_one() {
+    let whole = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), base(5).part(0), segment(5, 9)];
+    for (failure, suspects, removed) in [
+        (failure(5, 9), &[base(5), segment(5, 9)][..], &[1][..]),
+        (failure(3, 5), &[base(3), base(5), segment(3, 5)], &[]),
+        (failure(1, 3), &[base(1), base(3), segment(1, 3)], &[1, 3]),
+        (on(2, failure(1, 9)), &[], &[1, 3]),
+    ] {
+        let listing = listing(&[&whole[..], &[failure]].concat());
+        assert_eq!(Vec::from_iter(listing.names.difference(&listing.intact().names).copied()), suspects, "{failure}");
+        let bases = listing.expired(0).into_iter().filter(|name| name.kind == ArchiveObjectKind::Base);
+        assert_eq!(Vec::from_iter(bases.map(|name| name.index)), removed, "{failure}");
+    }
+}
+
+#[test]
 fn nothing_expires_without_a_base() {
     assert_retention(0, &[base(1).part(0), segment(1, 2), segment(2, 30), registers(1), registers(2)], &[]);
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_patterns::{Addressed, ClusterHistory, Protocol, TransactionId};
 use quorate_state::AuthError::{InvalidToken, PermissionDenied, UserEmpty};
 use quorate_state::KeyAccess::{Read, ReadWrite, Write};
+use quorate_state::request::access::{TokenRefusal, token_caller};
 use quorate_state::request::query::ReadQuery;
 use quorate_state::{
     AuthCommand, BeginTransaction, Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, Guard,
@@ -267,6 +268,14 @@ fn each_kind_of_caller_gets_its_own_roles() {
         assert_eq!(found, [expected, root], "{caller:?}");
         assert_eq!(disabled.authorize(&caller, &Command::Auth(AuthCommand::Enable)), Ok(()));
     }
+}
+
+#[test]
+fn only_a_token_from_a_later_revision_is_ahead_of_the_member() {
+    let overview = secured().overview();
+    let now = overview.catalog().auth().revision();
+    let refusals = [now - 1, now, now + 1].map(|revision| token_caller(&overview, "app".into(), revision).err());
+    assert_eq!(refusals, [None, None, Some(TokenRefusal::Ahead)]);
 }
 
 #[test]
