@@ -82,7 +82,7 @@ mod tests {
     /// under a healthy status, `r` reported, `o` without an operator, and `?` without a sample.
     fn writes(writer: &str, timeline: &str) -> Vec<WriteSample> {
         let (mut acknowledged, mut failed) = (0, 0);
-        let sample = |(second, mark)| {
+        let sample = |(second, mark): (u64, char)| {
             acknowledged += u64::from(mark == '.');
             failed += u64::from(!"._".contains(mark));
             (mark != '?').then(|| WriteSample {
