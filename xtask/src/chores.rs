@@ -17,9 +17,11 @@ pub fn check_format() -> Result<()> {
 /// Fails on any warning of the test build, which Clippy compiles. Cargo repeats the warnings of crates that are up to date.
 pub fn lints() -> Result<()> {
     let mut build = BuildProfile::Test.cargo("build")?;
-    let messages = cmd::output(build.args(["--all-targets", "--message-format=json"]).stderr(Stdio::inherit()))?;
-    let warnings = diagnostics(&messages);
+    build.args(["--all-targets", "--keep-going", "--message-format=json"]).stderr(Stdio::inherit());
+    let output = build.output().context("cannot start Cargo")?;
+    let warnings = diagnostics(&String::from_utf8_lossy(&output.stdout));
     warnings.iter().for_each(|warning| eprint!("{warning}"));
+    ensure!(output.status.success(), "the build failed");
     ensure!(warnings.is_empty(), "the compiler or Clippy reported {} warnings", warnings.len());
     Ok(())
 }

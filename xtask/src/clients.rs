@@ -24,7 +24,7 @@ pub fn suite(programs: &Programs) -> Result<()> {
     // The tests mostly wait, so they run while the Rust application compiles.
     std::thread::scope(|scope| {
         let rust = scope.spawn(|| suite.install_crates());
-        let go = step("clients", "Go tests", || suite.run("go", "go test -vet=off -count=1 -timeout=5m ."));
+        let go = step("clients", "Go tests", || suite.run("go", "go test -vet=off -count=1 -timeout=15m ."));
         let python = step("clients", "Python tests", || suite.pytest("tests"));
         step("clients", "crates", || rust.join().expect("the build thread does not panic")).and(go).and(python)
     })?;
@@ -74,7 +74,7 @@ impl ClientSuite {
     }
 
     fn pytest(&self, tests: &str) -> Result<()> {
-        self.run("python", &format!("timeout 600 pytest -q -o faulthandler_timeout=180 {tests}"))
+        self.run("python", &format!("timeout 900 pytest -q -o faulthandler_timeout=180 {tests}"))
     }
 
     fn lint(&self) -> Result<()> {

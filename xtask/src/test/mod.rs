@@ -154,18 +154,20 @@ fn set_up(needs: &[Needs]) -> Result<()> {
 }
 
 fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
-    std::thread::scope(|scope| {
-        for lane in [Lane::Kind, Lane::Processes, Lane::Background] {
-            scope.spawn(move || {
-                if lane == Lane::Background {
-                    // On Linux this applies to the calling thread and its children. A failure only adds contention.
-                    let _ = rustix::process::nice(19);
-                }
-                for part in parts.iter().filter(|part| part.lane == lane) {
-                    report.run(part.name, || run_with_log(part, tier));
-                }
-            });
+    let run = |lane: Lane| {
+        for part in parts.iter().filter(|part| part.lane == lane) {
+            report.run(part.name, || run_with_log(part, tier));
         }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // On Linux this applies to the calling thread and its children. A failure only adds contention.
+            let _ = rustix::process::nice(19);
+            run(Lane::Background);
+        });
+        run(Lane::Load);
+        scope.spawn(|| run(Lane::Kind));
+        run(Lane::Processes);
     });
 }
 

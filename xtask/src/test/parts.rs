@@ -47,13 +47,15 @@ impl Needs {
     }
 }
 
-/// The parts of a lane run in order. The first three lanes run concurrently, because the first two mostly wait.
+/// The parts of a lane run in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
+    /// Parts whose clients write as fast as they can. Contention would prolong that load, so these run first.
+    Load,
     Kind,
-    /// Parts that start processes on this machine. Some use fixed ports.
+    /// Other parts that start processes on this machine. They mostly wait, so they run beside those on kind.
     Processes,
-    /// Parts that do not depend on real time. They run at the lowest CPU priority.
+    /// Parts that do not depend on real time. They run beside the three lanes above, at the lowest CPU priority.
     Background,
     /// Long parts that need the whole machine. They run after the other lanes.
     Exclusive,
@@ -81,7 +83,7 @@ const fn full(name: &'static str, needs: &'static [Needs], run: PartBody) -> Tes
 
 /// In the order in which they start within their lanes.
 pub static PARTS: &[TestPart] = {
-    use Lane::{Background, Processes};
+    use Lane::{Background, Load, Processes};
     use Needs::{Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
     use Tier::{Default, Fast};
     &[
@@ -89,9 +91,9 @@ pub static PARTS: &[TestPart] = {
         part("lints", Fast, Background, &[Build], |_| chores::lints()),
         part("unit", Fast, Background, &[Build], |_| super::cargo::unit_tests()),
         part("simulation", Fast, Background, &[Build], simulation),
-        part("local", Fast, Processes, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
-        part("fixtures", Fast, Processes, &[Build, Servers, Go], |run| compatibility::check_fixtures(&run.programs()?)),
-        part("upgrade", Default, Processes, &[Build, History], |run| {
+        part("local", Fast, Load, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
+        part("fixtures", Fast, Load, &[Build, Servers, Go], |run| compatibility::check_fixtures(&run.programs()?)),
+        part("upgrade", Default, Load, &[Build, History], |run| {
             compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)
         }),
         part("clients", Default, Processes, &[Build, Servers, Go, Python], |run| {
