@@ -123,6 +123,7 @@ fn a_failure_expires_with_the_objects_that_it_describes() {
 #[test]
 fn a_base_that_a_failed_replay_has_read_does_not_replace_an_older_one() {
     let whole = [base(1), segment(1, 3), base(3), segment(3, 5), base(5), base(5).part(0), segment(5, 9)];
+    assert!(!listing(&whole).has_failed_since(0));
     for (failure, suspects, removed) in [
         (failure(5, 9), &[base(5), segment(5, 9)][..], &[1][..]),
         (failure(3, 5), &[base(3), base(5), segment(3, 5)], &[]),
