@@ -165,9 +165,7 @@ fn run_lanes(report: &TestReport, parts: &[&TestPart], tier: Tier) {
             let _ = rustix::process::nice(19);
             run(Lane::Background);
         });
-        run(Lane::Load);
-        scope.spawn(|| run(Lane::Kind));
-        run(Lane::Processes);
+        run(Lane::Foreground);
     });
 }
 
@@ -208,13 +206,6 @@ mod tests {
         assert_eq!(names(&["chaos", "format"], false, false).unwrap(), ["format", "chaos"]);
         let error = names(&["chaoss"], false, true).unwrap_err().to_string();
         assert!(error.contains("\"chaoss\"") && error.contains("chaos,"), "{error}");
-    }
-
-    #[test]
-    fn concurrent_parts_that_use_kind_share_its_lane() {
-        for part in PARTS.iter().filter(|part| part.lane != Lane::Exclusive) {
-            assert_eq!(part.needs.contains(&Needs::Kind), part.lane == Lane::Kind, "{}", part.name);
-        }
     }
 
     #[test]

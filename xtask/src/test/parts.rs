@@ -50,12 +50,9 @@ impl Needs {
 /// The parts of a lane run in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lane {
-    /// Parts whose clients write as fast as they can. Contention would prolong that load, so these run first.
-    Load,
-    Kind,
-    /// Other parts that start processes on this machine. They mostly wait, so they run beside those on kind.
-    Processes,
-    /// Parts that do not depend on real time. They run beside the three lanes above, at the lowest CPU priority.
+    /// Parts with real processes. Two at once would be no faster, because their load and polling last as long as they do.
+    Foreground,
+    /// Parts that do not depend on real time. They use the idle time of the foreground, at the lowest CPU priority.
     Background,
     /// Long parts that need the whole machine. They run after the other lanes.
     Exclusive,
@@ -83,7 +80,7 @@ const fn full(name: &'static str, needs: &'static [Needs], run: PartBody) -> Tes
 
 /// In the order in which they start within their lanes.
 pub static PARTS: &[TestPart] = {
-    use Lane::{Background, Load, Processes};
+    use Lane::{Background, Foreground};
     use Needs::{Build, Go, History, Kind, Python, Root, Rustfmt, Servers};
     use Tier::{Default, Fast};
     &[
@@ -91,19 +88,21 @@ pub static PARTS: &[TestPart] = {
         part("lints", Fast, Background, &[Build], |_| chores::lints()),
         part("unit", Fast, Background, &[Build], |_| super::cargo::unit_tests()),
         part("simulation", Fast, Background, &[Build], simulation),
-        part("local", Fast, Load, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
-        part("fixtures", Fast, Load, &[Build, Servers, Go], |run| compatibility::check_fixtures(&run.programs()?)),
-        part("upgrade", Default, Load, &[Build, History], |run| {
+        part("local", Fast, Foreground, &[Build, Go], |run| suite::local_suite(&run.programs()?)),
+        part("fixtures", Fast, Foreground, &[Build, Servers, Go], |run| {
+            compatibility::check_fixtures(&run.programs()?)
+        }),
+        part("upgrade", Default, Foreground, &[Build, History], |run| {
             compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_3)
         }),
-        part("clients", Default, Processes, &[Build, Servers, Go, Python], |run| {
+        part("clients", Default, Foreground, &[Build, Servers, Go, Python], |run| {
             clients::suite(&run.programs()?).and(linearizability::check_model())
         }),
-        part("integration", Fast, Processes, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
-        part("install", Default, Lane::Kind, &[Build, History, Kind, Go, Python], |run| {
+        part("integration", Fast, Foreground, &[Build, Servers, Go], |_| super::cargo::integration_tests()),
+        part("install", Default, Foreground, &[Build, History, Kind, Go, Python], |run| {
             suite::release_suite(&run.programs()?, &RELEASE_0_3, false)
         }),
-        part("kubernetes", Default, Lane::Kind, &[Build, Kind, Servers, Go], |run| {
+        part("kubernetes", Default, Foreground, &[Build, Kind, Servers, Go], |run| {
             suite::kubernetes_suite(&run.programs()?, &E2eArgs::on_kind(false))
         }),
         full("upgrade-0.1", &[Build, History], |run| compatibility::rolling_upgrade(&run.programs()?, &RELEASE_0_1)),
