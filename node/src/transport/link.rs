@@ -52,18 +52,18 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWriteExt + Unpin), frame
 
 /// Connects and completes the handshake. If the peer refuses, the error has its reason.
 pub(super) async fn connect(urls: &[String], plane: &Plane, hello: &Hello) -> Result<Stream> {
-    connect_as(urls, plane, Caller { hello, local: None }).await
+    connect_as(urls, plane, Dialer { hello, local: None }).await
 }
 
 /// This side of a handshake.
 #[derive(Clone, Copy)]
-struct Caller<'a> {
+struct Dialer<'a> {
     hello: &'a Hello,
     /// Present on control and bulk connections, whose handshake can include [`IdentityMessage`]s.
     local: Option<&'a Arc<Local>>,
 }
 
-async fn connect_as(urls: &[String], plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
+async fn connect_as(urls: &[String], plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("no address is known");
     for url in urls {
         let connected = match addresses(url).await {
@@ -87,7 +87,7 @@ pub(crate) async fn addresses(url: &str) -> Result<Vec<SocketAddr>> {
 
 /// Tries each address of a URL. A name for all members includes this one, which may accept the connection and not
 /// respond yet. That must not keep it from trying the others.
-async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
+async fn connect_any(url: &str, addresses: Vec<SocketAddr>, plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
     let mut last = anyhow::anyhow!("its name has no address");
     for address in addresses {
         match tokio::time::timeout(CONNECT_TIMEOUT, dial(url, address, plane, caller)).await {
@@ -111,7 +111,7 @@ pub(super) fn tune(stream: &TcpStream) -> std::io::Result<()> {
 #[error("refused: {}", .0.why)]
 struct RefusedByPeer(Refused);
 
-async fn dial(url: &str, address: SocketAddr, plane: &Plane, caller: Caller<'_>) -> Result<Stream> {
+async fn dial(url: &str, address: SocketAddr, plane: &Plane, caller: Dialer<'_>) -> Result<Stream> {
     match introduced(url, address, plane, plane.mode, caller).await {
         // A peer without TLS closes the connection instead of answering the ClientHello.
         Err(error) if plane.mode == Mode::Preferred && is_no_tls(&error) => {
@@ -132,7 +132,7 @@ fn is_no_tls(error: &anyhow::Error) -> bool {
 #[error("TLS: {0}")]
 pub(crate) struct NoTls(#[source] pub io::Error);
 
-async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, caller: Caller<'_>) -> Result<Stream> {
+async fn introduced(url: &str, address: SocketAddr, plane: &Plane, mode: Mode, caller: Dialer<'_>) -> Result<Stream> {
     let authority = authority(url)?;
     let stream = TcpStream::connect(address).await?;
     tune(&stream)?;
@@ -178,7 +178,7 @@ pub(super) async fn keep(
     while !queued.is_closed() {
         let urls = local.urls_of(to);
         let connected = tokio::select! {
-            connected = connect_as(&urls, &local.plane, Caller { hello: &hello, local: Some(&local) }) => connected,
+            connected = connect_as(&urls, &local.plane, Dialer { hello: &hello, local: Some(&local) }) => connected,
             // The peer has restarted, so its name may resolve to a new address.
             () = restarts.next() => {
                 pause = BACKOFF.0;
@@ -316,7 +316,7 @@ mod tests {
             "http://members:2380",
             addresses,
             &Plane::plain(Role::Peer),
-            Caller { hello: &hello, local: None },
+            Dialer { hello: &hello, local: None },
         )
         .await;
         assert!(told.is_ok(), "{:?}", told.err());

@@ -26,7 +26,7 @@ pub struct RestoreWatch {
     _task: JoinSet<()>,
 }
 
-struct Restorer {
+struct Restores {
     program: PathBuf,
     /// The endpoint and the static credentials of the server.
     env: Vec<(&'static str, String)>,
@@ -38,7 +38,7 @@ impl RestoreWatch {
     pub fn start(api: KubeApi, namespace: &str, env: Vec<(&'static str, String)>, key: &str) -> Result<RestoreWatch> {
         let program = std::env::current_exe()?.with_file_name("quorate-backup");
         ensure!(program.exists(), "{} is missing: build all programs of the workspace", program.display());
-        let restorer = Restorer { program, env, dir: tempfile::tempdir()?, namespace: namespace.to_owned() };
+        let restorer = Restores { program, env, dir: tempfile::tempdir()?, namespace: namespace.to_owned() };
         std::fs::write(restorer.dir.path().join("key"), key)?;
         let (samples, origin) = (Arc::<Mutex<Vec<_>>>::default(), Instant::now());
         let recorded = samples.clone();
@@ -75,7 +75,7 @@ fn claims(status: &Value) -> Vec<(String, String)> {
     claims
 }
 
-impl Restorer {
+impl Restores {
     async fn sample(&self, api: &KubeApi, origin: Instant) -> Result<Vec<RestoreSample>> {
         let mut samples = Vec::new();
         for plural in ["consistentscheduledbackups", "consistentbackups"] {
