@@ -5,7 +5,7 @@
 
 use quorate_api::{ChangePolicy, ReclaimPolicy};
 
-use super::repair::{doomed, is_coming_back};
+use super::repair::{awaited, doomed, is_coming_back};
 use super::volumes::cannot_expand;
 use crate::model::member::{
     Deletion, MemberId, MemberRecord, RetireReason, Retirement, Running, Termination, Volume, record_ref, volume_ref,
@@ -218,6 +218,11 @@ pub(crate) fn shrink_down(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> N
 /// Marks one voter to leave when there are more than wanted.
 pub(crate) fn shrink(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
     let victim = victim(pass, leader, |_| true)?;
+    // A member that is only starting ranks first for a moment. If the next pass chose another, a delayed mark would retire both.
+    if is_down(leader, victim) && is_coming_back(pass, leader, victim) {
+        pass.operate(Operation::ScaleIn, Some(&victim.name));
+        return Some(Decision::Wait(awaited(pass, leader, victim)));
+    }
     take_out(pass, leader, victim)
 }
 
