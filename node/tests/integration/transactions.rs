@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::common::{Cluster, Member, until};
+use futures::StreamExt;
 use quorate_proto::admin::v1::ConfigureRequest;
 use quorate_proto::etcdserverpb as etcd;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -364,7 +365,7 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
     let clusters = [Cluster::start(1, &[])];
     introduce(&clusters, &["a"], "http").await;
     let member = &clusters[0].members[0];
-    // This one takes little at a time, so that it is soon behind.
+    // A small flow-control window makes this watcher fall behind early.
     let endpoint = Endpoint::from_shared(format!("http://{}", member.client_address())).expect("a valid address");
     let mut slow = TransactionsClient::new(endpoint.initial_stream_window_size(WINDOW_BYTES).connect_lazy());
     let mut all = slow.watch(pb::WatchTransactionsRequest::default()).await.expect("it answers").into_inner();
@@ -377,7 +378,7 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
     }
     use TransactionState::{Committed, Committing, Initiated, Prepared, Preparing};
     assert_eq!(states, [Initiated, Preparing, Prepared, Committing, Committed]);
-    // Of one that is over there is only the end.
+    // A watch of a finished transaction reports only its final state.
     let told = watched(member, &done.id).await;
     assert_eq!(told.iter().map(Transaction::state).collect::<Vec<_>>(), [Committed]);
     let unknown = pb::WatchTransactionsRequest { id: done.id.rsplit_once('.').expect("an id").0.to_owned() + ".1" };
@@ -390,10 +391,11 @@ async fn a_watch_reports_every_state_until_the_transaction_ends() {
         let (mut client, shares) = (client.clone(), vec![share("a", vec![], vec![get("x")])]);
         async move { client.execute(pb::ExecuteRequest { shares, ..Default::default() }).await }
     });
-    futures::future::join_all(many).await;
+    // Unlimited concurrency would make most calls fail on a busy machine, before they cause any event.
+    futures::stream::iter(many).buffer_unordered(64).count().await;
     let ended = loop {
-        match all.message().await {
-            Ok(told) => assert!(told.is_some(), "it does not end without a word"),
+        match tokio::time::timeout(Duration::from_secs(60), all.message()).await.expect("the watcher fell behind") {
+            Ok(told) => assert!(told.is_some(), "the stream ends with an error"),
             Err(ended) => break ended,
         }
     };

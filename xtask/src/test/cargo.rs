@@ -27,6 +27,8 @@ const PURE_PACKAGES: [&str; 11] = [
 /// The package with most tests that start members. Its run determines how long the integration tests take.
 const MEMBER_PACKAGE: &str = "quorate-node";
 const CONCURRENT_PROGRAMS: usize = 3;
+/// Only a hang reaches this limit. The output then names the tests that were still running.
+const PROGRAM_LIMIT: &str = "40m";
 
 /// The tests of the pure crates, and the examples in all documentation comments.
 pub fn unit_tests() -> Result<()> {
@@ -69,7 +71,8 @@ fn run_all(programs: Vec<CargoExecutable>, threads: impl Fn(&CargoExecutable) ->
 fn run(program: &CargoExecutable, threads: usize) -> Result<(bool, String)> {
     // A pipe would stay open if a failed test left a server running.
     let mut log = tempfile::tempfile()?;
-    let mut command = Command::new(&program.path);
+    let mut command = Command::new("timeout");
+    command.args(["--verbose", "--foreground", PROGRAM_LIMIT]).arg(&program.path);
     command.current_dir(&program.dir).env("CARGO_MANIFEST_DIR", &program.dir);
     if std::env::var_os("RUST_TEST_THREADS").is_none() {
         command.env("RUST_TEST_THREADS", threads.to_string());
