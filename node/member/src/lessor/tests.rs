@@ -100,7 +100,7 @@ fn expiries_ms(term_ms: u64, machine: &mut Machine, renewed: Option<(i64, u64)>,
 #[test]
 fn abandoned_leases_expire_and_renewed_ones_survive_however_often_leaders_change() {
     for term_ms in [50, 300, 900, 3_000, 7_000] {
-        for ttl in [1, 4, 12, 60] {
+        for ttl in [1_i64, 4, 12, 60] {
             let ttl_ms = ttl.unsigned_abs() * 1_000;
             let expired = expiries_ms(term_ms, &mut machine(&[ttl, ttl]), Some((2, ttl_ms / 1_000)), 2 * ttl_ms);
             let is_timely = matches!(expired[..], [(1, at_ms)] if (ttl_ms..=ttl_ms * 3 / 2).contains(&at_ms));
