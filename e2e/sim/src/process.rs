@@ -185,7 +185,7 @@ impl World {
             let mut effects = Vec::new();
             process.latest = process.latest.max(time);
             let latest = process.latest;
-            process.watch.before(latest, &input, process.member.node());
+            process.watch.before(time, latest, &input, process.member.node());
             let is_tick = matches!(input, MemberInput::Tick);
             if is_tick {
                 // Check the lease first, because a read that arrives at this instant is handled before the tick.

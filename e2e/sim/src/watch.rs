@@ -70,7 +70,9 @@ impl Watch {
     }
 
     /// Records an input before the member processes it.
-    pub fn before(&mut self, now: Time, input: &MemberInput, node: &Node) {
+    ///
+    /// `reading` is the member's clock, and `now` its highest reading so far. After a jump backward, the core's time lies between them.
+    pub fn before(&mut self, reading: Time, now: Time, input: &MemberInput, node: &Node) {
         self.forced_vote = false;
         let is_forwarded =
             |input: &MemberInput| matches!(input, MemberInput::Peer { message: PeerMessage::Change { .. }, .. });
@@ -94,7 +96,7 @@ impl Watch {
         self.has_led = node.is_leader();
         self.term_before = node.term();
         match input {
-            MemberInput::Msg { from, msg } => self.heard_message(now, *from, msg, node),
+            MemberInput::Msg { from, msg } => self.heard_message(reading, now, *from, msg, node),
             MemberInput::PeerGone { peer } if self.honours_hints && node.leader() == Some(*peer) => self.contact = None,
             MemberInput::DiskStalled => self.stalled_since = self.stalled_since.or(Some(now)),
             MemberInput::Written { .. } => self.stalled_since = None,
@@ -102,12 +104,12 @@ impl Watch {
         }
     }
 
-    fn heard_message(&mut self, now: Time, from: MemberId, msg: &Msg, node: &Node) {
+    fn heard_message(&mut self, reading: Time, now: Time, from: MemberId, msg: &Msg, node: &Node) {
         match msg {
             Msg::Append { term, .. } | Msg::Heartbeat { term, .. } | Msg::Commit { term, .. }
                 if *term >= node.term() =>
             {
-                self.contact = Some(now);
+                self.contact = Some(reading);
             }
             Msg::Vote { forced, last, .. } => {
                 self.forced_vote = *forced;
