@@ -8,7 +8,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"quorate.dev/client/quoratepb"
 )
@@ -16,10 +19,13 @@ import (
 // requireLeader makes a partitioned member fail a call at once.
 var requireLeader = []string{"hasleader", "true"}
 
-// channel is what etcd's client sends its calls through. It adds Quorate's headers, and retries where that is safe.
+// channel carries the calls of etcd's client. It adds Quorate's headers, and retries where that is safe.
 type channel struct {
 	*Client
-	lock *Lock // Fences the writes, if not nil.
+	fence   string     // Fences the writes, unless it is empty.
+	lease   *keptLease // The lease of the fence's lock, if this client holds the lock.
+	marker  *marker    // The caller's idempotency key, if any.
+	invalid *Error     // Fails every write, because the scope was given an invalid fence or key.
 }
 
 // call is one unary RPC.
@@ -27,6 +33,8 @@ type call struct {
 	method         string
 	request, reply any
 	headers        []string
+	// attemptHeaders, if not nil, returns the headers that differ between attempts.
+	attemptHeaders func() []string
 	options        []grpc.CallOption
 	trailer        metadata.MD
 }
@@ -39,9 +47,19 @@ func (c *Client) send(ctx context.Context, s safety, rpc *call, headers ...strin
 		}
 	}
 	options := append(slices.Clip(rpc.options), grpc.Trailer(&rpc.trailer))
-	err := c.conn.retry(ctx, s, func(r route) error {
+	err := c.conn.retry(ctx, rpc.method, s, func(r route) error {
 		rpc.trailer = nil
-		err := r.Invoke(r.context(ctx, headers...), rpc.method, rpc.request, rpc.reply, options...)
+		ctx := r.context(ctx, headers...)
+		if rpc.attemptHeaders != nil {
+			ctx = metadata.AppendToOutgoingContext(ctx, rpc.attemptHeaders()...)
+		}
+		err := r.Invoke(ctx, rpc.method, rpc.request, rpc.reply, options...)
+		// gRPC gives a request that it cannot encode the same code as a reset stream.
+		if request, ok := rpc.request.(proto.Message); ok && status.Code(err) == codes.Internal {
+			if _, err := proto.Marshal(request); err != nil {
+				return notApplied(ErrInvalidArgument, "cannot encode the request: %v", err)
+			}
+		}
 		return withTrailer(err, rpc.trailer)
 	})
 	if err == nil || err.Outcome == Applied {
@@ -64,8 +82,8 @@ func (c channel) Invoke(ctx context.Context, method string, request, reply any, 
 	if err == nil {
 		return nil
 	}
-	if c.lock != nil && (err.Is(ErrLockLost) || err.Is(ErrRestored)) {
-		c.lock.lease.end(err)
+	if c.lease != nil && (err.Is(ErrLockLost) || err.Is(ErrRestored)) {
+		c.lose(c.lease, err)
 	}
 	return err
 }
@@ -75,10 +93,10 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 	case *pb.RangeRequest:
 		return c.read(ctx, rpc, request.Serializable)
 	case *pb.TxnRequest:
-		if c.lock == nil && !anyOp(request, isWrite) {
+		if c.fence == "" && c.invalid == nil && !anyOp(request, isWrite) {
 			return c.read(ctx, rpc, anyOp(request, isSerializable))
 		}
-		return byBranch(request, c.write(ctx, rpc))
+		return c.write(ctx, rpc)
 	case *pb.PutRequest, *pb.DeleteRangeRequest:
 		return c.write(ctx, rpc)
 	case *quoratepb.ExecuteRequest:
@@ -87,6 +105,9 @@ func (c channel) dispatch(ctx context.Context, rpc *call) *Error {
 		if request.ClientId != "" {
 			return c.send(ctx, repeatable, rpc)
 		}
+	case *quoratepb.WriteRegisterRequest:
+		// A register cannot check a fence, so members reject the write.
+		rpc.headers = c.fenceHeaders()
 	case *pb.LeaseGrantRequest:
 		if request.ID == 0 { // A surplus lease is empty and expires.
 			return c.send(ctx, repeatable, rpc, requireLeader...)
@@ -122,6 +143,7 @@ func (c channel) read(ctx context.Context, rpc *call, isWeak bool) *Error {
 	if err != nil && err.Is(ErrRestored) {
 		c.seen.forget(token)
 	}
+	noteHistory(ctx, first(rpc.trailer, "quorate-session"))
 	return err
 }
 
@@ -130,15 +152,29 @@ func (c channel) writeHeaders(ctx context.Context) []string {
 	if replication, ok := ctx.Value(replicationKey{}).(Replication); ok {
 		headers = slices.Concat(headers, replication.headers())
 	}
-	if c.lock != nil {
-		headers = slices.Concat(headers, []string{"quorate-fence", c.lock.fence})
+	return slices.Concat(headers, c.fenceHeaders())
+}
+
+func (c channel) fenceHeaders() []string {
+	if c.fence == "" {
+		return nil
 	}
-	return headers
+	return []string{"quorate-fence", c.fence}
 }
 
 func (c channel) write(ctx context.Context, rpc *call) *Error {
+	if c.invalid != nil {
+		return c.invalid
+	}
+	txn, isTxn := rpc.request.(*pb.TxnRequest)
+	if c.marker != nil && (!isTxn || anyOp(txn, isWrite)) {
+		return c.writeWithMarker(ctx, rpc)
+	}
 	rpc.headers = c.writeHeaders(ctx)
 	err := c.writeOnce(ctx, rpc)
+	if isTxn {
+		err = byBranch(txn, err)
+	}
 	if receipt, ok := ctx.Value(receiptKey{}).(*Receipt); ok {
 		*receipt = Receipt{first(rpc.trailer, "quorate-acked"), first(rpc.trailer, "quorate-degraded")}
 	}
@@ -153,7 +189,7 @@ func (c channel) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	opening, cancel := c.withTimeout(ctx)
 	defer cancel()
 	result := &reportingStream{ctx: ctx, conn: c.conn}
-	if err := c.conn.retry(opening, readOnly, func(r route) (err error) {
+	if err := c.conn.retry(opening, method, readOnly, func(r route) (err error) {
 		result.route = r
 		result.ClientStream, err = r.NewStream(r.context(ctx, headers...), desc, method, options...)
 		return err
@@ -163,7 +199,7 @@ func (c channel) NewStream(ctx context.Context, desc *grpc.StreamDesc, method st
 	return result, nil
 }
 
-// reportingStream makes the stream that replaces it use another member or a new login.
+// reportingStream reports its failure to the connection, so that the next stream uses another member or a new login.
 type reportingStream struct {
 	grpc.ClientStream
 	ctx   context.Context
@@ -176,7 +212,7 @@ func (s *reportingStream) RecvMsg(message any) error {
 	if err == nil || err == io.EOF || hasEnded(s.ctx) {
 		return err
 	}
-	s.conn.report(s.route, classify(err))
+	s.conn.report(s.route, classify(streamError(s.ClientStream, err)))
 	return err
 }
 

@@ -1,12 +1,14 @@
 // Package quorate is the Go client for Quorate.
 //
 // A [Client] implements etcd's KV, Lease, Auth and Cluster interfaces. It fails over between members, retries writes so
-// that they take effect at most once, and adds fenced locks, elections, registers and cross-cluster transactions.
+// that they take effect at most once, and adds fenced locks, elections, read-modify-write updates, caches, registers
+// and cross-cluster transactions. [Client.Etcd] adapts it for packages that need etcd's own client type.
 package quorate
 
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -28,20 +30,27 @@ type Client struct {
 	clientv3.Lease
 	clientv3.Auth
 	clientv3.Cluster
+	scoped
 
-	conn    *connection
-	cancel  context.CancelFunc
-	seen    tokenTracker
-	pool    sessionPool
-	leases  sync.Map // The keys are the live *keptLease.
-	closing atomic.Bool
+	conn         *connection
+	cancel       context.CancelFunc
+	seen         tokenTracker
+	pool         sessionPool
+	markerLeases markerLeases
+	leases       sync.Map // The keys are the live *keptLease.
+	closing      atomic.Bool
 }
 
 // Connect connects and logs in. If no endpoint works, it fails at once with the cause for each.
 // ctx limits only this call.
 func Connect(ctx context.Context, config Config) (*Client, error) {
 	if len(config.Endpoints) == 0 && config.SecretDir == "" {
-		config.Endpoints, config.SecretDir = []string{os.Getenv("QUORATE_ENDPOINTS")}, os.Getenv("QUORATE_SECRET_DIR")
+		if err := config.readEnvironment(os.Getenv); err != nil {
+			return nil, notApplied(ErrConfiguration, "%v", err)
+		}
+	}
+	if config.Logger == nil {
+		config.Logger = slog.New(slog.DiscardHandler)
 	}
 	if config.Timeout = cmp.Or(config.Timeout, defaultTimeout); config.Timeout < 0 {
 		return nil, notApplied(ErrConfiguration, "Timeout is %v: set a positive duration", config.Timeout)
@@ -51,6 +60,8 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		return nil, notApplied(ErrConfiguration, "%v", err)
 	}
 	c := &Client{conn: &connection{config: config}, pool: sessionPool{granting: make(chan struct{}, 1)}}
+	c.scoped = scoped{channel{Client: c, fence: config.fence}}
+	c.markerLeases = markerLeases{mutex: make(chan struct{}, 1), byRetention: map[time.Duration]*markerLease{}}
 	c.conn.ctx, c.cancel = context.WithCancel(context.Background())
 	c.conn.settings.Store(loaded)
 
@@ -59,13 +70,13 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	_, failure := c.conn.route(ctx)
 	if failure != nil && failure.isTransient() && c.conn.hasConnected.Load() {
 		// The login may have to wait for an election.
-		failure = c.conn.retry(ctx, readOnly, func(route) error { return nil })
+		failure = c.conn.retry(ctx, pb.Auth_Authenticate_FullMethodName, readOnly, func(route) error { return nil })
 	}
 	if failure != nil {
 		c.cancel()
 		return nil, failure
 	}
-	etcd := clientv3.NewCtxClient(c.conn.ctx)
+	etcd := c.newEtcdClient()
 	c.KV = newKV(c.Conn())
 	c.Lease = clientv3.NewLeaseFromLeaseClient(pb.NewLeaseClient(c.Conn()), etcd, config.Timeout)
 	c.Auth = clientv3.NewAuthFromAuthClient(pb.NewAuthClient(c.Conn()), etcd)
@@ -74,7 +85,12 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 }
 
 // Conn returns a connection for other gRPC stubs. It logs in and fails over like the client.
-func (c *Client) Conn() grpc.ClientConnInterface { return channel{Client: c} }
+func (c *Client) Conn() grpc.ClientConnInterface { return c.scoped.channel }
+
+// unscoped returns a channel without a fence or an idempotency key, for the client's own calls.
+func (c *Client) unscoped() channel { return channel{Client: c} }
+
+func (c *Client) log() *slog.Logger { return c.conn.config.Logger }
 
 // Close releases the client's locks and ends its calls and watches.
 func (c *Client) Close() error {

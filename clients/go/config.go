@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net"
 	"net/url"
 	"os"
@@ -14,10 +15,15 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"google.golang.org/grpc"
 )
 
 // Config says how to reach a cluster. Fields that are set override the Secret.
-// If neither Endpoints nor SecretDir is set, they default to $QUORATE_ENDPOINTS and $QUORATE_SECRET_DIR.
+//
+// If neither Endpoints nor SecretDir is set, the client is configured from the environment. It reads $QUORATE_ENDPOINTS
+// and $QUORATE_SECRET_DIR, or else the variables that `quoratectl lock` sets for its command, and fences its writes
+// with $QUORATE_FENCE.
 type Config struct {
 	// Endpoints are URLs or HOST:PORT pairs. The latter use TLS if any TLS file or ServerName is set.
 	Endpoints []string
@@ -30,6 +36,20 @@ type Config struct {
 	Username, Password string
 	// Timeout limits calls whose context has no deadline, except waits for locks and events. The default is 30 s.
 	Timeout time.Duration
+
+	// Logger receives connection changes at level Info, retries at Debug, and lost leases and similar failures of
+	// background work at Warn. Values and credentials are never logged. If it is nil, the client logs nothing.
+	Logger *slog.Logger
+	// UnaryInterceptors and StreamInterceptors run around every attempt of a call, the first one outermost.
+	// Logins and health checks bypass them.
+	UnaryInterceptors  []grpc.UnaryClientInterceptor
+	StreamInterceptors []grpc.StreamClientInterceptor
+	// DialOptions apply to every connection and to all of its traffic. Use them for a stats handler, for example.
+	DialOptions []grpc.DialOption
+
+	// Only the environment sets these fields.
+	fence                      string
+	requiresTLS, skipsTLSCheck bool
 }
 
 // secret is a Config with the contents of its files.
@@ -43,6 +63,7 @@ type endpoint struct {
 // settings is a validated secret.
 type settings struct {
 	secret
+	config  *Config
 	members []endpoint
 	tls     *tls.Config
 }
@@ -92,16 +113,18 @@ func (c *Config) load(current *settings) (*settings, error) {
 		case current != nil && found == current.secret:
 			return current, nil
 		case found == previous: // Two equal reads cannot mix the files of two versions.
-			return found.validate(c.ServerName)
+			return found.validate(c)
 		}
 		previous = found
 	}
 }
 
-func (s secret) validate(serverName string) (*settings, error) {
-	result := &settings{secret: s, tls: &tls.Config{ServerName: serverName}}
+func (s secret) validate(config *Config) (*settings, error) {
+	result := &settings{secret: s, config: config}
+	result.tls = &tls.Config{ServerName: config.ServerName, InsecureSkipVerify: config.skipsTLSCheck}
+	impliesTLS := s.ca != "" || s.cert != "" || config.ServerName != "" || config.requiresTLS || config.skipsTLSCheck
 	for _, text := range strings.Fields(strings.ReplaceAll(s.endpoints, ",", " ")) {
-		member, err := parseEndpoint(text, s.ca != "" || s.cert != "" || serverName != "")
+		member, err := parseEndpoint(text, impliesTLS)
 		if err != nil {
 			return nil, err
 		}

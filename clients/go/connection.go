@@ -25,13 +25,14 @@ const (
 
 // connection keeps a link to a responsive member, and a login, with the current credentials.
 type connection struct {
-	ctx          context.Context // Ends when the client is closed.
-	config       Config
-	settings     atomic.Pointer[settings]
-	link         atomic.Pointer[link]
-	login        atomic.Pointer[login]
-	hasConnected atomic.Bool
-	next         atomic.Int64 // The member to dial first.
+	ctx             context.Context // Ends when the client is closed.
+	config          Config
+	settings        atomic.Pointer[settings]
+	link            atomic.Pointer[link]
+	login           atomic.Pointer[login]
+	hasConnected    atomic.Bool
+	hasInvalidFiles atomic.Bool
+	next            atomic.Int64 // The member to dial first.
 
 	mu      sync.Mutex
 	pending *repair
@@ -42,7 +43,7 @@ type login struct {
 	token    string
 }
 
-// route is what one attempt is sent with.
+// route is the link and the login of one attempt.
 type route struct {
 	*link
 	login *login
@@ -68,7 +69,7 @@ func (c *connection) isUsable(l *link) bool {
 
 func (c *connection) route(ctx context.Context) (route, *Error) {
 	if c.ctx.Err() != nil {
-		return route{}, notApplied(ErrConfiguration, "the client is closed")
+		return route{}, errClosed()
 	}
 	if r := (route{c.link.Load(), c.login.Load()}); c.isUsable(r.link) && r.login != nil && r.login.settings == r.settings {
 		return r, nil
@@ -108,7 +109,7 @@ func (c *connection) establish() (r route, err *Error) {
 	if r.login == nil || r.login.settings != r.settings {
 		if r.login, err = c.authenticate(r.link); err != nil {
 			if err.needsAnotherMember() {
-				c.leave(r.link)
+				c.leave(r.link, err)
 			}
 			return route{}, err
 		}
@@ -121,6 +122,7 @@ func (c *connection) establish() (r route, err *Error) {
 func (c *connection) adopt(l *link) {
 	c.next.Store(int64(l.index + 1))
 	c.hasConnected.Store(true)
+	c.config.Logger.Info("connected to a member", "address", l.address)
 	go c.monitor(l)
 	go c.watchQuorum(l)
 }
@@ -132,7 +134,7 @@ func (c *connection) authenticate(l *link) (*login, *Error) {
 	ctx, cancel := context.WithTimeout(c.ctx, defaultTimeout)
 	defer cancel()
 	request := &pb.AuthenticateRequest{Name: l.settings.username, Password: l.settings.password}
-	response, err := pb.NewAuthClient(route{link: l}).Authenticate(ctx, request)
+	response, err := pb.NewAuthClient(l).Authenticate(ctx, request, l.activity.begin())
 	if err != nil && !errors.Is(rpctypes.Error(err), rpctypes.ErrAuthNotEnabled) {
 		return nil, classify(err).withOutcome(NotApplied)
 	}
@@ -142,8 +144,12 @@ func (c *connection) authenticate(l *link) (*login, *Error) {
 // reload keeps the previous settings while the files are invalid, as they are halfway through a manual update.
 func (c *connection) reload() {
 	current := c.settings.Load()
-	if loaded, err := c.config.load(current); err == nil {
-		c.settings.CompareAndSwap(current, loaded)
+	loaded, err := c.config.load(current)
+	if wasInvalid := c.hasInvalidFiles.Swap(err != nil); err != nil && !wasInvalid {
+		c.config.Logger.Warn("keeping the previous credentials, because the files are invalid", "error", err)
+	}
+	if err == nil && loaded != current && c.settings.CompareAndSwap(current, loaded) {
+		c.config.Logger.Info("reloaded the endpoints and credentials")
 	}
 }
 
@@ -156,24 +162,31 @@ func (c *connection) monitor(l *link) {
 			sleep(c.ctx, drainTime)
 			return
 		}
-		if l.ping(c.ctx, pingTimeout) != nil {
+		if err := l.ping(c.ctx, pingTimeout); err != nil {
+			c.logDeparture(l, err.Error())
 			return
 		}
 	}
 }
 
-func (c *connection) leave(l *link) {
-	if time.Since(l.opened) >= minLinkAge {
-		c.link.CompareAndSwap(l, nil)
+func (c *connection) leave(l *link, cause *Error) {
+	if time.Since(l.opened) >= minLinkAge && c.link.CompareAndSwap(l, nil) {
+		c.logDeparture(l, cause.Message)
+	}
+}
+
+func (c *connection) logDeparture(l *link, cause string) {
+	if c.ctx.Err() == nil {
+		c.config.Logger.Info("leaving a member", "address", l.address, "cause", cause)
 	}
 }
 
 // report reacts to a failed attempt. It returns whether the next attempt will have different credentials.
 func (c *connection) report(r route, err *Error) bool {
 	if err.needsAnotherMember() {
-		c.leave(r.link)
+		c.leave(r.link, err)
 	}
-	if !err.Is(ErrUnauthenticated) && !err.Is(ErrPermissionDenied) {
+	if !err.isAccessDenied() {
 		return false
 	}
 	c.reload()

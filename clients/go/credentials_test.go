@@ -67,6 +67,7 @@ func TestAnEmptyCAInASecretIsAnError(t *testing.T) {
 }
 
 func TestServerNameImpliesTLS(t *testing.T) {
+	t.Parallel()
 	plain := strings.TrimPrefix(startMember(t).url, "http://")
 	fails(t, errorOf(Connect(t.Context(), Config{Endpoints: []string{plain}, ServerName: "orders"})), ErrUnavailable, NotApplied)
 }
@@ -91,11 +92,13 @@ func TestEveryAddressOfANameIsTried(t *testing.T) {
 	for range 8 { // The first address is chosen at random.
 		equal(t, stored(t, connectWith(t, Config{SecretDir: ".", Endpoints: []string{"members.test" + port}}), "a"), nil)
 	}
+	silent.Close() // Otherwise the failure waits for the silent address.
 	_, err = Connect(t.Context(), Config{SecretDir: ".", Endpoints: []string{"other.test" + port}})
 	equal(t, strings.Contains(err.Error(), "not other.test"), true)
 }
 
 func TestWatchNoticesAReplacedCluster(t *testing.T) {
+	t.Parallel()
 	old, secret := startMember(t), t.TempDir()
 	check(os.WriteFile(secret+"/endpoints", []byte(old.url), 0o600))
 	next := pull(t, must(connectWith(t, Config{SecretDir: secret}).Watch(t.Context(), "a")))

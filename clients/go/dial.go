@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -34,6 +35,7 @@ type link struct {
 	*grpc.ClientConn
 	settings *settings
 	index    int
+	address  string
 	opened   time.Time
 	activity activity
 }
@@ -81,19 +83,26 @@ func dialAddress(ctx context.Context, s *settings, index int, address string) (*
 	if member.secure {
 		security, hint = credentials.NewTLS(s.tls), "check the scheme, the CA and the client certificate"
 	}
-	conn, err := grpc.NewClient("passthrough:///"+member.address, grpc.WithTransportCredentials(security),
-		grpc.WithNoProxy(), grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
+	var wasAccepted atomic.Bool
+	options := []grpc.DialOption{
+		grpc.WithTransportCredentials(security),
+		grpc.WithNoProxy(),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			socket, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+			wasAccepted.Store(err == nil)
+			return socket, err
 		}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)),
+	}
+	conn, err := grpc.NewClient("passthrough:///"+member.address, append(options, s.config.DialOptions...)...)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", member.address, err)
 	}
-	result := &link{ClientConn: conn, settings: s, index: index, opened: time.Now()}
+	result := &link{ClientConn: conn, settings: s, index: index, address: address, opened: time.Now()}
 	if err := result.ping(ctx, dialTimeout); err != nil {
 		conn.Close()
 		cause := status.Convert(err).Message()
-		if status.Code(err) == codes.Unavailable && !strings.Contains(cause, "while dialing") {
+		if status.Code(err) == codes.Unavailable && wasAccepted.Load() {
 			cause += " (" + hint + ")"
 		}
 		return nil, fmt.Errorf("%s: %s", member.address, cause)

@@ -7,8 +7,6 @@ import (
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"quorate.dev/client/internal/lockpb"
 )
 
 // Leadership is a won election: a lock whose holder publishes a value. Release resigns.
@@ -16,10 +14,7 @@ type Leadership struct{ *Lock }
 
 // Campaign waits until this client leads the named election. ttl is as in [Client.Lock].
 func (c *Client) Campaign(ctx context.Context, name, value string, ttl time.Duration) (*Leadership, error) {
-	lock, err := c.acquire(ctx, name, ttl, func(lease int64) *call {
-		request := &lockpb.CampaignRequest{Name: []byte(name), Lease: lease, Value: []byte(value)}
-		return &call{method: "/v3electionpb.Election/Campaign", request: request, reply: &lockpb.CampaignResponse{}}
-	})
+	lock, err := c.acquire(ctx, lockRequest{name: name, ttl: ttl, candidate: &value})
 	if err != nil {
 		return nil, err
 	}

@@ -45,14 +45,6 @@ func (a *activity) begin() grpc.CallOption {
 	})
 }
 
-func (r route) Invoke(ctx context.Context, method string, request, reply any, options ...grpc.CallOption) error {
-	return r.ClientConn.Invoke(ctx, method, request, reply, append([]grpc.CallOption{r.activity.begin()}, options...)...)
-}
-
-func (r route) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	return r.ClientConn.NewStream(ctx, desc, method, append([]grpc.CallOption{r.activity.begin()}, options...)...)
-}
-
 // probe makes a linearizable read that needs no permission. A member can answer it only after an exchange with a
 // quorum. Without a token the call is denied, but Quorate confirms a denial with a quorum too.
 func (l *link) probe(ctx context.Context) error {
@@ -70,6 +62,7 @@ func (c *connection) watchQuorum(l *link) {
 			continue
 		}
 		if other := c.replacement(l); other != nil {
+			c.logDeparture(l, "the member is cut off from its peers")
 			if c.link.CompareAndSwap(l, other) || c.link.CompareAndSwap(nil, other) {
 				c.adopt(other)
 			} else {

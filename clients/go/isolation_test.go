@@ -44,6 +44,7 @@ func startIsolatable(t *testing.T) (urls []string, cut func()) {
 }
 
 func TestCallsLeaveAnIsolatedMember(t *testing.T) {
+	t.Parallel()
 	urls, cut := startIsolatable(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
 	defer cancel()

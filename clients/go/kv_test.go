@@ -31,6 +31,7 @@ func pull[T any](t *testing.T, sequence iter.Seq2[T, error]) func() (T, error) {
 }
 
 func TestEtcdInterfacesAndErrors(t *testing.T) {
+	t.Parallel()
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	lease := must(client.Grant(ctx, 30)).ID
 	equal(t, (<-must(client.KeepAlive(ctx, lease))).TTL, 30)
@@ -56,6 +57,7 @@ func TestEtcdInterfacesAndErrors(t *testing.T) {
 }
 
 func TestLostResponses(t *testing.T) {
+	t.Parallel()
 	ctx, m := t.Context(), startMember(t)
 	m.configure("participant/self=" + m.url)
 	relay := startRelay(t, m)
@@ -91,6 +93,7 @@ func TestLostResponses(t *testing.T) {
 }
 
 func TestWatchSurvivesAStreamReset(t *testing.T) {
+	t.Parallel()
 	m := startMember(t)
 	relay := startRelay(t, m)
 	next := pull(t, must(connect(t, relay.Addr().String()).Watch(t.Context(), "a")))
@@ -100,11 +103,13 @@ func TestWatchSurvivesAStreamReset(t *testing.T) {
 }
 
 func TestOversizedWriteIsNotApplied(t *testing.T) {
+	t.Parallel()
 	client := connect(t, startMember(t).url)
 	fails(t, errorOf(client.Put(t.Context(), "a", strings.Repeat("x", 9<<20))), ErrInvalidArgument, NotApplied)
 }
 
 func TestFailoverNeitherLosesNorRepeats(t *testing.T) {
+	t.Parallel()
 	const writers, writes = 2 * window, 4
 	for _, fault := range []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP} {
 		t.Run(fault.String(), func(t *testing.T) {
@@ -135,6 +140,7 @@ func TestFailoverNeitherLosesNorRepeats(t *testing.T) {
 }
 
 func TestLeasesOfABurstAreGivenUp(t *testing.T) {
+	t.Parallel()
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	for range window + 1 {
 		_, _, _ = client.reserveID(ctx)
@@ -151,6 +157,7 @@ func TestLeasesOfABurstAreGivenUp(t *testing.T) {
 }
 
 func TestReplicationPolicies(t *testing.T) {
+	t.Parallel()
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	var receipt Receipt
 	must(client.Put(WithReceipt(WithReplication(ctx, Replication{Policy: "ALL"}), &receipt), "all", ""))
@@ -164,6 +171,7 @@ func TestReplicationPolicies(t *testing.T) {
 }
 
 func TestFailedCompareIsNotReportedAsTheWrite(t *testing.T) {
+	t.Parallel()
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	must(client.Put(ctx, "k", ""))
 	unmet := WithReplication(ctx, Replication{Policy: "ANY 1 (elsewhere)", Timeout: 50 * time.Millisecond})
@@ -188,6 +196,7 @@ func TestFailedCompareAtAnOlderMember(t *testing.T) {
 }
 
 func TestRestoreInvalidatesTokensLocksAndWatches(t *testing.T) {
+	t.Parallel()
 	ctx, m := t.Context(), startMember(t)
 	client, reader := connect(t, m.url), connect(t, m.url)
 	must(client.Put(ctx, "a", "1"))
@@ -205,6 +214,7 @@ func TestRestoreInvalidatesTokensLocksAndWatches(t *testing.T) {
 }
 
 func TestFullStoreAcceptsDeletes(t *testing.T) {
+	t.Parallel()
 	ctx, m := t.Context(), startMember(t, "--quota-backend-bytes=2097152")
 	client := connect(t, m.url)
 	var err error
@@ -217,6 +227,7 @@ func TestFullStoreAcceptsDeletes(t *testing.T) {
 }
 
 func TestTransactionsAcrossClusters(t *testing.T) {
+	t.Parallel()
 	ctx, stock, billing := t.Context(), startMember(t), startMember(t)
 	for _, m := range []*member{stock, billing} {
 		m.configure("participant/stock="+stock.url, "participant/billing="+billing.url)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"math"
+	"strconv"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -23,22 +24,28 @@ type keptLease struct {
 	end       context.CancelCauseFunc
 }
 
-func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, *Error) {
-	if c.closing.Load() {
-		return nil, notApplied(ErrConfiguration, "the client is closed")
-	}
+// grant creates a lease for the client's own use.
+func (c *Client) grant(ctx context.Context, seconds int64) (*pb.LeaseGrantResponse, metadata.MD, *Error) {
 	// The caller's headers are meant for another call.
 	ctx, cancel := c.withTimeout(metadata.NewOutgoingContext(ctx, nil))
 	defer cancel()
 	var granted pb.LeaseGrantResponse
-	request := &pb.LeaseGrantRequest{TTL: int64(math.Ceil(ttl.Seconds()))}
-	rpc := &call{method: pb.Lease_LeaseGrant_FullMethodName, request: request, reply: &granted}
+	rpc := &call{method: pb.Lease_LeaseGrant_FullMethodName, request: &pb.LeaseGrantRequest{TTL: seconds}, reply: &granted}
+	err := c.send(ctx, readOnly, rpc, requireLeader...)
+	return &granted, rpc.trailer, err
+}
+
+func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, *Error) {
+	if c.closing.Load() {
+		return nil, errClosed()
+	}
 	sent := time.Now()
-	if err := c.send(ctx, readOnly, rpc, requireLeader...); err != nil {
+	granted, trailer, err := c.grant(ctx, int64(math.Ceil(ttl.Seconds())))
+	if err != nil {
 		return nil, err
 	}
 	lease := &keptLease{id: granted.ID, ttl: time.Duration(granted.TTL) * time.Second}
-	lease.isQuorate = first(rpc.trailer, "quorate-session") != ""
+	lease.isQuorate = first(trailer, "quorate-session") != ""
 	lease.ctx, lease.end = context.WithCancelCause(c.conn.ctx)
 	c.leases.Store(lease, nil)
 	go func() {
@@ -46,11 +53,19 @@ func (c *Client) keepLease(ctx context.Context, ttl time.Duration) (*keptLease, 
 		var err *Error
 		for err == nil && sleep(lease.ctx, time.Until(sent.Add(lease.ttl/3))) {
 			if sent, err = c.renew(lease, sent.Add(lease.ttl-lease.ttl/driftMargin)); err != nil {
-				lease.end(notApplied(ErrLockLost, "lease %x was not renewed: %s", lease.id, err.Message))
+				c.lose(lease, notApplied(ErrLockLost, "lease %x was not renewed: %s", lease.id, err.Message))
 			}
 		}
 	}()
 	return lease, nil
+}
+
+// lose ends a lease that its holder did not release.
+func (c *Client) lose(lease *keptLease, cause *Error) {
+	if lease.ctx.Err() == nil {
+		c.log().Warn("lost a lease or its lock", "lease", strconv.FormatInt(lease.id, 16), "cause", cause.Message)
+	}
+	lease.end(cause)
 }
 
 // renew returns when the successful renewal was sent. The lease lasts at least one TTL from then.
@@ -73,12 +88,12 @@ func (c *Client) renew(lease *keptLease, expiry time.Time) (sent time.Time, fail
 			return streamError(stream, err)
 		}
 		if response.TTL <= 0 {
-			return notApplied(ErrLeaseNotFound, "it has expired or was revoked")
+			return notApplied(ErrLeaseNotFound, "the lease has expired or was revoked")
 		}
 		return nil
 	}
 	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		failure = c.conn.retry(ctx, readOnly, attempt)
+		failure = c.conn.retry(ctx, pb.Lease_LeaseKeepAlive_FullMethodName, readOnly, attempt)
 		if failure == nil || failure.Is(ErrLeaseNotFound) || !sleep(ctx, backoff) {
 			return sent, failure
 		}

@@ -1,33 +1,59 @@
 package quorate
 
 import (
-	"cmp"
 	"context"
-	"fmt"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
-
-	"quorate.dev/client/internal/lockpb"
 )
 
-const defaultLockTTL = 10 * time.Second
-
-// Lock is a held lock. Its writes are fenced: once the lock is lost, they change nothing and return ErrLockLost.
+// Lock is a held exclusive lock, shared lock or semaphore permit. Its writes are fenced: once the lock is lost, they
+// change nothing and return ErrLockLost.
 type Lock struct {
 	KV
-	client *Client
-	lease  *keptLease
-	key    string
-	fence  string
+	scoped
+	lease *keptLease
+	key   string
 }
 
 // Lock waits for the named lock until ctx ends. If this process stops, the lock is released after ttl,
 // which is rounded up to whole seconds. Zero means ten seconds. Locks are not reentrant.
+//
+// If the deadline passes while the lock is held by another client, the error matches both ErrLockBusy and
+// context.DeadlineExceeded. If the cluster is unreachable, the error does not match ErrLockBusy.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Lock, error) {
-	return c.acquire(ctx, name, ttl, func(lease int64) *call {
-		request := &lockpb.LockRequest{Name: []byte(name), Lease: lease}
-		return &call{method: "/v3lockpb.Lock/Lock", request: request, reply: &lockpb.LockResponse{}}
-	})
+	return c.Acquire(ctx, name, ttl)
 }
+
+// TryLock is like [Client.Acquire], but fails with ErrLockBusy instead of waiting.
+func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration, options ...LockOption) (*Lock, error) {
+	return c.Acquire(ctx, name, ttl, append(slices.Clip(options), WaitAtMost(0))...)
+}
+
+// Acquire is like [Client.Lock], with options for shared locks, semaphores and limited waits. All kinds of lock with
+// one name share a queue and are granted in order, so a waiting exclusive lock blocks later shared locks.
+func (c *Client) Acquire(ctx context.Context, name string, ttl time.Duration, options ...LockOption) (*Lock, error) {
+	request := lockRequest{name: name, ttl: ttl}
+	for _, option := range options {
+		option(&request)
+	}
+	return c.acquire(ctx, request)
+}
+
+// LockOption changes how [Client.Acquire] and [Client.TryLock] take a lock.
+type LockOption func(*lockRequest)
+
+// Shared requests a lock that any number of clients can hold together, as long as none holds it exclusively.
+func Shared() LockOption { return func(r *lockRequest) { r.isShared = true } }
+
+// Permits requests one permit of a semaphore that admits count holders, from 1 to 1,000. If the clients in the queue
+// disagree about the count, the lowest applies.
+func Permits(count int) LockOption { return func(r *lockRequest) { r.permits = &count } }
+
+// WaitAtMost gives up with ErrLockBusy if the lock is still held after wait. If the cluster does not respond, the
+// call fails with another reason one second later.
+func WaitAtMost(wait time.Duration) LockOption { return func(r *lockRequest) { r.wait = &wait } }
 
 // WithLock holds the named lock while work runs, and returns work's error.
 // The context that work receives ends when the lock may be lost.
@@ -42,20 +68,29 @@ func (c *Client) WithLock(ctx context.Context, name string, ttl time.Duration, w
 	return work(ctx, lock)
 }
 
-// Fence returns the fencing token, as the header quorate-fence takes it.
-func (l *Lock) Fence() string { return l.fence }
+// Fence returns the lock's fence. Another process passes it to [Client.WithFence], or gets it in $QUORATE_FENCE.
+func (l *Lock) Fence() string { return l.channel.fence }
+
+// Token returns the fencing token for other systems: a number that is higher for each later holder.
+func (l *Lock) Token() int64 {
+	token, _ := strconv.ParseInt(l.Fence()[strings.LastIndexByte(l.Fence(), '.')+1:], 10, 64)
+	return token
+}
+
+// Key returns the holder's key in the lock's queue.
+func (l *Lock) Key() string { return l.key }
 
 // Lost is closed when the lock was released or may have expired.
 func (l *Lock) Lost() <-chan struct{} { return l.lease.ctx.Done() }
 
 // Release gives up the lock. If it fails, the lock expires after its TTL.
-func (l *Lock) Release() error { return l.client.revoke(context.Background(), l.lease) }
+func (l *Lock) Release() error { return l.channel.revoke(context.Background(), l.lease) }
 
 // monitorKey notices a lock that was broken by deleting its key, which leaves the lease alive.
 func (l *Lock) monitorKey() {
 	for sleep(l.lease.ctx, l.lease.ttl/3) {
 		if response, err := l.Get(l.lease.ctx, l.key); err == nil && response.Count == 0 {
-			l.lease.end(notApplied(ErrLockLost, "the lock key %q was deleted", l.key))
+			l.channel.lose(l.lease, notApplied(ErrLockLost, "the lock key %q was deleted", l.key))
 		}
 	}
 }
@@ -65,35 +100,4 @@ func (l *keptLease) bind(ctx context.Context) (context.Context, context.CancelFu
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
 	return ctx, func() { stop(); cancel(nil) }
-}
-
-func (c *Client) acquire(ctx context.Context, name string, ttl time.Duration, enqueue func(lease int64) *call) (*Lock, error) {
-	if name == "" || ttl < 0 {
-		return nil, notApplied(ErrInvalidArgument, "lock %q with TTL %v: set a name and a positive TTL", name, ttl)
-	}
-	for {
-		lease, err := c.keepLease(ctx, cmp.Or(ttl, defaultLockTTL))
-		if err != nil {
-			return nil, err
-		}
-		rpc := enqueue(lease.id)
-		waiting, cancel := lease.bind(ctx)
-		err = c.send(waiting, repeatable, rpc, requireLeader...)
-		cancel()
-		lock := &Lock{client: c, lease: lease, fence: first(rpc.trailer, "quorate-fence")}
-		hasExpired := lease.ctx.Err() != nil || (err != nil && err.Is(ErrLeaseNotFound))
-		if err == nil && lock.fence == "" {
-			err = notApplied(ErrUnsupported, "no fencing token: the server is not Quorate, or the name is too long")
-		}
-		if err == nil && !hasExpired {
-			lock.KV = newKV(channel{c, lock})
-			lock.key = fmt.Sprintf("%s/%x", name, lease.id)
-			go lock.monitorKey()
-			return lock, nil
-		}
-		go lock.Release() // The caller's deadline may have passed.
-		if !hasExpired {
-			return nil, err.withOutcome(NotApplied)
-		}
-	}
 }

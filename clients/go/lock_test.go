@@ -2,11 +2,14 @@ package quorate
 
 import (
 	"context"
+	"errors"
 	"io"
+	"strings"
 	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
 )
 
 func waitForQueue(t *testing.T, client *Client, name string, length int64) {
@@ -14,6 +17,7 @@ func waitForQueue(t *testing.T, client *Client, name string, length int64) {
 }
 
 func TestLockIsRenewedScopedAndFenced(t *testing.T) {
+	t.Parallel()
 	const name = "a b/é"
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	var stale *Lock
@@ -33,6 +37,7 @@ func TestLockIsRenewedScopedAndFenced(t *testing.T) {
 }
 
 func TestHolderNoticesAnUnreachableCluster(t *testing.T) {
+	t.Parallel()
 	m := startMember(t)
 	fails(t, connect(t, m.url).WithLock(t.Context(), "held", 2*time.Second, func(ctx context.Context, lock *Lock) error {
 		m.kill()
@@ -42,6 +47,7 @@ func TestHolderNoticesAnUnreachableCluster(t *testing.T) {
 }
 
 func TestHolderNoticesADeletedKey(t *testing.T) {
+	t.Parallel()
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	lock := must(client.Lock(ctx, "held", 2*time.Second))
 	must(client.Delete(ctx, "held/", clientv3.WithPrefix()))
@@ -49,6 +55,7 @@ func TestHolderNoticesADeletedKey(t *testing.T) {
 }
 
 func TestElections(t *testing.T) {
+	t.Parallel()
 	ctx, client := t.Context(), connect(t, startMember(t).url)
 	next := pull(t, client.Observe(ctx, "boss"))
 	equal(t, must(next()), nil)
@@ -69,6 +76,7 @@ func TestElections(t *testing.T) {
 }
 
 func TestCloseReleasesLocksAndEndsWaits(t *testing.T) {
+	t.Parallel()
 	ctx, m := t.Context(), startMember(t)
 	client, other := connect(t, m.url), connect(t, m.url)
 	must(client.Lock(ctx, "own", time.Hour))
@@ -81,4 +89,79 @@ func TestCloseReleasesLocksAndEndsWaits(t *testing.T) {
 	fails(t, errorOf(next()), ErrConfiguration, NotApplied)
 	waitForQueue(t, other, "own", 0)
 	waitForQueue(t, other, "taken", 1)
+}
+
+// eventuallyBusy repeats an acquisition, because a slow machine may not learn the blocker before the deadline.
+func eventuallyBusy(t *testing.T, acquire func() error) (err error) {
+	waitFor(t, func() bool {
+		err = acquire()
+		return errors.Is(err, ErrLockBusy)
+	})
+	return err
+}
+
+func TestLockKinds(t *testing.T) {
+	t.Parallel()
+	ctx, m := t.Context(), startMember(t)
+	client := connect(t, m.url)
+	held := must(client.Lock(ctx, "held", time.Minute))
+
+	t.Run("a deadline reports a busy lock only when it has passed", func(t *testing.T) {
+		err := eventuallyBusy(t, func() error {
+			waiting := within(t, 300*time.Millisecond)
+			err := errorOf(client.Lock(waiting, "held", time.Minute))
+			equal(t, waiting.Err(), context.DeadlineExceeded)
+			return err
+		})
+		fails(t, err, context.DeadlineExceeded, NotApplied)
+		equal(t, err.(*Error).BlockingKey(), held.Key())
+	})
+
+	t.Run("the token is the create revision of the key", func(t *testing.T) {
+		equal(t, held.Token(), stored(t, client, held.Key()).CreateRevision)
+	})
+
+	t.Run("invalid options are refused", func(t *testing.T) {
+		for _, options := range [][]LockOption{{Permits(0)}, {Permits(1001)}, {Shared(), Permits(2)}, {WaitAtMost(-1)}} {
+			fails(t, errorOf(client.Acquire(ctx, "invalid", 0, options...)), ErrInvalidArgument, NotApplied)
+		}
+	})
+
+	t.Run("a reader whose lease ends while it waits does not get past a writer", func(t *testing.T) {
+		first := must(client.Lock(ctx, "rw", time.Minute))
+		reader, writer := make(chan *Lock, 1), make(chan *Lock, 1)
+		go func() { reader <- must(client.Acquire(ctx, "rw", time.Minute, Shared())) }()
+		waitForQueue(t, client, "rw", 2)
+		expired := must(client.Get(ctx, "rw/", clientv3.WithLastCreate()...)).Kvs[0].Lease
+		go func() { writer <- must(client.Lock(ctx, "rw", time.Minute)) }()
+		waitForQueue(t, client, "rw", 3)
+		must(client.Revoke(ctx, clientv3.LeaseID(expired)))
+		check(first.Release())
+		second := <-writer
+		waitForQueue(t, client, "rw", 2)
+		equal(t, len(reader), 0)
+		check(second.Release())
+		equal(t, (<-reader).Token() > second.Token(), true)
+	})
+
+	t.Run("a member without the lock headers serves only exclusive waits", func(t *testing.T) {
+		old := intercepted(t, m.url, "/v3lockpb.Lock/Lock", func(ctx context.Context, send func(context.Context) error) error {
+			headers, _ := metadata.FromOutgoingContext(ctx)
+			for name := range headers {
+				if strings.HasPrefix(name, "quorate-lock-") {
+					ctx = metadata.AppendToOutgoingContext(ctx, "quorate-unknown-header", "1")
+				}
+			}
+			return send(ctx)
+		})
+		fails(t, errorOf(old.TryLock(ctx, "free", 0)), ErrUnsupported, NotApplied)
+		fails(t, errorOf(old.Acquire(ctx, "free", 0, Shared())), ErrUnsupported, NotApplied)
+		must(old.Acquire(ctx, "free", 0, WaitAtMost(time.Minute)))
+		eventuallyBusy(t, func() error { return errorOf(old.Acquire(ctx, "held", 0, WaitAtMost(300*time.Millisecond))) })
+	})
+
+	t.Run("a deadline during an outage does not report a busy lock", func(t *testing.T) {
+		m.kill()
+		fails(t, errorOf(client.Lock(within(t, 300*time.Millisecond), "held", 0)), ErrUnavailable, NotApplied)
+	})
 }

@@ -79,3 +79,11 @@ func WithReceipt(ctx context.Context, receipt *Receipt) context.Context {
 }
 
 func asciiDuration(d time.Duration) string { return strings.Replace(d.String(), "µ", "u", 1) }
+
+// linearizable overrides the caller's consistency level, for reads on which a guarantee depends.
+func linearizable(ctx context.Context) context.Context { return WithConsistency(ctx, Linearizable) }
+
+// withoutReplication removes the caller's replication policy, which members reject for a transaction across clusters.
+func withoutReplication(ctx context.Context) context.Context {
+	return context.WithValue(ctx, replicationKey{}, nil)
+}

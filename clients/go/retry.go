@@ -45,7 +45,7 @@ func hasEnded(ctx context.Context) bool {
 }
 
 // retry calls attempt until it succeeds, fails permanently, or ctx ends.
-func (c *connection) retry(ctx context.Context, s safety, attempt func(route) error) *Error {
+func (c *connection) retry(ctx context.Context, method string, s safety, attempt func(route) error) *Error {
 	var last *Error
 	for backoff, logins := minBackoff, 0; ctx.Err() == nil; backoff = min(2*backoff, maxBackoff) {
 		r, failure := c.route(ctx)
@@ -73,6 +73,8 @@ func (c *connection) retry(ctx context.Context, s safety, attempt func(route) er
 		if !isSafe || !(last.isTransient() || hasNewLogin) {
 			return last
 		}
+		c.config.Logger.DebugContext(ctx, "retrying a call",
+			"method", method, "reason", string(last.Reason), "outcome", string(outcome), "error", last.Message)
 		sleep(ctx, backoff/2+rand.N(backoff/2))
 	}
 	return interrupted(ctx, last)

@@ -2,7 +2,10 @@ package quorate
 
 import (
 	"bytes"
+	"cmp"
+	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -17,7 +20,15 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
 )
+
+func TestMain(m *testing.M) {
+	// The tests mostly wait, so more of them run at once than there are cores.
+	check(flag.Set("test.parallel", "4"))
+	check(os.Setenv("QUORATE_NODE", program("quorate-node")))
+	os.Exit(m.Run())
+}
 
 // must panics on an error. The testing package still runs the cleanups.
 func must[T any](value T, err error) T {
@@ -108,7 +119,7 @@ func defineCluster(t *testing.T, peerAddresses []string, scheme string, flags ..
 			"--listen-peer-urls", url, "--initial-advertise-peer-urls", url,
 			"--listen-client-urls", m.url, "--advertise-client-urls", m.url,
 			"--listen-admin-urls", "http://" + m.admin, "--listen-metrics-urls", "http://" + m.metrics,
-			"--election-timeout=1000", "--heartbeat-interval=100",
+			"--election-timeout=1000", "--heartbeat-interval=100", "--log-segment-bytes=8388608",
 		}, flags...)
 		members = append(members, m)
 	}
@@ -162,7 +173,7 @@ func (m *member) configure(settings ...string) {
 }
 
 func connectWith(t *testing.T, config Config) *Client {
-	config.Timeout = time.Minute
+	config.Timeout = cmp.Or(config.Timeout, time.Minute)
 	client := must(Connect(t.Context(), config))
 	t.Cleanup(func() { client.Close() })
 	return client
@@ -170,6 +181,26 @@ func connectWith(t *testing.T, config Config) *Client {
 
 func connect(t *testing.T, endpoints ...string) *Client {
 	return connectWith(t, Config{Endpoints: endpoints})
+}
+
+// within returns a context with a deadline.
+func within(t *testing.T, limit time.Duration) context.Context {
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// intercepted connects with a unary interceptor that sees only calls of one method.
+func intercepted(t *testing.T, endpoint, method string, intercept func(ctx context.Context, send func(context.Context) error) error) *Client {
+	return connectWith(t, Config{Endpoints: []string{endpoint}, UnaryInterceptors: []grpc.UnaryClientInterceptor{
+		func(ctx context.Context, called string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+			send := func(ctx context.Context) error { return invoke(ctx, called, request, reply, conn, options...) }
+			if called != method {
+				return send(ctx)
+			}
+			return intercept(ctx, send)
+		},
+	}})
 }
 
 // stored returns nil if the key does not exist.

@@ -24,26 +24,32 @@ func (c *Client) AdvanceSession(token string) error {
 
 // tokenTracker keeps the newest session token.
 type tokenTracker struct {
-	mu                          sync.Mutex
-	text                        string
-	cluster, incarnation, index uint64
+	mu      sync.Mutex
+	text    string
+	history history
+	index   uint64
 }
 
-// advance returns false if text is not a token.
-func (t *tokenTracker) advance(text string) bool {
+func parseToken(text string) (h history, index uint64, ok bool) {
 	head, rest, _ := strings.Cut(text, ".")
 	middle, tail, _ := strings.Cut(rest, ".")
 	cluster, err1 := strconv.ParseUint(head, 16, 64)
 	incarnation, err2 := strconv.ParseUint(middle, 10, 64)
 	index, err3 := strconv.ParseUint(tail, 10, 64)
-	if cmp.Or(err1, err2, err3) != nil {
+	return history{cluster, incarnation}, index, cmp.Or(err1, err2, err3) == nil
+}
+
+// advance returns false if text is not a token.
+func (t *tokenTracker) advance(text string) bool {
+	h, index, ok := parseToken(text)
+	if !ok {
 		return false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	isNewer := cmp.Or(cmp.Compare(incarnation, t.incarnation), cmp.Compare(index, t.index)) > 0
-	if t.text == "" || cluster != t.cluster || isNewer {
-		t.text, t.cluster, t.incarnation, t.index = text, cluster, incarnation, index
+	isNewer := cmp.Or(cmp.Compare(h.incarnation, t.history.incarnation), cmp.Compare(index, t.index)) > 0
+	if t.text == "" || h.cluster != t.history.cluster || isNewer {
+		t.text, t.history, t.index = text, h, index
 	}
 	return true
 }

@@ -21,7 +21,7 @@ import (
 	"quorate.dev/client/quoratepb"
 )
 
-// Share is what one participant does in a transaction. Its methods return extended copies.
+// Share holds the compares and operations of one participant in a transaction. Its methods return extended copies.
 type Share struct {
 	participant string
 	compares    []clientv3.Cmp
@@ -50,6 +50,10 @@ func (s Share) Call(statement string, parameters ...any) Share {
 	encoded, err := json.Marshal(withBytea(append([]any{}, parameters...)))
 	s.err = cmp.Or(s.err, err)
 	return s.Then(clientv3.OpPut(fmt.Sprintf("%s#%d", statement, len(s.ops)), string(encoded)))
+}
+
+func (s Share) writes() bool {
+	return slices.ContainsFunc(s.ops, func(op clientv3.Op) bool { return !op.IsGet() })
 }
 
 // withBytea replaces the byte slices that json.Marshal would encode as Base64. PostgreSQL would store that text.
@@ -143,22 +147,24 @@ func (c *Committed) Rows(participant, statement string, into any) error {
 	return cmp.Or(err, json.Unmarshal(joined, into))
 }
 
-// Execute runs a transaction with this cluster as coordinator. An aborted transaction returns ErrAborted.
+// Execute runs a transaction with this cluster as coordinator. An aborted transaction returns ErrAborted, and
+// [AbortCauseOf] gives the cause. With a fence, the transaction commits only while the lock is held.
 //
 // It returns when all participants have applied the commit, or else after about 15 seconds or shortly before the
 // deadline. See [Committed.AllApplied] and [Client.WaitApplied].
-func (c *Client) Execute(ctx context.Context, tx Transaction) (*Committed, error) {
-	return channel{Client: c}.execute(ctx, tx)
+func (s scoped) Execute(ctx context.Context, tx Transaction) (*Committed, error) {
+	result, err := s.channel.execute(ctx, tx)
+	return result, err.asError()
 }
 
-// Execute runs a transaction that commits only while the lock is held.
-func (l *Lock) Execute(ctx context.Context, tx Transaction) (*Committed, error) {
-	return channel{l.client, l}.execute(ctx, tx)
-}
-
-func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, error) {
-	if tx.LockWait < 0 {
+func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, *Error) {
+	switch {
+	case c.invalid != nil:
+		return nil, c.invalid
+	case tx.LockWait < 0:
 		return nil, notApplied(ErrInvalidArgument, "LockWait is %v: set zero or more", tx.LockWait)
+	case c.marker != nil && slices.ContainsFunc(tx.Shares, Share.writes):
+		return c.executeWithMarker(ctx, tx)
 	}
 	id := cmp.Or(tx.ClientID, uuid.Must(uuid.NewV7()).String())
 	request := &quoratepb.ExecuteRequest{ClientId: id, LockWaitMs: uint64(tx.LockWait.Milliseconds())}
@@ -179,12 +185,13 @@ func (c channel) execute(ctx context.Context, tx Transaction) (*Committed, error
 		if tx.ClientID != "" && failure.Outcome == NotApplied && !failure.Is(ErrInvalidArgument) {
 			failure.Outcome = Unknown // An earlier call may have used the ID.
 		}
-		failure.Details = map[string]string{"client_id": id}
-		return nil, &failure
+		return nil, failure.withDetail("client_id", id)
 	}
 	if result.State == quoratepb.TransactionState_ABORTING || result.State == quoratepb.TransactionState_ABORTED {
-		failure := notApplied(ErrAborted, "transaction %s was aborted: %s", result.Id, result.Message)
-		failure.Details = map[string]string{"transaction": result.Id}
+		failure := aborted(&result)
+		if c.lease != nil && failure.abort.Kind == AbortLockLost {
+			c.lose(c.lease, notApplied(ErrLockLost, "%s", failure.Message))
+		}
 		return nil, failure
 	}
 	return &Committed{&result}, nil
@@ -210,7 +217,7 @@ func (c *Client) WaitApplied(ctx context.Context, tx *Committed) (*Committed, er
 		switch {
 		case err == nil:
 			latest.Transaction = reply
-		case strings.Contains(err.Message, "every participant has ended"): // Only finished transactions are forgotten.
+		case err.Is(ErrTransactionFinished):
 			latest.State, latest.Message = quoratepb.TransactionState_COMMITTED, ""
 		case !err.isTransient() && ctx.Err() == nil:
 			return failed(err)

@@ -1,7 +1,6 @@
 package quorate
 
 import (
-	"context"
 	"syscall"
 	"testing"
 	"time"
@@ -12,6 +11,7 @@ import (
 )
 
 func TestWaitApplied(t *testing.T) {
+	t.Parallel()
 	ctx, a, b := t.Context(), startMember(t), startMember(t)
 	for _, m := range []*member{a, b} {
 		m.configure("participant/a="+a.url, "participant/b="+b.url)
@@ -21,17 +21,12 @@ func TestWaitApplied(t *testing.T) {
 		put := clientv3.OpPut(key, "")
 		return Transaction{Shares: []Share{On("a").Then(clientv3.OpGet("old"), put), On("b").Then(put)}}
 	}
-	within := func(limit time.Duration) context.Context {
-		ctx, cancel := context.WithTimeout(ctx, limit)
-		t.Cleanup(cancel)
-		return ctx
-	}
 	equal(t, must(client.Execute(ctx, write("old"))).AllApplied(), true)
 
 	// a votes, and then gets a policy under which it cannot confirm the commit.
 	check(b.Process.Signal(syscall.SIGSTOP))
 	tx := write("new")
-	tx.ClientID = errorOf(client.Execute(within(time.Second), tx)).(*Error).Details["client_id"]
+	tx.ClientID = errorOf(client.Execute(within(t, time.Second), tx)).(*Error).Details["client_id"]
 	waitFor(t, func() bool {
 		var listed quoratepb.ListTransactionsResponse
 		check(client.Conn().Invoke(ctx, "/quorate.v1.Transactions/List", &quoratepb.ListTransactionsRequest{}, &listed))
@@ -41,11 +36,11 @@ func TestWaitApplied(t *testing.T) {
 	check(b.Process.Signal(syscall.SIGCONT))
 	var committing *Committed
 	waitFor(t, func() bool {
-		committing, _ = client.Execute(within(time.Second), tx)
+		committing, _ = client.Execute(within(t, time.Second), tx)
 		return committing != nil
 	})
 	equal(t, committing.AllApplied(), false)
-	fails(t, errorOf(client.WaitApplied(within(100*time.Millisecond), committing)), ErrCommitting, Applied)
+	fails(t, errorOf(client.WaitApplied(within(t, 100*time.Millisecond), committing)), ErrCommitting, Applied)
 
 	a.configure("synchronous=MAJORITY")
 	applied := must(client.WaitApplied(ctx, committing))

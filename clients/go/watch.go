@@ -3,11 +3,10 @@ package quorate
 import (
 	"context"
 	"iter"
-	"strconv"
-	"strings"
+	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -17,10 +16,36 @@ import (
 // The sequence continues across failovers and new logins without gaps or repeats. It can be used once, and its last
 // element is an error: ErrCompacted or ErrRestored if events were lost. To stop, leave the loop or end ctx.
 func (c *Client) Watch(ctx context.Context, key string, options ...clientv3.OpOption) (iter.Seq2[*clientv3.Event, error], error) {
-	op := clientv3.OpWatch(key, options...)
+	w := c.newWatch(ctx, clientv3.OpWatch(key, options...))
+	opening, cancel := c.withTimeout(ctx)
+	defer cancel()
+	if err := w.connect(opening); err != nil {
+		return nil, err
+	}
+	return w.events, nil
+}
+
+// watch is one watcher on a stream of its own, which it replaces after a failure. Only requestProgress may be called
+// concurrently with the other methods.
+type watch struct {
+	ctx     context.Context
+	conn    *connection
+	request *pb.WatchCreateRequest // StartRevision is where to resume.
+	// outageLimit ends the watch if it cannot connect for that long. Zero means no limit.
+	outageLimit time.Duration
+	// afterConnect, if not nil, runs before the first response of each stream is used. An error ends the watch.
+	afterConnect func() *Error
+	created      *pb.ResponseHeader // The header with which the current stream confirmed the watcher.
+	route        route
+	closeStream  context.CancelFunc
+
+	sending sync.Mutex // Serializes sends on stream, and its replacement.
+	stream  pb.Watch_WatchClient
+}
+
+func (c *Client) newWatch(ctx context.Context, op clientv3.Op) *watch {
 	request := &pb.WatchCreateRequest{
-		Key: op.KeyBytes(), RangeEnd: op.RangeBytes(), StartRevision: op.Rev(), PrevKv: op.IsPrevKV(),
-		ProgressNotify: true, // Keeps the resume point of a quiet watch ahead of compaction.
+		Key: op.KeyBytes(), RangeEnd: op.RangeBytes(), StartRevision: op.Rev(), PrevKv: op.IsPrevKV(), ProgressNotify: true,
 	}
 	if op.IsFilterPut() {
 		request.Filters = append(request.Filters, pb.WatchCreateRequest_NOPUT)
@@ -28,99 +53,132 @@ func (c *Client) Watch(ctx context.Context, key string, options ...clientv3.OpOp
 	if op.IsFilterDelete() {
 		request.Filters = append(request.Filters, pb.WatchCreateRequest_NODELETE)
 	}
-	w := &watch{ctx: ctx, conn: c.conn, request: request}
-	opening, cancel := c.withTimeout(ctx)
-	defer cancel()
-	if err := c.conn.retry(opening, readOnly, w.open); err != nil {
-		return nil, err
-	}
-	return w.events, nil
+	return &watch{ctx: ctx, conn: c.conn, request: request, closeStream: func() {}}
 }
 
-type watch struct {
-	ctx     context.Context
-	conn    *connection
-	request *pb.WatchCreateRequest // StartRevision is where to resume.
-	cluster uint64
-	route   route
-	stream  pb.Watch_WatchClient
-	cancel  context.CancelFunc
+// connect opens a stream. opening limits only this call.
+func (w *watch) connect(opening context.Context) *Error {
+	if w.outageLimit > 0 {
+		var cancel context.CancelFunc
+		opening, cancel = context.WithTimeout(opening, w.outageLimit)
+		defer cancel()
+	}
+	err := w.conn.retry(opening, pb.Watch_Watch_FullMethodName, readOnly, func(r route) error {
+		ctx, cancel := context.WithCancel(r.context(w.ctx, requireLeader...))
+		defer context.AfterFunc(opening, cancel)()
+		w.route, w.closeStream = r, cancel
+		if err := w.create(ctx); err != nil {
+			cancel()
+			return err
+		}
+		// Progress keeps the resume point of a quiet watch ahead of compaction. Members report it unasked only every ten minutes.
+		go func() {
+			for sleep(ctx, max(w.conn.config.Timeout/3, 100*time.Millisecond)) {
+				w.requestProgress()
+			}
+		}()
+		return nil
+	})
+	if err != nil || w.afterConnect == nil {
+		return err
+	}
+	return w.afterConnect()
 }
 
-func (w *watch) open(r route) (err error) {
-	ctx, cancel := context.WithCancel(r.context(w.ctx, requireLeader...))
-	w.route, w.cancel = r, cancel
-	if w.stream, err = pb.NewWatchClient(r).Watch(ctx); err == nil {
-		create := &pb.WatchRequest_CreateRequest{CreateRequest: w.request}
-		_ = w.stream.Send(&pb.WatchRequest{RequestUnion: create}) // Recv reports the failure.
-		_, err = w.receive()
-	}
+func (w *watch) create(ctx context.Context) error {
+	stream, err := pb.NewWatchClient(w.route).Watch(ctx)
 	if err != nil {
-		cancel()
+		return err
 	}
-	return err
+	create := &pb.WatchRequest_CreateRequest{CreateRequest: w.request}
+	_ = stream.Send(&pb.WatchRequest{RequestUnion: create}) // Recv reports the failure.
+	w.sending.Lock()
+	w.stream = stream
+	w.sending.Unlock()
+	response, err := w.receive()
+	if err != nil {
+		return err
+	}
+	if w.created != nil && w.created.ClusterId != response.Header.GetClusterId() {
+		return notApplied(ErrRestored, "the cluster was replaced: read the keys and watch again")
+	}
+	w.created = response.Header
+	if w.request.StartRevision == 0 {
+		w.request.StartRevision = response.Header.GetRevision() + 1
+	}
+	return nil
 }
 
-func (w *watch) receive() ([]*clientv3.Event, error) {
+// requestProgress asks for a response without events, whose revision is one up to which all events were delivered.
+// The request is lost if the stream has failed.
+func (w *watch) requestProgress() {
+	w.sending.Lock()
+	defer w.sending.Unlock()
+	if w.stream != nil {
+		progress := &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}
+		_ = w.stream.Send(&pb.WatchRequest{RequestUnion: progress}) // Recv reports the failure.
+	}
+}
+
+func (w *watch) receive() (*pb.WatchResponse, error) {
 	response, err := w.stream.Recv()
 	switch {
 	case err != nil:
 		return nil, streamError(w.stream, err)
 	case response.Canceled:
 		return nil, cancellation(response)
-	case response.Created && w.cluster != 0 && w.cluster != response.Header.GetClusterId():
-		return nil, notApplied(ErrRestored, "the cluster was replaced: read the keys and watch again")
-	case len(response.Events) > 0:
-		w.request.StartRevision = response.Events[len(response.Events)-1].Kv.ModRevision + 1
-	case !response.Created || w.request.StartRevision == 0:
-		w.request.StartRevision = max(w.request.StartRevision, response.Header.GetRevision()+1)
 	}
-	w.cluster = response.Header.GetClusterId()
-	return response.Events, nil
+	return response, nil
 }
 
-func (w *watch) events(yield func(*clientv3.Event, error) bool) {
-	defer func() { w.cancel() }()
+// next returns the next response, which holds whole revisions or reports progress. An error ends the watch.
+func (w *watch) next() (*pb.WatchResponse, *Error) {
 	for {
-		events, err := w.receive()
-		if err != nil {
-			if failure := w.resume(classify(err)); failure != nil {
-				yield(nil, failure.withOutcome(NotApplied))
-				return
-			}
+		response, err := w.receive()
+		if err == nil {
+			w.request.StartRevision = max(w.request.StartRevision, reachedRevision(response)+1)
+			return response, nil
 		}
-		for _, event := range events {
-			if !yield(event, nil) {
-				return
-			}
+		if failure := w.resume(classify(err)); failure != nil {
+			return nil, failure.withOutcome(NotApplied)
 		}
 	}
+}
+
+// reachedRevision returns the revision up to which a watcher has received all events.
+func reachedRevision(response *pb.WatchResponse) int64 {
+	if len(response.Events) > 0 {
+		return response.Events[len(response.Events)-1].Kv.ModRevision
+	}
+	return response.Header.GetRevision()
 }
 
 func (w *watch) resume(err *Error) *Error {
-	w.cancel()
+	w.closeStream()
 	if !sleep(w.ctx, minBackoff) {
 		return interrupted(w.ctx, nil)
 	}
 	if !w.conn.report(w.route, err) && !err.isTransient() {
 		return err
 	}
-	return w.conn.retry(w.ctx, readOnly, w.open)
+	w.conn.config.Logger.DebugContext(w.ctx, "resuming a watch", "revision", w.request.StartRevision, "reason", string(err.Reason))
+	return w.connect(w.ctx)
 }
 
-func cancellation(response *pb.WatchResponse) *Error {
-	if response.CompactRevision != 0 {
-		err := classify(rpctypes.ErrGRPCCompacted)
-		err.Details = map[string]string{"revision": strconv.FormatInt(response.CompactRevision, 10)}
-		return err
-	}
-	for _, known := range []error{rpctypes.ErrGRPCInvalidAuthToken, rpctypes.ErrGRPCUserEmpty, rpctypes.ErrGRPCPermissionDenied} {
-		if strings.Contains(response.CancelReason, rpctypes.ErrorDesc(known)) {
-			return classify(known)
+func (w *watch) close() { w.closeStream() }
+
+func (w *watch) events(yield func(*clientv3.Event, error) bool) {
+	defer w.close()
+	for {
+		response, err := w.next()
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		for _, event := range response.Events {
+			if !yield(event, nil) {
+				return
+			}
 		}
 	}
-	if strings.Contains(response.CancelReason, "ResourceExhausted") {
-		return notApplied(ErrOverloaded, "%s", response.CancelReason)
-	}
-	return notApplied(ErrOther, "the watch was cancelled: %s", response.CancelReason)
 }

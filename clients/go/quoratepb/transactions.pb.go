@@ -139,6 +139,79 @@ func (TransactionState) EnumDescriptor() ([]byte, []int) {
 	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{1}
 }
 
+type AbortCause_Kind int32
+
+const (
+	AbortCause_UNSPECIFIED        AbortCause_Kind = 0
+	AbortCause_CONFLICT           AbortCause_Kind = 1
+	AbortCause_COMPARE_FAILED     AbortCause_Kind = 2
+	AbortCause_ROW_COUNT_MISMATCH AbortCause_Kind = 3
+	AbortCause_STATEMENT_FAILED   AbortCause_Kind = 4
+	AbortCause_INVALID_SHARE      AbortCause_Kind = 5
+	AbortCause_PERMISSION_DENIED  AbortCause_Kind = 6
+	AbortCause_UNAVAILABLE        AbortCause_Kind = 7
+	AbortCause_LOCK_LOST          AbortCause_Kind = 8
+	AbortCause_NO_SPACE           AbortCause_Kind = 9
+	AbortCause_ADMINISTRATIVE     AbortCause_Kind = 10
+)
+
+// Enum value maps for AbortCause_Kind.
+var (
+	AbortCause_Kind_name = map[int32]string{
+		0:  "UNSPECIFIED",
+		1:  "CONFLICT",
+		2:  "COMPARE_FAILED",
+		3:  "ROW_COUNT_MISMATCH",
+		4:  "STATEMENT_FAILED",
+		5:  "INVALID_SHARE",
+		6:  "PERMISSION_DENIED",
+		7:  "UNAVAILABLE",
+		8:  "LOCK_LOST",
+		9:  "NO_SPACE",
+		10: "ADMINISTRATIVE",
+	}
+	AbortCause_Kind_value = map[string]int32{
+		"UNSPECIFIED":        0,
+		"CONFLICT":           1,
+		"COMPARE_FAILED":     2,
+		"ROW_COUNT_MISMATCH": 3,
+		"STATEMENT_FAILED":   4,
+		"INVALID_SHARE":      5,
+		"PERMISSION_DENIED":  6,
+		"UNAVAILABLE":        7,
+		"LOCK_LOST":          8,
+		"NO_SPACE":           9,
+		"ADMINISTRATIVE":     10,
+	}
+)
+
+func (x AbortCause_Kind) Enum() *AbortCause_Kind {
+	p := new(AbortCause_Kind)
+	*p = x
+	return p
+}
+
+func (x AbortCause_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (AbortCause_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_quorate_client_transactions_proto_enumTypes[2].Descriptor()
+}
+
+func (AbortCause_Kind) Type() protoreflect.EnumType {
+	return &file_quorate_client_transactions_proto_enumTypes[2]
+}
+
+func (x AbortCause_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use AbortCause_Kind.Descriptor instead.
+func (AbortCause_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{3, 0}
+}
+
 type ResolveRequest_Decision int32
 
 const (
@@ -172,11 +245,11 @@ func (x ResolveRequest_Decision) String() string {
 }
 
 func (ResolveRequest_Decision) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_client_transactions_proto_enumTypes[2].Descriptor()
+	return file_quorate_client_transactions_proto_enumTypes[3].Descriptor()
 }
 
 func (ResolveRequest_Decision) Type() protoreflect.EnumType {
-	return &file_quorate_client_transactions_proto_enumTypes[2]
+	return &file_quorate_client_transactions_proto_enumTypes[3]
 }
 
 func (x ResolveRequest_Decision) Number() protoreflect.EnumNumber {
@@ -185,7 +258,7 @@ func (x ResolveRequest_Decision) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ResolveRequest_Decision.Descriptor instead.
 func (ResolveRequest_Decision) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{9, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{10, 0}
 }
 
 type AgreeResponse_Answer int32
@@ -227,11 +300,11 @@ func (x AgreeResponse_Answer) String() string {
 }
 
 func (AgreeResponse_Answer) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_client_transactions_proto_enumTypes[3].Descriptor()
+	return file_quorate_client_transactions_proto_enumTypes[4].Descriptor()
 }
 
 func (AgreeResponse_Answer) Type() protoreflect.EnumType {
-	return &file_quorate_client_transactions_proto_enumTypes[3]
+	return &file_quorate_client_transactions_proto_enumTypes[4]
 }
 
 func (x AgreeResponse_Answer) Number() protoreflect.EnumNumber {
@@ -240,7 +313,7 @@ func (x AgreeResponse_Answer) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use AgreeResponse_Answer.Descriptor instead.
 func (AgreeResponse_Answer) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{20, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{21, 0}
 }
 
 type FateResponse_Fate int32
@@ -279,11 +352,11 @@ func (x FateResponse_Fate) String() string {
 }
 
 func (FateResponse_Fate) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_client_transactions_proto_enumTypes[4].Descriptor()
+	return file_quorate_client_transactions_proto_enumTypes[5].Descriptor()
 }
 
 func (FateResponse_Fate) Type() protoreflect.EnumType {
-	return &file_quorate_client_transactions_proto_enumTypes[4]
+	return &file_quorate_client_transactions_proto_enumTypes[5]
 }
 
 func (x FateResponse_Fate) Number() protoreflect.EnumNumber {
@@ -292,7 +365,7 @@ func (x FateResponse_Fate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use FateResponse_Fate.Descriptor instead.
 func (FateResponse_Fate) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{24, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{25, 0}
 }
 
 type InspectResponse_ShareState int32
@@ -331,11 +404,11 @@ func (x InspectResponse_ShareState) String() string {
 }
 
 func (InspectResponse_ShareState) Descriptor() protoreflect.EnumDescriptor {
-	return file_quorate_client_transactions_proto_enumTypes[5].Descriptor()
+	return file_quorate_client_transactions_proto_enumTypes[6].Descriptor()
 }
 
 func (InspectResponse_ShareState) Type() protoreflect.EnumType {
-	return &file_quorate_client_transactions_proto_enumTypes[5]
+	return &file_quorate_client_transactions_proto_enumTypes[6]
 }
 
 func (x InspectResponse_ShareState) Number() protoreflect.EnumNumber {
@@ -344,7 +417,7 @@ func (x InspectResponse_ShareState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use InspectResponse_ShareState.Descriptor instead.
 func (InspectResponse_ShareState) EnumDescriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{26, 0}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{27, 0}
 }
 
 type Share struct {
@@ -482,6 +555,8 @@ type Transaction struct {
 	Message       string                 `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	AgeMs         uint64                 `protobuf:"varint,4,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
 	Participants  []*ParticipantResult   `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
+	AbortCause    *AbortCause            `protobuf:"bytes,6,opt,name=abort_cause,json=abortCause,proto3" json:"abort_cause,omitempty"`
+	CommitDecided bool                   `protobuf:"varint,7,opt,name=commit_decided,json=commitDecided,proto3" json:"commit_decided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -551,6 +626,104 @@ func (x *Transaction) GetParticipants() []*ParticipantResult {
 	return nil
 }
 
+func (x *Transaction) GetAbortCause() *AbortCause {
+	if x != nil {
+		return x.AbortCause
+	}
+	return nil
+}
+
+func (x *Transaction) GetCommitDecided() bool {
+	if x != nil {
+		return x.CommitDecided
+	}
+	return false
+}
+
+type AbortCause struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          AbortCause_Kind        `protobuf:"varint,1,opt,name=kind,proto3,enum=quorate.client.quorate.v1.AbortCause_Kind" json:"kind,omitempty"`
+	Participant   string                 `protobuf:"bytes,2,opt,name=participant,proto3" json:"participant,omitempty"`
+	Retryable     bool                   `protobuf:"varint,3,opt,name=retryable,proto3" json:"retryable,omitempty"`
+	Statement     string                 `protobuf:"bytes,4,opt,name=statement,proto3" json:"statement,omitempty"`
+	Sqlstate      string                 `protobuf:"bytes,5,opt,name=sqlstate,proto3" json:"sqlstate,omitempty"`
+	Key           []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AbortCause) Reset() {
+	*x = AbortCause{}
+	mi := &file_quorate_client_transactions_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AbortCause) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AbortCause) ProtoMessage() {}
+
+func (x *AbortCause) ProtoReflect() protoreflect.Message {
+	mi := &file_quorate_client_transactions_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AbortCause.ProtoReflect.Descriptor instead.
+func (*AbortCause) Descriptor() ([]byte, []int) {
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *AbortCause) GetKind() AbortCause_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return AbortCause_UNSPECIFIED
+}
+
+func (x *AbortCause) GetParticipant() string {
+	if x != nil {
+		return x.Participant
+	}
+	return ""
+}
+
+func (x *AbortCause) GetRetryable() bool {
+	if x != nil {
+		return x.Retryable
+	}
+	return false
+}
+
+func (x *AbortCause) GetStatement() string {
+	if x != nil {
+		return x.Statement
+	}
+	return ""
+}
+
+func (x *AbortCause) GetSqlstate() string {
+	if x != nil {
+		return x.Sqlstate
+	}
+	return ""
+}
+
+func (x *AbortCause) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
 type ParticipantResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Participant   string                 `protobuf:"bytes,1,opt,name=participant,proto3" json:"participant,omitempty"`
@@ -565,7 +738,7 @@ type ParticipantResult struct {
 
 func (x *ParticipantResult) Reset() {
 	*x = ParticipantResult{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[3]
+	mi := &file_quorate_client_transactions_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -577,7 +750,7 @@ func (x *ParticipantResult) String() string {
 func (*ParticipantResult) ProtoMessage() {}
 
 func (x *ParticipantResult) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[3]
+	mi := &file_quorate_client_transactions_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -590,7 +763,7 @@ func (x *ParticipantResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ParticipantResult.ProtoReflect.Descriptor instead.
 func (*ParticipantResult) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{3}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ParticipantResult) GetParticipant() string {
@@ -644,7 +817,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[4]
+	mi := &file_quorate_client_transactions_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +829,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[4]
+	mi := &file_quorate_client_transactions_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +842,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{4}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetTransactionRequest) GetId() string {
@@ -689,7 +862,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[5]
+	mi := &file_quorate_client_transactions_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +874,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[5]
+	mi := &file_quorate_client_transactions_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +887,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{5}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListTransactionsRequest) GetOver() bool {
@@ -741,7 +914,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[6]
+	mi := &file_quorate_client_transactions_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +926,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[6]
+	mi := &file_quorate_client_transactions_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +939,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{6}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListTransactionsResponse) GetCoordinated() []*Transaction {
@@ -794,7 +967,7 @@ type InDoubt struct {
 
 func (x *InDoubt) Reset() {
 	*x = InDoubt{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[7]
+	mi := &file_quorate_client_transactions_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +979,7 @@ func (x *InDoubt) String() string {
 func (*InDoubt) ProtoMessage() {}
 
 func (x *InDoubt) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[7]
+	mi := &file_quorate_client_transactions_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +992,7 @@ func (x *InDoubt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InDoubt.ProtoReflect.Descriptor instead.
 func (*InDoubt) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{7}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *InDoubt) GetId() string {
@@ -852,7 +1025,7 @@ type WatchTransactionsRequest struct {
 
 func (x *WatchTransactionsRequest) Reset() {
 	*x = WatchTransactionsRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[8]
+	mi := &file_quorate_client_transactions_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -864,7 +1037,7 @@ func (x *WatchTransactionsRequest) String() string {
 func (*WatchTransactionsRequest) ProtoMessage() {}
 
 func (x *WatchTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[8]
+	mi := &file_quorate_client_transactions_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -877,7 +1050,7 @@ func (x *WatchTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*WatchTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{8}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *WatchTransactionsRequest) GetId() string {
@@ -899,7 +1072,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[9]
+	mi := &file_quorate_client_transactions_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -911,7 +1084,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[9]
+	mi := &file_quorate_client_transactions_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -924,7 +1097,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{9}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResolveRequest) GetId() string {
@@ -963,7 +1136,7 @@ type IdentifyRequest struct {
 
 func (x *IdentifyRequest) Reset() {
 	*x = IdentifyRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[10]
+	mi := &file_quorate_client_transactions_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1148,7 @@ func (x *IdentifyRequest) String() string {
 func (*IdentifyRequest) ProtoMessage() {}
 
 func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[10]
+	mi := &file_quorate_client_transactions_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1161,7 @@ func (x *IdentifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdentifyRequest.ProtoReflect.Descriptor instead.
 func (*IdentifyRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{10}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{11}
 }
 
 type ClusterHistory struct {
@@ -1001,7 +1174,7 @@ type ClusterHistory struct {
 
 func (x *ClusterHistory) Reset() {
 	*x = ClusterHistory{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[11]
+	mi := &file_quorate_client_transactions_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1186,7 @@ func (x *ClusterHistory) String() string {
 func (*ClusterHistory) ProtoMessage() {}
 
 func (x *ClusterHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[11]
+	mi := &file_quorate_client_transactions_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1199,7 @@ func (x *ClusterHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterHistory.ProtoReflect.Descriptor instead.
 func (*ClusterHistory) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{11}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ClusterHistory) GetClusterId() uint64 {
@@ -1052,13 +1225,14 @@ type PrepareRequest struct {
 	BeganMs       uint64                 `protobuf:"varint,5,opt,name=began_ms,json=beganMs,proto3" json:"began_ms,omitempty"`
 	Waits         bool                   `protobuf:"varint,6,opt,name=waits,proto3" json:"waits,omitempty"`
 	CallerRoles   [][]byte               `protobuf:"bytes,7,rep,name=caller_roles,json=callerRoles,proto3" json:"caller_roles,omitempty"`
+	MayDefer      bool                   `protobuf:"varint,8,opt,name=may_defer,json=mayDefer,proto3" json:"may_defer,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PrepareRequest) Reset() {
 	*x = PrepareRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[12]
+	mi := &file_quorate_client_transactions_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1244,7 @@ func (x *PrepareRequest) String() string {
 func (*PrepareRequest) ProtoMessage() {}
 
 func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[12]
+	mi := &file_quorate_client_transactions_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1257,7 @@ func (x *PrepareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareRequest.ProtoReflect.Descriptor instead.
 func (*PrepareRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{12}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PrepareRequest) GetId() string {
@@ -1135,19 +1309,28 @@ func (x *PrepareRequest) GetCallerRoles() [][]byte {
 	return nil
 }
 
+func (x *PrepareRequest) GetMayDefer() bool {
+	if x != nil {
+		return x.MayDefer
+	}
+	return false
+}
+
 type PrepareResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Yes           bool                   `protobuf:"varint,1,opt,name=yes,proto3" json:"yes,omitempty"`
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	Reads         *Reads                 `protobuf:"bytes,3,opt,name=reads,proto3" json:"reads,omitempty"`
 	WaitingFor    *Waiting               `protobuf:"bytes,4,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	AbortCause    *AbortCause            `protobuf:"bytes,5,opt,name=abort_cause,json=abortCause,proto3" json:"abort_cause,omitempty"`
+	Deferred      bool                   `protobuf:"varint,6,opt,name=deferred,proto3" json:"deferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PrepareResponse) Reset() {
 	*x = PrepareResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[13]
+	mi := &file_quorate_client_transactions_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1159,7 +1342,7 @@ func (x *PrepareResponse) String() string {
 func (*PrepareResponse) ProtoMessage() {}
 
 func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[13]
+	mi := &file_quorate_client_transactions_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1172,7 +1355,7 @@ func (x *PrepareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareResponse.ProtoReflect.Descriptor instead.
 func (*PrepareResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{13}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PrepareResponse) GetYes() bool {
@@ -1203,6 +1386,20 @@ func (x *PrepareResponse) GetWaitingFor() *Waiting {
 	return nil
 }
 
+func (x *PrepareResponse) GetAbortCause() *AbortCause {
+	if x != nil {
+		return x.AbortCause
+	}
+	return nil
+}
+
+func (x *PrepareResponse) GetDeferred() bool {
+	if x != nil {
+		return x.Deferred
+	}
+	return false
+}
+
 type Waiting struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -1213,7 +1410,7 @@ type Waiting struct {
 
 func (x *Waiting) Reset() {
 	*x = Waiting{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[14]
+	mi := &file_quorate_client_transactions_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1422,7 @@ func (x *Waiting) String() string {
 func (*Waiting) ProtoMessage() {}
 
 func (x *Waiting) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[14]
+	mi := &file_quorate_client_transactions_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1435,7 @@ func (x *Waiting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Waiting.ProtoReflect.Descriptor instead.
 func (*Waiting) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{14}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Waiting) GetId() string {
@@ -1265,7 +1462,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[15]
+	mi := &file_quorate_client_transactions_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1474,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[15]
+	mi := &file_quorate_client_transactions_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1487,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{15}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Reads) GetKvs() []*mvccpb.KeyValue {
@@ -1318,7 +1515,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[16]
+	mi := &file_quorate_client_transactions_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1330,7 +1527,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[16]
+	mi := &file_quorate_client_transactions_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1343,7 +1540,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{16}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DecideRequest) GetId() string {
@@ -1376,7 +1573,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[17]
+	mi := &file_quorate_client_transactions_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1388,7 +1585,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[17]
+	mi := &file_quorate_client_transactions_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1401,7 +1598,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{17}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DecideResponse) GetRevision() int64 {
@@ -1421,7 +1618,7 @@ type Ballot struct {
 
 func (x *Ballot) Reset() {
 	*x = Ballot{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[18]
+	mi := &file_quorate_client_transactions_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1630,7 @@ func (x *Ballot) String() string {
 func (*Ballot) ProtoMessage() {}
 
 func (x *Ballot) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[18]
+	mi := &file_quorate_client_transactions_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1643,7 @@ func (x *Ballot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ballot.ProtoReflect.Descriptor instead.
 func (*Ballot) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{18}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Ballot) GetRound() uint64 {
@@ -1475,7 +1672,7 @@ type AgreeRequest struct {
 
 func (x *AgreeRequest) Reset() {
 	*x = AgreeRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[19]
+	mi := &file_quorate_client_transactions_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1487,7 +1684,7 @@ func (x *AgreeRequest) String() string {
 func (*AgreeRequest) ProtoMessage() {}
 
 func (x *AgreeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[19]
+	mi := &file_quorate_client_transactions_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1500,7 +1697,7 @@ func (x *AgreeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgreeRequest.ProtoReflect.Descriptor instead.
 func (*AgreeRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{19}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AgreeRequest) GetId() string {
@@ -1542,7 +1739,7 @@ type AgreeResponse struct {
 
 func (x *AgreeResponse) Reset() {
 	*x = AgreeResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[20]
+	mi := &file_quorate_client_transactions_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1554,7 +1751,7 @@ func (x *AgreeResponse) String() string {
 func (*AgreeResponse) ProtoMessage() {}
 
 func (x *AgreeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[20]
+	mi := &file_quorate_client_transactions_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1567,7 +1764,7 @@ func (x *AgreeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AgreeResponse.ProtoReflect.Descriptor instead.
 func (*AgreeResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{20}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AgreeResponse) GetAnswer() AgreeResponse_Answer {
@@ -1601,7 +1798,7 @@ type GiveWayRequest struct {
 
 func (x *GiveWayRequest) Reset() {
 	*x = GiveWayRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[21]
+	mi := &file_quorate_client_transactions_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1613,7 +1810,7 @@ func (x *GiveWayRequest) String() string {
 func (*GiveWayRequest) ProtoMessage() {}
 
 func (x *GiveWayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[21]
+	mi := &file_quorate_client_transactions_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1626,7 +1823,7 @@ func (x *GiveWayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveWayRequest.ProtoReflect.Descriptor instead.
 func (*GiveWayRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{21}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GiveWayRequest) GetId() string {
@@ -1651,7 +1848,7 @@ type GiveWayResponse struct {
 
 func (x *GiveWayResponse) Reset() {
 	*x = GiveWayResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[22]
+	mi := &file_quorate_client_transactions_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1860,7 @@ func (x *GiveWayResponse) String() string {
 func (*GiveWayResponse) ProtoMessage() {}
 
 func (x *GiveWayResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[22]
+	mi := &file_quorate_client_transactions_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1873,7 @@ func (x *GiveWayResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveWayResponse.ProtoReflect.Descriptor instead.
 func (*GiveWayResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{22}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{23}
 }
 
 type FateRequest struct {
@@ -1689,7 +1886,7 @@ type FateRequest struct {
 
 func (x *FateRequest) Reset() {
 	*x = FateRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[23]
+	mi := &file_quorate_client_transactions_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1701,7 +1898,7 @@ func (x *FateRequest) String() string {
 func (*FateRequest) ProtoMessage() {}
 
 func (x *FateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[23]
+	mi := &file_quorate_client_transactions_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1714,7 +1911,7 @@ func (x *FateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FateRequest.ProtoReflect.Descriptor instead.
 func (*FateRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{23}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FateRequest) GetId() string {
@@ -1740,7 +1937,7 @@ type FateResponse struct {
 
 func (x *FateResponse) Reset() {
 	*x = FateResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[24]
+	mi := &file_quorate_client_transactions_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1752,7 +1949,7 @@ func (x *FateResponse) String() string {
 func (*FateResponse) ProtoMessage() {}
 
 func (x *FateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[24]
+	mi := &file_quorate_client_transactions_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1765,7 +1962,7 @@ func (x *FateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FateResponse.ProtoReflect.Descriptor instead.
 func (*FateResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{24}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FateResponse) GetFate() FateResponse_Fate {
@@ -1784,7 +1981,7 @@ type InspectRequest struct {
 
 func (x *InspectRequest) Reset() {
 	*x = InspectRequest{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[25]
+	mi := &file_quorate_client_transactions_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1796,7 +1993,7 @@ func (x *InspectRequest) String() string {
 func (*InspectRequest) ProtoMessage() {}
 
 func (x *InspectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[25]
+	mi := &file_quorate_client_transactions_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1809,7 +2006,7 @@ func (x *InspectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectRequest.ProtoReflect.Descriptor instead.
 func (*InspectRequest) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{25}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *InspectRequest) GetId() string {
@@ -1833,7 +2030,7 @@ type InspectResponse struct {
 
 func (x *InspectResponse) Reset() {
 	*x = InspectResponse{}
-	mi := &file_quorate_client_transactions_proto_msgTypes[26]
+	mi := &file_quorate_client_transactions_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +2042,7 @@ func (x *InspectResponse) String() string {
 func (*InspectResponse) ProtoMessage() {}
 
 func (x *InspectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quorate_client_transactions_proto_msgTypes[26]
+	mi := &file_quorate_client_transactions_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +2055,7 @@ func (x *InspectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectResponse.ProtoReflect.Descriptor instead.
 func (*InspectResponse) Descriptor() ([]byte, []int) {
-	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{26}
+	return file_quorate_client_transactions_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *InspectResponse) GetHistory() *ClusterHistory {
@@ -1919,13 +2116,37 @@ const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\x06shares\x18\x02 \x03(\v2 .quorate.client.quorate.v1.ShareR\x06shares\x12?\n" +
 	"\bprotocol\x18\x03 \x01(\x0e2#.quorate.client.quorate.v1.ProtocolR\bprotocol\x12 \n" +
 	"\flock_wait_ms\x18\x04 \x01(\x04R\n" +
-	"lockWaitMs\"\xe3\x01\n" +
+	"lockWaitMs\"\xd2\x02\n" +
 	"\vTransaction\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12A\n" +
 	"\x05state\x18\x02 \x01(\x0e2+.quorate.client.quorate.v1.TransactionStateR\x05state\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x15\n" +
 	"\x06age_ms\x18\x04 \x01(\x04R\x05ageMs\x12P\n" +
-	"\fparticipants\x18\x05 \x03(\v2,.quorate.client.quorate.v1.ParticipantResultR\fparticipants\"\xe5\x01\n" +
+	"\fparticipants\x18\x05 \x03(\v2,.quorate.client.quorate.v1.ParticipantResultR\fparticipants\x12F\n" +
+	"\vabort_cause\x18\x06 \x01(\v2%.quorate.client.quorate.v1.AbortCauseR\n" +
+	"abortCause\x12%\n" +
+	"\x0ecommit_decided\x18\a \x01(\bR\rcommitDecided\"\xae\x03\n" +
+	"\n" +
+	"AbortCause\x12>\n" +
+	"\x04kind\x18\x01 \x01(\x0e2*.quorate.client.quorate.v1.AbortCause.KindR\x04kind\x12 \n" +
+	"\vparticipant\x18\x02 \x01(\tR\vparticipant\x12\x1c\n" +
+	"\tretryable\x18\x03 \x01(\bR\tretryable\x12\x1c\n" +
+	"\tstatement\x18\x04 \x01(\tR\tstatement\x12\x1a\n" +
+	"\bsqlstate\x18\x05 \x01(\tR\bsqlstate\x12\x10\n" +
+	"\x03key\x18\x06 \x01(\fR\x03key\"\xd3\x01\n" +
+	"\x04Kind\x12\x0f\n" +
+	"\vUNSPECIFIED\x10\x00\x12\f\n" +
+	"\bCONFLICT\x10\x01\x12\x12\n" +
+	"\x0eCOMPARE_FAILED\x10\x02\x12\x16\n" +
+	"\x12ROW_COUNT_MISMATCH\x10\x03\x12\x14\n" +
+	"\x10STATEMENT_FAILED\x10\x04\x12\x11\n" +
+	"\rINVALID_SHARE\x10\x05\x12\x15\n" +
+	"\x11PERMISSION_DENIED\x10\x06\x12\x0f\n" +
+	"\vUNAVAILABLE\x10\a\x12\r\n" +
+	"\tLOCK_LOST\x10\b\x12\f\n" +
+	"\bNO_SPACE\x10\t\x12\x12\n" +
+	"\x0eADMINISTRATIVE\x10\n" +
+	"\"\xe5\x01\n" +
 	"\x11ParticipantResult\x12 \n" +
 	"\vparticipant\x18\x01 \x01(\tR\vparticipant\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\"\n" +
@@ -1962,7 +2183,7 @@ const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\x0eClusterHistory\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xb0\x02\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\xcd\x02\n" +
 	"\x0ePrepareRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x129\n" +
 	"\x02to\x18\x02 \x01(\v2).quorate.client.quorate.v1.ClusterHistoryR\x02to\x126\n" +
@@ -1970,13 +2191,17 @@ const file_quorate_client_transactions_proto_rawDesc = "" +
 	"\tacceptors\x18\x04 \x03(\v2).quorate.client.quorate.v1.ClusterHistoryR\tacceptors\x12\x19\n" +
 	"\bbegan_ms\x18\x05 \x01(\x04R\abeganMs\x12\x14\n" +
 	"\x05waits\x18\x06 \x01(\bR\x05waits\x12!\n" +
-	"\fcaller_roles\x18\a \x03(\fR\vcallerRoles\"\xb8\x01\n" +
+	"\fcaller_roles\x18\a \x03(\fR\vcallerRoles\x12\x1b\n" +
+	"\tmay_defer\x18\b \x01(\bR\bmayDefer\"\x9c\x02\n" +
 	"\x0fPrepareResponse\x12\x10\n" +
 	"\x03yes\x18\x01 \x01(\bR\x03yes\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x126\n" +
 	"\x05reads\x18\x03 \x01(\v2 .quorate.client.quorate.v1.ReadsR\x05reads\x12C\n" +
 	"\vwaiting_for\x18\x04 \x01(\v2\".quorate.client.quorate.v1.WaitingR\n" +
-	"waitingFor\"4\n" +
+	"waitingFor\x12F\n" +
+	"\vabort_cause\x18\x05 \x01(\v2%.quorate.client.quorate.v1.AbortCauseR\n" +
+	"abortCause\x12\x1a\n" +
+	"\bdeferred\x18\x06 \x01(\bR\bdeferred\"4\n" +
 	"\aWaiting\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bbegan_ms\x18\x02 \x01(\x04R\abeganMs\"E\n" +
@@ -2085,104 +2310,109 @@ func file_quorate_client_transactions_proto_rawDescGZIP() []byte {
 	return file_quorate_client_transactions_proto_rawDescData
 }
 
-var file_quorate_client_transactions_proto_enumTypes = make([]protoimpl.EnumInfo, 6)
-var file_quorate_client_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_quorate_client_transactions_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_quorate_client_transactions_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_quorate_client_transactions_proto_goTypes = []any{
 	(Protocol)(0),                    // 0: quorate.client.quorate.v1.Protocol
 	(TransactionState)(0),            // 1: quorate.client.quorate.v1.TransactionState
-	(ResolveRequest_Decision)(0),     // 2: quorate.client.quorate.v1.ResolveRequest.Decision
-	(AgreeResponse_Answer)(0),        // 3: quorate.client.quorate.v1.AgreeResponse.Answer
-	(FateResponse_Fate)(0),           // 4: quorate.client.quorate.v1.FateResponse.Fate
-	(InspectResponse_ShareState)(0),  // 5: quorate.client.quorate.v1.InspectResponse.ShareState
-	(*Share)(nil),                    // 6: quorate.client.quorate.v1.Share
-	(*ExecuteRequest)(nil),           // 7: quorate.client.quorate.v1.ExecuteRequest
-	(*Transaction)(nil),              // 8: quorate.client.quorate.v1.Transaction
-	(*ParticipantResult)(nil),        // 9: quorate.client.quorate.v1.ParticipantResult
-	(*GetTransactionRequest)(nil),    // 10: quorate.client.quorate.v1.GetTransactionRequest
-	(*ListTransactionsRequest)(nil),  // 11: quorate.client.quorate.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil), // 12: quorate.client.quorate.v1.ListTransactionsResponse
-	(*InDoubt)(nil),                  // 13: quorate.client.quorate.v1.InDoubt
-	(*WatchTransactionsRequest)(nil), // 14: quorate.client.quorate.v1.WatchTransactionsRequest
-	(*ResolveRequest)(nil),           // 15: quorate.client.quorate.v1.ResolveRequest
-	(*IdentifyRequest)(nil),          // 16: quorate.client.quorate.v1.IdentifyRequest
-	(*ClusterHistory)(nil),           // 17: quorate.client.quorate.v1.ClusterHistory
-	(*PrepareRequest)(nil),           // 18: quorate.client.quorate.v1.PrepareRequest
-	(*PrepareResponse)(nil),          // 19: quorate.client.quorate.v1.PrepareResponse
-	(*Waiting)(nil),                  // 20: quorate.client.quorate.v1.Waiting
-	(*Reads)(nil),                    // 21: quorate.client.quorate.v1.Reads
-	(*DecideRequest)(nil),            // 22: quorate.client.quorate.v1.DecideRequest
-	(*DecideResponse)(nil),           // 23: quorate.client.quorate.v1.DecideResponse
-	(*Ballot)(nil),                   // 24: quorate.client.quorate.v1.Ballot
-	(*AgreeRequest)(nil),             // 25: quorate.client.quorate.v1.AgreeRequest
-	(*AgreeResponse)(nil),            // 26: quorate.client.quorate.v1.AgreeResponse
-	(*GiveWayRequest)(nil),           // 27: quorate.client.quorate.v1.GiveWayRequest
-	(*GiveWayResponse)(nil),          // 28: quorate.client.quorate.v1.GiveWayResponse
-	(*FateRequest)(nil),              // 29: quorate.client.quorate.v1.FateRequest
-	(*FateResponse)(nil),             // 30: quorate.client.quorate.v1.FateResponse
-	(*InspectRequest)(nil),           // 31: quorate.client.quorate.v1.InspectRequest
-	(*InspectResponse)(nil),          // 32: quorate.client.quorate.v1.InspectResponse
-	(*etcdserverpb.Compare)(nil),     // 33: etcdserverpb.Compare
-	(*etcdserverpb.RequestOp)(nil),   // 34: etcdserverpb.RequestOp
-	(*mvccpb.KeyValue)(nil),          // 35: mvccpb.KeyValue
+	(AbortCause_Kind)(0),             // 2: quorate.client.quorate.v1.AbortCause.Kind
+	(ResolveRequest_Decision)(0),     // 3: quorate.client.quorate.v1.ResolveRequest.Decision
+	(AgreeResponse_Answer)(0),        // 4: quorate.client.quorate.v1.AgreeResponse.Answer
+	(FateResponse_Fate)(0),           // 5: quorate.client.quorate.v1.FateResponse.Fate
+	(InspectResponse_ShareState)(0),  // 6: quorate.client.quorate.v1.InspectResponse.ShareState
+	(*Share)(nil),                    // 7: quorate.client.quorate.v1.Share
+	(*ExecuteRequest)(nil),           // 8: quorate.client.quorate.v1.ExecuteRequest
+	(*Transaction)(nil),              // 9: quorate.client.quorate.v1.Transaction
+	(*AbortCause)(nil),               // 10: quorate.client.quorate.v1.AbortCause
+	(*ParticipantResult)(nil),        // 11: quorate.client.quorate.v1.ParticipantResult
+	(*GetTransactionRequest)(nil),    // 12: quorate.client.quorate.v1.GetTransactionRequest
+	(*ListTransactionsRequest)(nil),  // 13: quorate.client.quorate.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil), // 14: quorate.client.quorate.v1.ListTransactionsResponse
+	(*InDoubt)(nil),                  // 15: quorate.client.quorate.v1.InDoubt
+	(*WatchTransactionsRequest)(nil), // 16: quorate.client.quorate.v1.WatchTransactionsRequest
+	(*ResolveRequest)(nil),           // 17: quorate.client.quorate.v1.ResolveRequest
+	(*IdentifyRequest)(nil),          // 18: quorate.client.quorate.v1.IdentifyRequest
+	(*ClusterHistory)(nil),           // 19: quorate.client.quorate.v1.ClusterHistory
+	(*PrepareRequest)(nil),           // 20: quorate.client.quorate.v1.PrepareRequest
+	(*PrepareResponse)(nil),          // 21: quorate.client.quorate.v1.PrepareResponse
+	(*Waiting)(nil),                  // 22: quorate.client.quorate.v1.Waiting
+	(*Reads)(nil),                    // 23: quorate.client.quorate.v1.Reads
+	(*DecideRequest)(nil),            // 24: quorate.client.quorate.v1.DecideRequest
+	(*DecideResponse)(nil),           // 25: quorate.client.quorate.v1.DecideResponse
+	(*Ballot)(nil),                   // 26: quorate.client.quorate.v1.Ballot
+	(*AgreeRequest)(nil),             // 27: quorate.client.quorate.v1.AgreeRequest
+	(*AgreeResponse)(nil),            // 28: quorate.client.quorate.v1.AgreeResponse
+	(*GiveWayRequest)(nil),           // 29: quorate.client.quorate.v1.GiveWayRequest
+	(*GiveWayResponse)(nil),          // 30: quorate.client.quorate.v1.GiveWayResponse
+	(*FateRequest)(nil),              // 31: quorate.client.quorate.v1.FateRequest
+	(*FateResponse)(nil),             // 32: quorate.client.quorate.v1.FateResponse
+	(*InspectRequest)(nil),           // 33: quorate.client.quorate.v1.InspectRequest
+	(*InspectResponse)(nil),          // 34: quorate.client.quorate.v1.InspectResponse
+	(*etcdserverpb.Compare)(nil),     // 35: etcdserverpb.Compare
+	(*etcdserverpb.RequestOp)(nil),   // 36: etcdserverpb.RequestOp
+	(*mvccpb.KeyValue)(nil),          // 37: mvccpb.KeyValue
 }
 var file_quorate_client_transactions_proto_depIdxs = []int32{
-	33, // 0: quorate.client.quorate.v1.Share.compare:type_name -> etcdserverpb.Compare
-	34, // 1: quorate.client.quorate.v1.Share.operations:type_name -> etcdserverpb.RequestOp
-	6,  // 2: quorate.client.quorate.v1.ExecuteRequest.shares:type_name -> quorate.client.quorate.v1.Share
+	35, // 0: quorate.client.quorate.v1.Share.compare:type_name -> etcdserverpb.Compare
+	36, // 1: quorate.client.quorate.v1.Share.operations:type_name -> etcdserverpb.RequestOp
+	7,  // 2: quorate.client.quorate.v1.ExecuteRequest.shares:type_name -> quorate.client.quorate.v1.Share
 	0,  // 3: quorate.client.quorate.v1.ExecuteRequest.protocol:type_name -> quorate.client.quorate.v1.Protocol
 	1,  // 4: quorate.client.quorate.v1.Transaction.state:type_name -> quorate.client.quorate.v1.TransactionState
-	9,  // 5: quorate.client.quorate.v1.Transaction.participants:type_name -> quorate.client.quorate.v1.ParticipantResult
-	35, // 6: quorate.client.quorate.v1.ParticipantResult.kvs:type_name -> mvccpb.KeyValue
-	6,  // 7: quorate.client.quorate.v1.ParticipantResult.share:type_name -> quorate.client.quorate.v1.Share
-	8,  // 8: quorate.client.quorate.v1.ListTransactionsResponse.coordinated:type_name -> quorate.client.quorate.v1.Transaction
-	13, // 9: quorate.client.quorate.v1.ListTransactionsResponse.in_doubt:type_name -> quorate.client.quorate.v1.InDoubt
-	2,  // 10: quorate.client.quorate.v1.ResolveRequest.decision:type_name -> quorate.client.quorate.v1.ResolveRequest.Decision
-	17, // 11: quorate.client.quorate.v1.PrepareRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
-	6,  // 12: quorate.client.quorate.v1.PrepareRequest.share:type_name -> quorate.client.quorate.v1.Share
-	17, // 13: quorate.client.quorate.v1.PrepareRequest.acceptors:type_name -> quorate.client.quorate.v1.ClusterHistory
-	21, // 14: quorate.client.quorate.v1.PrepareResponse.reads:type_name -> quorate.client.quorate.v1.Reads
-	20, // 15: quorate.client.quorate.v1.PrepareResponse.waiting_for:type_name -> quorate.client.quorate.v1.Waiting
-	35, // 16: quorate.client.quorate.v1.Reads.kvs:type_name -> mvccpb.KeyValue
-	17, // 17: quorate.client.quorate.v1.DecideRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
-	17, // 18: quorate.client.quorate.v1.AgreeRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
-	24, // 19: quorate.client.quorate.v1.AgreeRequest.ballot:type_name -> quorate.client.quorate.v1.Ballot
-	3,  // 20: quorate.client.quorate.v1.AgreeResponse.answer:type_name -> quorate.client.quorate.v1.AgreeResponse.Answer
-	24, // 21: quorate.client.quorate.v1.AgreeResponse.ballot:type_name -> quorate.client.quorate.v1.Ballot
-	17, // 22: quorate.client.quorate.v1.FateRequest.participant:type_name -> quorate.client.quorate.v1.ClusterHistory
-	4,  // 23: quorate.client.quorate.v1.FateResponse.fate:type_name -> quorate.client.quorate.v1.FateResponse.Fate
-	17, // 24: quorate.client.quorate.v1.InspectResponse.history:type_name -> quorate.client.quorate.v1.ClusterHistory
-	17, // 25: quorate.client.quorate.v1.InspectResponse.predecessors:type_name -> quorate.client.quorate.v1.ClusterHistory
-	5,  // 26: quorate.client.quorate.v1.InspectResponse.share:type_name -> quorate.client.quorate.v1.InspectResponse.ShareState
-	24, // 27: quorate.client.quorate.v1.InspectResponse.accepted:type_name -> quorate.client.quorate.v1.Ballot
-	7,  // 28: quorate.client.quorate.v1.Transactions.Execute:input_type -> quorate.client.quorate.v1.ExecuteRequest
-	10, // 29: quorate.client.quorate.v1.Transactions.Get:input_type -> quorate.client.quorate.v1.GetTransactionRequest
-	11, // 30: quorate.client.quorate.v1.Transactions.List:input_type -> quorate.client.quorate.v1.ListTransactionsRequest
-	14, // 31: quorate.client.quorate.v1.Transactions.Watch:input_type -> quorate.client.quorate.v1.WatchTransactionsRequest
-	15, // 32: quorate.client.quorate.v1.Transactions.Resolve:input_type -> quorate.client.quorate.v1.ResolveRequest
-	16, // 33: quorate.client.quorate.v1.Participant.Identify:input_type -> quorate.client.quorate.v1.IdentifyRequest
-	18, // 34: quorate.client.quorate.v1.Participant.Prepare:input_type -> quorate.client.quorate.v1.PrepareRequest
-	22, // 35: quorate.client.quorate.v1.Participant.Decide:input_type -> quorate.client.quorate.v1.DecideRequest
-	25, // 36: quorate.client.quorate.v1.Participant.Agree:input_type -> quorate.client.quorate.v1.AgreeRequest
-	27, // 37: quorate.client.quorate.v1.Participant.GiveWay:input_type -> quorate.client.quorate.v1.GiveWayRequest
-	29, // 38: quorate.client.quorate.v1.Participant.Fate:input_type -> quorate.client.quorate.v1.FateRequest
-	31, // 39: quorate.client.quorate.v1.Participant.Inspect:input_type -> quorate.client.quorate.v1.InspectRequest
-	8,  // 40: quorate.client.quorate.v1.Transactions.Execute:output_type -> quorate.client.quorate.v1.Transaction
-	8,  // 41: quorate.client.quorate.v1.Transactions.Get:output_type -> quorate.client.quorate.v1.Transaction
-	12, // 42: quorate.client.quorate.v1.Transactions.List:output_type -> quorate.client.quorate.v1.ListTransactionsResponse
-	8,  // 43: quorate.client.quorate.v1.Transactions.Watch:output_type -> quorate.client.quorate.v1.Transaction
-	8,  // 44: quorate.client.quorate.v1.Transactions.Resolve:output_type -> quorate.client.quorate.v1.Transaction
-	17, // 45: quorate.client.quorate.v1.Participant.Identify:output_type -> quorate.client.quorate.v1.ClusterHistory
-	19, // 46: quorate.client.quorate.v1.Participant.Prepare:output_type -> quorate.client.quorate.v1.PrepareResponse
-	23, // 47: quorate.client.quorate.v1.Participant.Decide:output_type -> quorate.client.quorate.v1.DecideResponse
-	26, // 48: quorate.client.quorate.v1.Participant.Agree:output_type -> quorate.client.quorate.v1.AgreeResponse
-	28, // 49: quorate.client.quorate.v1.Participant.GiveWay:output_type -> quorate.client.quorate.v1.GiveWayResponse
-	30, // 50: quorate.client.quorate.v1.Participant.Fate:output_type -> quorate.client.quorate.v1.FateResponse
-	32, // 51: quorate.client.quorate.v1.Participant.Inspect:output_type -> quorate.client.quorate.v1.InspectResponse
-	40, // [40:52] is the sub-list for method output_type
-	28, // [28:40] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	11, // 5: quorate.client.quorate.v1.Transaction.participants:type_name -> quorate.client.quorate.v1.ParticipantResult
+	10, // 6: quorate.client.quorate.v1.Transaction.abort_cause:type_name -> quorate.client.quorate.v1.AbortCause
+	2,  // 7: quorate.client.quorate.v1.AbortCause.kind:type_name -> quorate.client.quorate.v1.AbortCause.Kind
+	37, // 8: quorate.client.quorate.v1.ParticipantResult.kvs:type_name -> mvccpb.KeyValue
+	7,  // 9: quorate.client.quorate.v1.ParticipantResult.share:type_name -> quorate.client.quorate.v1.Share
+	9,  // 10: quorate.client.quorate.v1.ListTransactionsResponse.coordinated:type_name -> quorate.client.quorate.v1.Transaction
+	15, // 11: quorate.client.quorate.v1.ListTransactionsResponse.in_doubt:type_name -> quorate.client.quorate.v1.InDoubt
+	3,  // 12: quorate.client.quorate.v1.ResolveRequest.decision:type_name -> quorate.client.quorate.v1.ResolveRequest.Decision
+	19, // 13: quorate.client.quorate.v1.PrepareRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
+	7,  // 14: quorate.client.quorate.v1.PrepareRequest.share:type_name -> quorate.client.quorate.v1.Share
+	19, // 15: quorate.client.quorate.v1.PrepareRequest.acceptors:type_name -> quorate.client.quorate.v1.ClusterHistory
+	23, // 16: quorate.client.quorate.v1.PrepareResponse.reads:type_name -> quorate.client.quorate.v1.Reads
+	22, // 17: quorate.client.quorate.v1.PrepareResponse.waiting_for:type_name -> quorate.client.quorate.v1.Waiting
+	10, // 18: quorate.client.quorate.v1.PrepareResponse.abort_cause:type_name -> quorate.client.quorate.v1.AbortCause
+	37, // 19: quorate.client.quorate.v1.Reads.kvs:type_name -> mvccpb.KeyValue
+	19, // 20: quorate.client.quorate.v1.DecideRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
+	19, // 21: quorate.client.quorate.v1.AgreeRequest.to:type_name -> quorate.client.quorate.v1.ClusterHistory
+	26, // 22: quorate.client.quorate.v1.AgreeRequest.ballot:type_name -> quorate.client.quorate.v1.Ballot
+	4,  // 23: quorate.client.quorate.v1.AgreeResponse.answer:type_name -> quorate.client.quorate.v1.AgreeResponse.Answer
+	26, // 24: quorate.client.quorate.v1.AgreeResponse.ballot:type_name -> quorate.client.quorate.v1.Ballot
+	19, // 25: quorate.client.quorate.v1.FateRequest.participant:type_name -> quorate.client.quorate.v1.ClusterHistory
+	5,  // 26: quorate.client.quorate.v1.FateResponse.fate:type_name -> quorate.client.quorate.v1.FateResponse.Fate
+	19, // 27: quorate.client.quorate.v1.InspectResponse.history:type_name -> quorate.client.quorate.v1.ClusterHistory
+	19, // 28: quorate.client.quorate.v1.InspectResponse.predecessors:type_name -> quorate.client.quorate.v1.ClusterHistory
+	6,  // 29: quorate.client.quorate.v1.InspectResponse.share:type_name -> quorate.client.quorate.v1.InspectResponse.ShareState
+	26, // 30: quorate.client.quorate.v1.InspectResponse.accepted:type_name -> quorate.client.quorate.v1.Ballot
+	8,  // 31: quorate.client.quorate.v1.Transactions.Execute:input_type -> quorate.client.quorate.v1.ExecuteRequest
+	12, // 32: quorate.client.quorate.v1.Transactions.Get:input_type -> quorate.client.quorate.v1.GetTransactionRequest
+	13, // 33: quorate.client.quorate.v1.Transactions.List:input_type -> quorate.client.quorate.v1.ListTransactionsRequest
+	16, // 34: quorate.client.quorate.v1.Transactions.Watch:input_type -> quorate.client.quorate.v1.WatchTransactionsRequest
+	17, // 35: quorate.client.quorate.v1.Transactions.Resolve:input_type -> quorate.client.quorate.v1.ResolveRequest
+	18, // 36: quorate.client.quorate.v1.Participant.Identify:input_type -> quorate.client.quorate.v1.IdentifyRequest
+	20, // 37: quorate.client.quorate.v1.Participant.Prepare:input_type -> quorate.client.quorate.v1.PrepareRequest
+	24, // 38: quorate.client.quorate.v1.Participant.Decide:input_type -> quorate.client.quorate.v1.DecideRequest
+	27, // 39: quorate.client.quorate.v1.Participant.Agree:input_type -> quorate.client.quorate.v1.AgreeRequest
+	29, // 40: quorate.client.quorate.v1.Participant.GiveWay:input_type -> quorate.client.quorate.v1.GiveWayRequest
+	31, // 41: quorate.client.quorate.v1.Participant.Fate:input_type -> quorate.client.quorate.v1.FateRequest
+	33, // 42: quorate.client.quorate.v1.Participant.Inspect:input_type -> quorate.client.quorate.v1.InspectRequest
+	9,  // 43: quorate.client.quorate.v1.Transactions.Execute:output_type -> quorate.client.quorate.v1.Transaction
+	9,  // 44: quorate.client.quorate.v1.Transactions.Get:output_type -> quorate.client.quorate.v1.Transaction
+	14, // 45: quorate.client.quorate.v1.Transactions.List:output_type -> quorate.client.quorate.v1.ListTransactionsResponse
+	9,  // 46: quorate.client.quorate.v1.Transactions.Watch:output_type -> quorate.client.quorate.v1.Transaction
+	9,  // 47: quorate.client.quorate.v1.Transactions.Resolve:output_type -> quorate.client.quorate.v1.Transaction
+	19, // 48: quorate.client.quorate.v1.Participant.Identify:output_type -> quorate.client.quorate.v1.ClusterHistory
+	21, // 49: quorate.client.quorate.v1.Participant.Prepare:output_type -> quorate.client.quorate.v1.PrepareResponse
+	25, // 50: quorate.client.quorate.v1.Participant.Decide:output_type -> quorate.client.quorate.v1.DecideResponse
+	28, // 51: quorate.client.quorate.v1.Participant.Agree:output_type -> quorate.client.quorate.v1.AgreeResponse
+	30, // 52: quorate.client.quorate.v1.Participant.GiveWay:output_type -> quorate.client.quorate.v1.GiveWayResponse
+	32, // 53: quorate.client.quorate.v1.Participant.Fate:output_type -> quorate.client.quorate.v1.FateResponse
+	34, // 54: quorate.client.quorate.v1.Participant.Inspect:output_type -> quorate.client.quorate.v1.InspectResponse
+	43, // [43:55] is the sub-list for method output_type
+	31, // [31:43] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_quorate_client_transactions_proto_init() }
@@ -2190,15 +2420,15 @@ func file_quorate_client_transactions_proto_init() {
 	if File_quorate_client_transactions_proto != nil {
 		return
 	}
-	file_quorate_client_transactions_proto_msgTypes[19].OneofWrappers = []any{}
-	file_quorate_client_transactions_proto_msgTypes[26].OneofWrappers = []any{}
+	file_quorate_client_transactions_proto_msgTypes[20].OneofWrappers = []any{}
+	file_quorate_client_transactions_proto_msgTypes[27].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quorate_client_transactions_proto_rawDesc), len(file_quorate_client_transactions_proto_rawDesc)),
-			NumEnums:      6,
-			NumMessages:   27,
+			NumEnums:      7,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -1,0 +1,57 @@
+package quorate
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+func TestEnvironmentSelectsOneSourceOfSettings(t *testing.T) {
+	for variables, want := range map[string]string{
+		"QUORATE_ENDPOINTS=own ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:p QUORATE_FENCE=f": "[own]|||false|f",
+		"QUORATE_SECRET_DIR=dir ETCDCTL_ENDPOINTS=lock":                                 "[]|||false|",
+		"QUORATE_SECRET_DIR=dir ETCDCTL_ENDPOINTS=lock QUORATE_FENCE=f":                 "[lock]|||false|f",
+		"ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:p:q ETCDCTL_INSECURE_TRANSPORT=false":    "[lock]|u|p:q|true|",
+		"ETCDCTL_ENDPOINTS=lock ETCDCTL_USER=u:v ETCDCTL_PASSWORD=p":                    "[lock]|u:v|p|false|",
+		"QUORATE_FENCE=f":                          "[127.0.0.1:2379]|||false|f",
+		"ETCDCTL_INSECURE_SKIP_TLS_VERIFY=perhaps": `ETCDCTL_INSECURE_SKIP_TLS_VERIFY is "perhaps": set true or false`,
+	} {
+		values := map[string]string{}
+		for variable := range strings.FieldsSeq(variables) {
+			name, value, _ := strings.Cut(variable, "=")
+			values[name] = value
+		}
+		var c Config
+		if err := c.readEnvironment(func(name string) string { return values[name] }); err != nil {
+			equal(t, err.Error(), want)
+		} else {
+			equal(t, fmt.Sprintf("%v|%s|%s|%t|%s", c.Endpoints, c.Username, c.Password, c.requiresTLS, c.fence), want)
+		}
+	}
+}
+
+// The test runs again as the command of `quoratectl lock`, where QUORATE_FENCE is set.
+func TestCommandOfQuoratectlLockInheritsItsConnectionAndFence(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	if fence := os.Getenv("QUORATE_FENCE"); fence != "" {
+		client := connect(t)
+		must(client.Put(ctx, "fence", fence))
+		fails(t, client.WriteRegister(ctx, "register", ""), ErrInvalidArgument, NotApplied)
+		return
+	}
+	m, filter := startMember(t), "-test.run="+t.Name()
+	run(t, program("quoratectl"), "--endpoints", m.url, "lock", "--ttl=600", "job", "--", os.Args[0], filter)
+	client := connect(t, m.url)
+	fence := string(stored(t, client, "fence").Value)
+	must(client.WithFence(fence).WithoutFence().Put(ctx, "unfenced", ""))
+
+	late := exec.Command(os.Args[0], filter)
+	late.Env = append(os.Environ(), "QUORATE_FENCE="+fence, "ETCDCTL_ENDPOINTS="+m.url)
+	if output, err := late.CombinedOutput(); err == nil || !strings.Contains(string(output), string(ErrLockLost)) {
+		t.Fatalf("a write after the release was not refused: %v: %s", err, output)
+	}
+	equal(t, stored(t, client, "fence").Version, 1)
+}

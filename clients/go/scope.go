@@ -1,0 +1,37 @@
+package quorate
+
+import (
+	"cmp"
+	"strings"
+)
+
+// Scope is a view of a client whose writes carry a fence, an idempotency key, or both. It shares the client's
+// connection and needs no closing.
+type Scope struct {
+	KV
+	scoped
+}
+
+// scoped has the methods that [Client], [Lock] and [Scope] share.
+type scoped struct{ channel channel }
+
+func newScope(c channel) *Scope { return &Scope{newKV(c), scoped{c}} }
+
+// WithFence returns a view whose writes are applied only while a lock is held, typically by another process. fence is
+// the result of [Lock.Fence], and replaces any earlier fence. If it is empty or malformed, writes fail with
+// ErrInvalidArgument.
+func (s scoped) WithFence(fence string) *Scope {
+	c := s.channel
+	c.fence, c.lease = strings.TrimSpace(fence), nil
+	if c.fence == "" {
+		c.invalid = cmp.Or(c.invalid, notApplied(ErrInvalidArgument, "the fence is empty: pass the result of Lock.Fence"))
+	}
+	return newScope(c)
+}
+
+// WithoutFence returns a view whose writes are not fenced, for example by $QUORATE_FENCE.
+func (s scoped) WithoutFence() *Scope {
+	c := s.channel
+	c.fence, c.lease = "", nil
+	return newScope(c)
+}
