@@ -32,7 +32,7 @@ const (
 	checkTimeout = 5 * time.Minute
 )
 
-// role is the calls from which one caller chooses.
+// role lists the operations from which one caller chooses.
 type role []operation
 
 var (
@@ -160,7 +160,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 	}
 }
 
-// The control shows that recording and checking detect a range that is not a snapshot.
+// This control shows that the recording and the checker detect a range that is not a snapshot.
 func TestTornRangesAreDetected(t *testing.T) {
 	w := startWorkload(t, 1, writer, role{(*caller).tornRange})
 	for round := range 20 {
