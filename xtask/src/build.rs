@@ -18,7 +18,7 @@ const JEMALLOC_TEST_FLAGS: &str = "-O1 -g0";
 pub enum BuildProfile {
     /// The fastest first build: unoptimized, with the system allocator and without the operator's Kubernetes client.
     Quick,
-    /// What the tests run. Only the crates that the simulator exercises are optimized.
+    /// The profile of the tests. Only the crates that the simulator exercises are optimized.
     Test,
     /// Optimized and statically linked.
     Release,

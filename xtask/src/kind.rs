@@ -1,8 +1,8 @@
-//! A real Kubernetes on this machine: kind with one control plane and two workers, and our images in it.
+//! Runs a local Kubernetes cluster with kind: one control plane node and two workers, with Quorate's images loaded.
 //!
-//! Nothing has to be there but the Go toolchain and Debian's packages; where a Docker engine or a registry is to be had it
-//! is used. `up` gives a cluster that has proved that it works, `down` leaves nothing behind but the cache.
-//! Must not know what is tested on the cluster.
+//! Only the Go toolchain and Debian's packages are required; an existing Docker engine or registry is used if available.
+//! `up` returns a cluster that has passed a smoke test, and `down` removes everything except the cache.
+//! This module is independent of the tests that run on the cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -26,9 +26,9 @@ const NAME: &str = "quorate";
 const CLUSTER_LOCK: &str = "kind-cluster";
 /// The nodes in kind's naming, in the order of their zones a, b and c.
 pub const NODES: [&str; 3] = ["quorate-control-plane", "quorate-worker", "quorate-worker2"];
-/// What pods and Services have addresses of: `ipv4` unless set, `ipv6` or `dual`.
+/// Selects the IP family of pods and Services: `ipv4` (the default), `ipv6` or `dual`.
 const IP_FAMILY_VARIABLE: &str = "QUORATE_IP_FAMILY";
-/// A minute on an idle machine with two cores; several times that on a busy one.
+/// Creating the cluster takes a minute on an idle machine with two cores, and several minutes on a busy machine.
 const CREATE_LIMIT_SECONDS: u64 = 8 * 60;
 const DELETE_LIMIT_SECONDS: u64 = 120;
 const READY_LIMIT: Duration = Duration::from_secs(180);
@@ -87,7 +87,7 @@ pub fn has_engine() -> bool {
 /// Removes the cluster and, if it was started here, the Docker engine. The cache stays.
 pub fn down() -> Result<()> {
     let lock = tools::lock(CLUSTER_LOCK)?;
-    // Without a state directory nothing was ever brought up here: nothing to ask an engine for.
+    // Without a state directory, no cluster was ever created here, so there is no need to contact an engine.
     if let Some(engine) = state_dir().exists().then(Engine::answering).flatten() {
         let own = engine.is_own();
         let cluster = KindCluster {
@@ -99,8 +99,8 @@ pub fn down() -> Result<()> {
         };
         cluster.delete()?;
         if own {
-            // kind leaves its network for the next cluster; with an engine of our own it is ours to remove. Not there if
-            // no cluster was ever made.
+            // kind keeps its network for the next cluster, so remove the network from a private engine. It does not exist if
+            // no cluster was ever created.
             let network = cluster.engine.docker("removing kind's network").args(["network", "rm", "kind"]);
             network.end()?;
         }
@@ -130,7 +130,7 @@ pub fn down_if_left(namespace: &str) -> Result<()> {
     down()
 }
 
-/// The cluster if it is up and its nodes are ready; starts and builds nothing.
+/// Whether the cluster is running and its nodes are ready. This starts and builds nothing.
 pub fn is_up() -> bool {
     kubeconfig().exists() && Engine::answering().is_some() && ready_nodes(&cache_dir().join("bin/kubectl")).is_ok()
 }
@@ -147,7 +147,7 @@ fn audit_dir() -> PathBuf {
     state_dir().join("audit")
 }
 
-/// Says from what the running cluster was made.
+/// The file that records the configuration and image from which the running cluster was created.
 fn identity_file() -> PathBuf {
     state_dir().join("identity")
 }
@@ -165,10 +165,10 @@ fn ip_family() -> Result<String> {
     Ok(family)
 }
 
-/// kind's configuration for this machine and image, and what tells a cluster made from it from others.
+/// Returns kind's configuration for this machine and image, and a string that identifies clusters created from it.
 fn configuration(image: &NodeImage) -> Result<(String, String)> {
     let policy = rig_file("audit-policy.yaml")?;
-    // The nodes' mount: outside the clone, which may go while the cluster lives.
+    // The nodes mount this file, so it must be outside the clone, which may be deleted while the cluster runs.
     let policy_path = state_dir().join("audit-policy.yaml");
     let cgroup_v1 = !Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     let mut kubelet = Vec::new();
@@ -211,12 +211,12 @@ impl KindCluster {
         Run::new(&self.kubectl, purpose).env("KUBECONFIG", &self.kubeconfig)
     }
 
-    /// A docker command for the engine the nodes run in: `pause` and `exec` of a node are how it is made to fail.
+    /// A docker command for the engine that runs the nodes. Tests inject node faults with `pause` and `exec`.
     pub fn docker(&self, purpose: impl Into<String>) -> Run {
         self.engine.docker(purpose)
     }
 
-    /// What `DOCKER_HOST` must be to reach the nodes; None if it is the environment's own.
+    /// The value of `DOCKER_HOST` that reaches the nodes, or `None` if the environment's engine runs them.
     pub fn docker_host(&self) -> Option<&str> {
         self.engine.host()
     }
@@ -249,7 +249,7 @@ impl KindCluster {
                 self.kubectl("configuring CoreDNS").args(["apply", "--server-side", "--force-conflicts", "-f", "-"]);
             apply.input(rig_file("coredns.yaml")?).run()?;
             self.keep_dns()?;
-            // Removed rather than restarted one after the other: those that are there are about to end themselves.
+            // Delete the pods instead of restarting them one by one, because the existing pods are about to exit anyway.
             let remove = ["-n", "kube-system", "delete", "pods", "-l", "k8s-app=kube-dns", "--force"];
             self.kubectl("restarting CoreDNS").args(remove).run()?;
         } else {
@@ -269,7 +269,7 @@ impl KindCluster {
             return Ok(());
         }
         step("kind", "deleting the cluster", || {
-            // A node that a test paused would not let itself be removed.
+            // A node that a test has paused cannot be removed.
             for node in NODES {
                 self.docker("resuming a node").args(["unpause", node]).end()?;
             }
@@ -288,18 +288,18 @@ impl KindCluster {
         ready_nodes(&self.kubectl)
     }
 
-    /// Names are answered on the node that is never drained or stopped: who loses a node in a test is to lose that alone.
+    /// Pins DNS to the node that tests never drain or stop, so that a node failure does not also break name resolution.
     fn keep_dns(&self) -> Result<()> {
         let stay = r#"{"spec":{"template":{"spec":{"nodeSelector":{"node-role.kubernetes.io/control-plane":""}}}}}"#;
         let patch = ["-n", "kube-system", "patch", "deployment", "coredns", "--type=merge", "-p", stay];
         self.kubectl("keeping CoreDNS on the control plane").args(patch).run().map(drop)
     }
 
-    /// Does once what tests will do all the time; see `e2e/rig/check.yaml`.
+    /// Runs a smoke test of the operations that the tests rely on; see `e2e/rig/check.yaml`.
     fn check(&self) -> Result<()> {
         let dns = ["-n", "kube-system", "rollout", "status", "deployment/coredns", "--timeout=120s"];
         self.kubectl("waiting for CoreDNS").args(dns).limit(130).run()?;
-        // What an earlier, failed check left.
+        // Remove the objects that an earlier, failed check left behind.
         self.clear_check(true)?;
         let manifest = rig_file("check.yaml")?.replace("@BUSYBOX@", BUSYBOX);
         self.kubectl("creating the check's pods").args(["apply", "-f", "-"]).input(manifest).run()?;
@@ -331,7 +331,7 @@ impl KindCluster {
         self.kubectl("removing the check's namespace").args(delete).arg(wait).limit(100).run()
     }
 
-    /// What explains most failures to come up.
+    /// Prints the logs that explain most failures to start the cluster.
     fn show_logs(&self) {
         for node in NODES {
             let log = self.docker("log").args(["logs", "--tail", "15", node]).end();
@@ -367,7 +367,7 @@ fn ready_nodes(kubectl: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes the image: the last stage of the Dockerfile alone, from programs compiled outside.
+/// Builds the image from the Dockerfile's last stage only, with programs that were compiled outside Docker.
 pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
     let engine = Engine::ensure()?;
     step("kind", &format!("building {image}"), || {
@@ -390,7 +390,7 @@ pub fn build_image(programs: &Programs, image: &str) -> Result<()> {
             .limit(180)
             .run()?;
         if engine.is_own() {
-            // The image that had the tag until now has no name left.
+            // The image that previously had this tag is now untagged.
             engine.docker("removing nameless images").args(["image", "prune", "-f"]).run()?;
         }
         fs::remove_dir_all(&context).with_context(|| format!("cannot remove {}", context.display()))
@@ -440,7 +440,7 @@ fn copy_stripped(program: &Path, to: &Path) -> Result<()> {
     Run::new("strip", format!("stripping {}", program.display())).arg("-o").arg(to).arg(program).run()
 }
 
-/// A directory with what the Dockerfile's `prebuilt` stage copies.
+/// Prepares a build context with the files that the Dockerfile's `prebuilt` stage copies.
 fn image_context(programs: &Programs) -> Result<PathBuf> {
     let context = cache_dir().join("build/image");
     fresh_dir(&context)?;
@@ -457,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_image_from_programs_compiled_outside_needs_no_base_image() {
+    fn an_image_of_prebuilt_programs_needs_no_base_image() {
         let text = fs::read_to_string(root().join("Dockerfile")).unwrap();
         let kept = without_compiling(&text).unwrap();
         let bases: Vec<&str> = kept.lines().filter_map(|line| line.strip_prefix("FROM ")).collect();
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn the_configuration_has_no_place_left_open() {
+    fn the_configuration_has_no_unfilled_placeholder() {
         for local in [true, false] {
             let image = NodeImage { name: "n".to_owned(), local };
             let (config, _) = configuration(&image).unwrap();

@@ -1,7 +1,7 @@
-//! The one entry point for people and CI: `cargo xtask …`.
+//! The entry point for developers and CI: `cargo xtask …`.
 //!
-//! Only decides what to run and says so; the work is done by cargo, by the programs of this workspace and by real tools.
-//! Must stay quick to compile: no async runtime, no Kubernetes client.
+//! xtask only decides what to run and reports it. Cargo, the workspace's programs and third-party tools do the work.
+//! It must stay quick to compile, so it uses no async runtime and no Kubernetes client.
 
 mod baseline;
 mod bench;
@@ -41,7 +41,7 @@ struct Cli {
 enum Command {
     /// Builds both programs and runs examples/orders.yaml as a live cluster: local processes, or kind with --kubernetes
     Up(up::UpArgs),
-    /// Removes what `up --kubernetes` brought up
+    /// Removes the cluster that `up --kubernetes` created
     Down,
     /// Builds `kubectl-quorate`, the kubectl plugin, and prints where it is
     Plugin(chores::PluginArgs),
@@ -53,11 +53,11 @@ enum Command {
     Sim(PassArgs),
     /// Applies each known bug in e2e/mutants.txt to a copy of the source and checks that a test detects it
     Mutants(mutants::MutantsArgs),
-    /// Feeds every decoder of bytes from peers and disks with inputs that coverage leads to
+    /// Fuzzes the decoders of data from peers and disks, guided by coverage
     Fuzz(fuzz::FuzzArgs),
-    /// Causes faults on real processes (killed, paused, cut off, powerless, full, flipped) and judges what clients saw; needs root
+    /// Injects process, network, power and disk faults into real members, and checks the clients' history; needs root
     Chaos(chaos::ChaosCommandArgs),
-    /// Measures three members beside etcd, or beside another build of quorate-node (--against), and prints ratios
+    /// Benchmarks three members against etcd, or against another build of quorate-node (--against), and prints ratios
     Bench(bench::BenchArgs),
     /// Runs third-party suites and kube-apiserver against etcd and Quorate, and explains every difference
     Conformance(conformance::ConformanceArgs),
@@ -77,7 +77,7 @@ enum Command {
     Fix,
     /// Installs third-party tools into the cache and prints their paths
     Tools(tools::command::ToolsArgs),
-    /// Brings up the kind cluster alone, with nothing of ours in it
+    /// Starts only the kind cluster, without installing Quorate
     #[command(hide = true)]
     Kind,
     /// Prints a completion script for a shell

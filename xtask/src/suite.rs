@@ -10,13 +10,13 @@ use crate::baseline::{Baseline, RELEASE_0_3};
 use crate::cmd::{self, Programs};
 use crate::{compatibility, kind, release, tools};
 
-/// The image tag the suite builds and loads; the chart is told to use it.
+/// The image that the suite builds, loads and passes to the chart.
 const IMAGE: &str = "quorate:dev";
-/// The image of the end-to-end driver, with etcdctl beside it.
+/// The image of the end-to-end driver, which also contains etcdctl.
 pub const DRIVER_IMAGE: &str = "quorate-e2e:dev";
-/// Where the chart is installed.
+/// The namespace in which the chart is installed.
 pub const NAMESPACE: &str = "quorate-system";
-/// Where the end-to-end suite works; it makes and removes it.
+/// The namespace that the end-to-end suite creates, uses and deletes.
 pub const TEST_NAMESPACE: &str = "quorate-e2e";
 
 /// Every program of the workspace but xtask.
@@ -35,7 +35,7 @@ pub const PROGRAMS: [&str; 10] = [
 
 #[derive(Args, Debug)]
 pub struct E2eArgs {
-    /// Which suite
+    /// The suite to run
     #[arg(value_enum, default_value = "both")]
     which: Which,
     /// Use the cluster of the current KUBECONFIG instead of bringing up kind
@@ -44,7 +44,7 @@ pub struct E2eArgs {
     /// Leave kind running afterwards
     #[arg(long)]
     keep: bool,
-    /// Every scenario on Kubernetes instead of those a change must pass; without --only, writes target/reports/scenarios.md
+    /// Run every Kubernetes scenario instead of only the required ones; without --only, write target/reports/scenarios.md
     #[arg(long)]
     all: bool,
     /// On Kubernetes only scenarios whose name contains one of these words, comma separated
@@ -60,9 +60,9 @@ enum Which {
     Local,
     Kubernetes,
     Both,
-    /// A real Prometheus scrapes a cluster in local mode: rules, dashboards and metrics fit together
+    /// A real Prometheus scrapes a cluster in local mode, to check the rules and dashboards against the metrics
     Monitoring,
-    /// A hundred clusters under one operator on Kubernetes, their members in one pod: its memory, and one that hangs
+    /// One operator manages a hundred clusters whose members share a pod, to check its memory and its isolation of a hung cluster
     Hosted,
     /// The Go and Python clients, and the inventory drill with all three clients installed from packages
     Clients,
@@ -138,7 +138,7 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     }
     let target = TestCluster::bring_up(programs, &tools, args.current_context)?;
     let audit_from = target.audit_log_bytes();
-    // Installed, then upgraded, as a person's second install would be.
+    // Install and then upgrade, as a user who runs the install command twice would.
     let install = || target.install_chart(&["certManager=true"]);
     let installed = install().and_then(|()| install());
     let result = installed.and_then(|()| target.run_suite(programs, args, audit_from));
@@ -146,7 +146,7 @@ pub fn kubernetes_suite(programs: &Programs, args: &E2eArgs) -> Result<()> {
     result
 }
 
-/// What was found counts, whether or not the engine is quick to tidy up.
+/// Removes kind. A failure to remove it does not change the result of the tests.
 fn take_down(args: &E2eArgs) {
     if args.keep || args.current_context {
         return;
@@ -175,7 +175,7 @@ pub struct TestCluster {
     pub kubeconfig: PathBuf,
     pub kubectl: PathBuf,
     helm: PathBuf,
-    /// The kind cluster, when it is ours.
+    /// The kind cluster, unless the tests use the current kubeconfig context.
     kind: Option<kind::KindCluster>,
 }
 
@@ -199,12 +199,12 @@ impl TestCluster {
         }
         let kubeconfig = cluster.kubeconfig.clone();
         let target = TestCluster { kubeconfig, kubectl, helm, kind: Some(cluster) };
-        // An operator of an earlier run has the same tag, and would go on with its old program.
+        // An operator pod of an earlier run has the same image tag, so it would keep running the old program.
         target.kubectl(&["delete", "pods", "--all", "--namespace", NAMESPACE])?;
         Ok(target)
     }
 
-    /// With these values besides the image.
+    /// Installs the chart with the test image and these additional values.
     pub fn install_chart(&self, values: &[&str]) -> Result<()> {
         eprintln!("[helm] installing charts/quorate …");
         let (repository, tag) = IMAGE.split_once(':').expect("the image constant has a tag");

@@ -18,15 +18,15 @@ pub mod run;
 
 use run::{Run, step};
 
-/// A cold build of all of Kubernetes on a small, busy machine; anything longer hangs.
+/// Allows for a cold build of all of Kubernetes on a small, busy machine. A longer build is assumed to hang.
 const BUILD_LIMIT_SECONDS: u64 = 45 * 60;
-/// Debian packages come from a near mirror; anything longer hangs.
+/// Allows for installing Debian packages from a nearby mirror. A longer installation is assumed to hang.
 const APT_LIMIT_SECONDS: u64 = 10 * 60;
 
 /// Turns off optimization, inlining and debug data. Builds share compiled packages only if they have the same flags.
 pub const QUICK_GO_FLAGS: &str = "-gcflags=all=-N -l -dwarf=false";
 
-/// A program, the folder of its go.mod under `e2e/rig/go/`, and the package and module it is.
+/// A Go program: its name, the directory of its go.mod under `e2e/rig/go/`, its package and its module.
 #[derive(Debug)]
 struct GoProgram {
     name: &'static str,
@@ -51,7 +51,7 @@ const ETCDUTL: GoProgram = program("etcdutl", "etcd", "go.etcd.io/etcd/etcdutl/v
 const BENCHMARK: GoProgram =
     program("etcd-benchmark", "benchmark", "go.etcd.io/etcd/v3/tools/benchmark", "go.etcd.io/etcd/v3");
 const HELM: GoProgram = program("helm", "helm", "helm.sh/helm/v4/cmd/helm", "helm.sh/helm/v4");
-/// Without the discovery of every cloud: targets are given in a file, and the build is a quarter of the size.
+/// Prometheus without cloud service discovery. The tests list targets in a file, and the build is a quarter of the size.
 const PROMETHEUS: GoProgram =
     program("prometheus", "prometheus", "github.com/prometheus/prometheus/cmd/prometheus", PROMETHEUS_MODULE);
 const PROMTOOL: GoProgram =
@@ -68,7 +68,7 @@ const LOCAL_PATH: GoProgram = program(
     "github.com/rancher/local-path-provisioner",
 );
 const KUBECTL: GoProgram = program("kubectl", "kubernetes", "k8s.io/kubernetes/cmd/kubectl", KUBERNETES_MODULE);
-/// What a node image needs beside kubectl.
+/// The programs that a node image needs in addition to kubectl.
 const KUBERNETES: [GoProgram; 6] = [
     program("kube-apiserver", "kubernetes", "k8s.io/kubernetes/cmd/kube-apiserver", KUBERNETES_MODULE),
     program(
@@ -236,7 +236,7 @@ impl GoProgram {
         let version = self.version()?;
         let mut flags = "-s -w".to_owned();
         if self.module == KUBERNETES_MODULE {
-            // Without them kubeadm and the API report v0.0.0, and kubeadm refuses its own configuration.
+            // Without these flags, kubeadm and the API server report v0.0.0, and kubeadm rejects its own configuration.
             let (major, minor) = major_minor(&version)?;
             let package = "k8s.io/component-base/version";
             flags += &format!(
@@ -249,7 +249,7 @@ impl GoProgram {
         Ok(flags)
     }
 
-    /// Builds beside the place and moves it there, so that a program in the cache is always whole.
+    /// Builds into a temporary file and renames it, so that the cache never holds a partial program.
     fn build(&self, path: &Path) -> Result<()> {
         let part = path.with_extension("partial");
         write(&part, "")?;
@@ -261,7 +261,7 @@ impl GoProgram {
             .arg(&part)
             .arg(self.package)
             .dir(self.go_dir())
-            // Static, so that the same file runs here, on a node and in an image made from nothing.
+            // Link statically, so that the same file runs on this machine, on a node and in a scratch image.
             .env("CGO_ENABLED", "0")
             .env("GOWORK", "off")
             // The compiler spends much of its time in garbage collection.
@@ -295,19 +295,19 @@ pub fn require_go() -> Result<()> {
     bail!("no Go toolchain: `go` is not in PATH (Go 1.26 or newer; https://go.dev/dl)")
 }
 
-/// FNV-1a over all parts: tells changed content from unchanged, nothing more.
+/// An FNV-1a hash of all parts. It detects changed content, and is not cryptographic.
 pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     let mut byte = |b: u8| hash = (hash ^ u64::from(b)).wrapping_mul(0x0000_0100_0000_01b3);
     for part in parts {
         part.iter().copied().for_each(&mut byte);
-        // Marks the end, so that moving bytes between two parts is a change.
+        // Mark the end of each part, so that moving bytes between two parts changes the hash.
         byte(0xff);
     }
     format!("{hash:016x}")
 }
 
-/// Writes a file and the directories above it.
+/// Writes a file, and creates its parent directories.
 pub fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).with_context(|| format!("cannot make {}", parent.display()))?;
@@ -315,7 +315,7 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     fs::write(path, content).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Where a program of this name is, in PATH or where Debian puts what only root runs.
+/// Finds a program in PATH or in Debian's sbin directories.
 pub fn found(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
@@ -328,7 +328,7 @@ pub fn is_root() -> bool {
     Command::new("id").arg("-u").output().is_ok_and(|output| output.stdout == b"0\n")
 }
 
-/// A run with root's rights: as it is for root, through sudo (which must not ask) for others.
+/// A command that runs as root: directly if the user is root, and otherwise through non-interactive sudo.
 pub fn as_root(program: &str, purpose: impl Into<String>) -> Run {
     if is_root() { Run::new(program, purpose) } else { Run::new("sudo", purpose).arg("-n").arg(program) }
 }
@@ -352,7 +352,7 @@ pub fn apt(wanted: &[(&str, &str)]) -> Result<()> {
         bail!("missing on this machine: {list}; neither root nor sudo: run `apt-get install {list}` as root");
     }
     step("tools", &format!("apt-get install {list}"), || {
-        // A list of packages that is a day old points at files that are gone; one update costs seconds.
+        // A package index that is a day old can name files that no longer exist, and an update takes only seconds.
         as_root("apt-get", "apt-get update").args(["update", "-q"]).limit(APT_LIMIT_SECONDS).run()?;
         as_root("env", format!("apt-get install {list}"))
             .args(["DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "-y", "-q", "--no-install-recommends"])
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_sees_content_and_borders() {
+    fn the_hash_depends_on_content_and_part_boundaries() {
         assert_ne!(content_hash([b"ab".as_slice(), b"c"]), content_hash([b"a".as_slice(), b"bc"]));
         assert_eq!(content_hash([b"a".as_slice()]), content_hash([b"a".as_slice()]));
     }

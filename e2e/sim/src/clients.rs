@@ -21,20 +21,20 @@ use crate::rng::Rng;
 use crate::transactions::FederationAnswer;
 use crate::world::{World, WorldEvent};
 
-/// How long a client waits before an outcome is unknown to it.
+/// How long a client waits for a response before it records the outcome as unknown.
 const CLIENT_TIMEOUT_US: u64 = 1_500_000;
-/// Keys the clients share: few, so that reads see other clients' writes.
+/// The number of keys that the clients share. It is small, so that reads see other clients' writes.
 const KEYS: u64 = 12;
 /// The client number of writes whose response is ignored.
 const NOBODY: u64 = 1_000;
-/// Times that a client sends a write again.
+/// The maximum number of times that a client resends a write.
 const SENT_AGAIN_MAX: u64 = 4;
-/// Of a client's session, in seconds: longer than any run.
+/// The TTL of a client's session in seconds, which is longer than any run.
 const SESSION_TTL: i64 = 1_000_000;
 /// Revisions kept by a compaction.
 const KEPT_REVISIONS: i64 = 20;
 
-/// Names one call: the number of its token.
+/// Identifies one call by the number of its token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Ticket(u64);
 
@@ -43,13 +43,13 @@ pub(crate) struct Client {
     rng: Rng,
     busy: Option<Ticket>,
     leader_hint: Option<MemberId>,
-    /// A key and the mod revision it was last seen with: what a compare-and-set builds on.
+    /// The key and mod revision that the client last saw, which its next compare-and-set expects.
     seen: Option<(String, i64)>,
-    /// The newest state that an answer showed: what its session token names, and the revision there.
+    /// The log index of the client's session token, and the revision at that index.
     pub(crate) newest: (Index, i64),
-    /// Its session is open.
+    /// Whether the client's session is open.
     has_session: bool,
-    /// Numbers of its writes so far.
+    /// The number of writes that the client has made.
     writes: u64,
 }
 
@@ -59,23 +59,23 @@ impl Client {
     }
 }
 
-/// A call that has no answer yet.
+/// A call that has no response yet.
 #[derive(Debug)]
 struct OpenCall {
-    /// Its place among all operations.
+    /// The call's position in the history.
     at: usize,
-    /// The lowest revision that it may show.
+    /// The lowest revision that the response may have.
     owed: i64,
-    /// What is proposed for it; a read has none.
+    /// The command that is proposed for the call, or `None` for a read.
     command: Option<Command>,
-    /// It has an id, so it may be sent again.
+    /// Whether the call has a request ID, so that it may be resent.
     is_repeatable: bool,
     sent_again: u64,
     /// An attempt got no response, so the refusal of another attempt does not settle the call.
     is_in_doubt: bool,
 }
 
-/// What all clients did, in order of invocation.
+/// The operations of all clients, in order of invocation.
 #[derive(Debug, Default)]
 pub struct Calls {
     order: u64,
@@ -115,7 +115,7 @@ impl Calls {
         self.open.get(&ticket).map(|open| &self.operations[open.at].call)
     }
 
-    /// Everything up to this revision was acknowledged at `when`.
+    /// The highest revision that had been acknowledged at the time `when`.
     pub(crate) fn acknowledged_by(&self, when: u64) -> i64 {
         let after = self.acknowledged.partition_point(|(at, _)| *at <= when);
         after.checked_sub(1).map_or(1, |last| self.acknowledged[last].1)
@@ -150,14 +150,14 @@ impl World {
         self.clients.get_mut(usize::try_from(client).ok()?)
     }
 
-    /// A client starts its next call at the member it believes to lead, or at any.
+    /// Starts a client's next call at the member that the client believes to be the leader, or else at any member.
     pub(crate) fn client(&mut self, client: u64) -> Result<(), BrokenPromise> {
         if self.clients_stopped {
             return Ok(());
         }
         let mut up = self.up();
         if up.iter().any(|id| self.config().contains(*id)) && !self.rng.chance(50) {
-            // Discovery names the members; now and then it is out of date.
+            // Clients find members through discovery, which is occasionally out of date.
             up.retain(|id| self.oracle.config.contains(*id));
         }
         self.values += 1;
@@ -197,7 +197,7 @@ impl World {
         self.propose(ticket, target)
     }
 
-    /// A write that is made once: it is sent again only if it has a request ID.
+    /// Sends a write that must be executed at most once. The client resends it only if it has a request ID.
     pub(crate) fn write_once(
         &mut self,
         who: u64,
@@ -215,7 +215,7 @@ impl World {
         self.propose(ticket, target).map(|()| ticket)
     }
 
-    /// A read by the level that the client asks for, as the node decides it.
+    /// Starts a read at the requested consistency level, using the member's own rules.
     fn read(&mut self, client: u64, ticket: Ticket, call: Call, leader: MemberId) -> Result<(), BrokenPromise> {
         let (level, owed) = self.draw_level(client);
         let is_latest = matches!(level, ReadLevel::Latest(_));
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// Opens a client's session. Until the cluster has agreed on leases, and while it is full, that is refused.
+    /// Opens a client's session. The cluster refuses until its version supports leases, and while its store is full.
     fn open_session(&mut self, client: u64, target: MemberId) -> Result<(), BrokenPromise> {
         let token = self.token();
         self.ask(target, token, TokenPurpose::Session(client));
@@ -283,7 +283,7 @@ impl World {
         Ok(())
     }
 
-    /// Asks the store to forget old revisions.
+    /// Requests a compaction of old revisions.
     pub fn compact(&mut self, target: MemberId) -> Result<(), BrokenPromise> {
         let Some(revision) = self.process(target).map(|process| process.machine.revision() - KEPT_REVISIONS) else {
             return Ok(());
@@ -301,7 +301,7 @@ impl World {
         self.at(self.now + wait, WorldEvent::Client { client });
     }
 
-    /// Ends a call, and sends its client to the next one.
+    /// Ends a call, and schedules the client's next call.
     fn end_call(&mut self, ticket: Ticket, outcome: Outcome, hint: Option<MemberId>) {
         let Some(client) = self.calls.end(ticket, outcome.clone()) else { return };
         if client >= LOCKERS {
@@ -330,7 +330,7 @@ impl World {
         self.end_call(ticket, Outcome::Returned { returned, answer }, Some(id));
     }
 
-    /// The machine's answer to a command that was asked for here.
+    /// Delivers the state machine's result for a command that was proposed at this member.
     pub(crate) fn answer_write(&mut self, id: MemberId, applied: AppliedCommand) -> Result<(), BrokenPromise> {
         let ticket = match self.process(id).and_then(|process| process.asked.remove(&applied.token)) {
             Some((_, TokenPurpose::Write(ticket))) if self.calls.call(ticket).is_some() => ticket,
@@ -424,7 +424,7 @@ impl World {
         }
     }
 
-    /// The member says that there will be no answer, and whether the call was certainly not executed.
+    /// Handles an error response, which also says whether the call was certainly not executed.
     pub(crate) fn client_failed(&mut self, ticket: Ticket, error: &CallError) {
         if error.is_certain() { self.not_executed(ticket) } else { self.client_unknown(ticket) }
     }

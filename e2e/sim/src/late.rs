@@ -1,6 +1,6 @@
-//! A driver that is late: what arrives for it waits, and each input is handled at an instant of its own.
+//! Simulates a slow driver: its inputs are queued, and each is handled at a separate instant.
 //!
-//! As in the node, what peers and the member's own threads told is taken first, then what clients ask, then the clock.
+//! As in the node, inputs from peers and from the member's own threads come first, then client requests, then clock ticks.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ use quorate_raft::types::MemberId;
 use crate::oracle::BrokenPromise;
 use crate::world::{World, WorldEvent};
 
-/// What waits for a driver, by how soon it is taken.
+/// The inputs that wait for a driver, by priority.
 #[derive(Default, Debug)]
 pub(crate) struct Waiting {
     urgent: VecDeque<WorldEvent>,
@@ -37,7 +37,7 @@ impl Waiting {
 }
 
 impl World {
-    /// Gives the event back if its receiver can take it at once; else it waits.
+    /// Returns the event if its receiver can handle it at once, and otherwise queues it.
     pub(crate) fn on_time(&mut self, event: WorldEvent) -> Option<WorldEvent> {
         let Some(id) = event.receiver() else { return Some(event) };
         let Some(member) = self.members.get_mut(&id) else { return Some(event) };
@@ -51,7 +51,7 @@ impl World {
         None
     }
 
-    /// A driver goes through what waits for it.
+    /// Makes a driver process its queued inputs.
     pub(crate) fn work_off(&mut self, id: MemberId) {
         let Some(member) = self.members.get_mut(&id) else { return };
         if member.is_behind || member.waiting.is_empty() {
@@ -82,13 +82,13 @@ impl World {
         self.take(event)
     }
 
-    /// What a client asks reaches the driver like everything else.
+    /// Delivers a client request to the driver, with the same delay as other inputs.
     pub(crate) fn request(&mut self, id: MemberId, input: MemberInput) -> Result<(), BrokenPromise> {
         let life = self.members.get(&id).map_or(0, |member| member.life);
         self.handle(WorldEvent::Request { member: id, life, input: Box::new(input) })
     }
 
-    /// From now on a member takes about this long for each input; 0 is at once.
+    /// Sets the approximate time that a member needs for each input. 0 means no delay.
     pub fn slow_driver(&mut self, id: MemberId, handling_us: u64) {
         if let Some(member) = self.members.get_mut(&id) {
             member.handling_us = handling_us;

@@ -1,4 +1,4 @@
-//! One member's state machine: the shipped store, driven as the member drives it.
+//! One member's state machine: the production store, driven as the member drives it.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl AppliedCommand {
         self.events.iter().map(change).collect()
     }
 
-    /// Of a command that opens a session: it is open now.
+    /// For a command that opens a session, whether the session is now open.
     pub fn opens_session(&self) -> bool {
         matches!(self.outcome, Ok(_) | Err(StateError::LeaseExists))
     }
@@ -49,7 +49,7 @@ impl AppliedCommand {
     pub fn into_answer(self) -> Result<Answer, StateError> {
         let deleted = i64::try_from(self.events.len()).unwrap_or(i64::MAX);
         match self.outcome? {
-            // The end of a lease: to a history it is a deletion of the lease's keys.
+            // The history records the end of a lease as a deletion of the lease's keys.
             Response::Nothing { revision } => Ok(Answer::DeleteRange { revision, deleted }),
             Response::Decided(decided) => decided.outcome.map(answer),
             response => Ok(answer(response)),
@@ -57,7 +57,7 @@ impl AppliedCommand {
     }
 }
 
-/// A whole state. Cloning takes constant time, and gives one of its own.
+/// A complete state. Cloning takes constant time and returns an independent copy.
 #[derive(Debug)]
 pub struct SimMachine {
     state: StateWriter,
@@ -107,7 +107,7 @@ impl SimMachine {
         self.state.reader()
     }
 
-    /// Takes over another state, for those who read this one.
+    /// Replaces this state with a copy of `other`, so that existing readers see the new state.
     pub fn install(&mut self, other: &SimMachine) {
         let mut turn = self.state.turn();
         drop(turn.replace(other.view().to_machine()));
@@ -135,10 +135,10 @@ impl SimMachine {
         applied
     }
 
-    /// History of a range from a revision on, and where to go on.
+    /// Returns the events of a range from the revision `from`, and the revision at which to continue.
     ///
     /// # Errors
-    /// The compact revision, when the history wanted is gone.
+    /// The compacted revision, if the requested events were compacted.
     pub fn events(&self, key: &str, range_end: &str, from: i64, limit: usize) -> Result<(Vec<KeyChange>, i64), i64> {
         let view = self.view();
         let range = KeyRange {
@@ -149,7 +149,7 @@ impl SimMachine {
         Ok((found.events.iter().map(change).collect(), found.next_revision))
     }
 
-    /// Answers a read of one key now.
+    /// Reads one key from the current state.
     pub fn read(&self, key: &str) -> Answer {
         let view = self.view();
         let kvs: Vec<Kv> = view.get(key.as_bytes()).iter().map(|kv| seen(kv)).collect();
@@ -167,7 +167,7 @@ impl SimMachine {
         found.iter().map(|kv| (text(&kv.key), kv.create_revision)).collect()
     }
 
-    /// The state as it travels between members.
+    /// Encodes the state as the snapshot chunks that members exchange.
     pub fn chunks(&self) -> Vec<Bytes> {
         self.view().snapshot_chunks(b"sim").collect()
     }
@@ -215,7 +215,7 @@ fn answer(response: Response) -> Answer {
             responses: txn.responses.into_iter().map(answer).collect(),
         },
         Response::Decided(_) => unreachable!("a decision is answered with what it decided on"),
-        // Not in a history: it changes nothing a client sees.
+        // The history omits these responses, because they change nothing that a client sees.
         Response::Compact { revision }
         | Response::Transaction { revision, .. }
         | Response::Nothing { revision }
@@ -223,7 +223,7 @@ fn answer(response: Response) -> Answer {
     }
 }
 
-/// What the store is asked for a call that writes. The simulated clients make no other forms.
+/// Converts a writing call to a store command. Only the forms that the simulated clients use are supported.
 pub fn command(call: &Call) -> Command {
     match call {
         Call::Put { key, value } => Command::Put(put(key, value)),

@@ -47,7 +47,7 @@ impl std::str::FromStr for Seeds {
     after_help = "A failing seed prints the command that replays it:\n  cargo xtask sim --seed 42 --trace"
 )]
 struct Cli {
-    /// How many seeds from --start on, or FIRST..END
+    /// Number of seeds, beginning at --start, or a range FIRST..END
     #[arg(long, default_value = "100")]
     seeds: Seeds,
     /// The first seed
@@ -59,34 +59,34 @@ struct Cli {
     /// Use this fault profile instead of the one the seed draws
     #[arg(long)]
     profile: Option<Profile>,
-    /// Run several clusters that have transactions with each other, as one seed in twenty does anyway
+    /// Simulate transactions across several clusters. By default, one seed in twenty does
     #[arg(long, conflicts_with = "profile")]
     transactions: bool,
-    /// Let the cluster have registers, as one seed in ten does anyway
+    /// Simulate registers. By default, one seed in ten does
     #[arg(long, conflicts_with = "transactions")]
     registers: bool,
-    /// Print what happens, message by message
+    /// Print a trace of every message
     #[arg(long)]
     trace: bool,
     /// Run every seed twice and compare the traces
     #[arg(long)]
     twice: bool,
-    /// Make the run of this failing seed smaller: fewer faults, less time, fewer clients
+    /// Minimize the run of this failing seed: fewer faults, less time and fewer clients
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "start", "seed"])]
     shrink: Option<u64>,
     /// Append a row about this run to a ledger
     #[arg(long, value_name = "FILE", conflicts_with_all = ["profile", "seed", "shrink"])]
     ledger: Option<PathBuf>,
-    /// Threads
+    /// Number of threads
     #[arg(long)]
     jobs: Option<usize>,
-    /// Leave out these faults, by the numbers a shrink prints
+    /// Skip these faults, given by the numbers that --shrink prints
     #[arg(long, value_delimiter = ',', hide = true)]
     skip: Vec<u64>,
-    /// End faults after so many microseconds
+    /// Stop injecting faults after this many microseconds
     #[arg(long, hide = true)]
     faults_until_us: Option<u64>,
-    /// Use at most so many clients
+    /// Maximum number of clients
     #[arg(long, hide = true)]
     clients_max: Option<u64>,
 }

@@ -160,7 +160,7 @@ pub struct Oracle {
     leaders: BTreeMap<Term, MemberId>,
     /// Every entry that any member ever reported committed, from index 1.
     pub committed: Vec<Entry>,
-    /// The term in which each of them was first seen committed.
+    /// The term in which each committed entry was first seen to be committed.
     committed_in: Vec<Term>,
     hashes: BTreeMap<Index, u64>,
     /// For the log matching check: the fingerprint and preceding term of every entry ever stored, by index and term.

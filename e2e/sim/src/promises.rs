@@ -1,7 +1,7 @@
-//! The promises that every run checks, by name. A violation begins with the short form, which the search for a smaller run
-//! compares; people read the name.
+//! The invariants that every run checks. A violation message begins with the invariant's ID, which the minimizer compares.
+//! The name is for people who read the report.
 
-/// Short form, name, and what is promised.
+/// The ID, name and description of each invariant.
 pub const PROMISES: [(&str, &str, &str); 17] = [
     (
         "I1",
@@ -42,7 +42,7 @@ pub const PROMISES: [(&str, &str, &str); 17] = [
     ("I18", "HealthyClustersServe", "when nothing is wrong, requests are answered and members catch up"),
 ];
 
-/// The violation, and on a line of its own the promise it is about.
+/// Formats a violation, followed by a line that describes the violated invariant.
 pub fn described(violation: &str) -> String {
     let short = violation.split(' ').next();
     match PROMISES.iter().find(|(known, _, _)| Some(*known) == short) {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_violation_is_printed_with_its_promise() {
+    fn a_violation_is_printed_with_its_invariant() {
         let text = described("I5 two leaders in term 3: 1 and 2");
         assert!(text.starts_with("I5 two leaders in term 3: 1 and 2\n  broken promise: RaftIsSafe: one leader"));
         assert_eq!(described("panic: no promise"), "panic: no promise");

@@ -1,4 +1,4 @@
-//! Writes under a replication policy, and checks of what their clients are told.
+//! Simulates writes under a replication policy, and checks the outcomes that their clients receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn demand(number: u64) -> ReplicationDemand {
     }
 }
 
-/// What an attempt of a write really did.
+/// The actual effect of one attempt of a write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AttemptResult {
     Written,

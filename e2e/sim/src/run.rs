@@ -1,4 +1,4 @@
-//! One seed from start to end: faults, then a healed quorum that must serve again.
+//! Runs one seed: a period with faults, after which a healed quorum must serve requests again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,58 +14,58 @@ const FAULTY_US: (u64, u64) = (15_000_000, 45_000_000);
 /// After healing, fresh writes must be acknowledged within ten election timeouts, drawn up to twice the lower bound.
 const SERVE_US: u64 = 10 * 300_000;
 const SERVE_MIXED_US: u64 = 10 * 600_000;
-/// And all members that run must hold equal states this much later.
+/// All running members must have equal states within this time after the cluster serves again.
 const CONVERGE_US: u64 = 20_000_000;
 
 /// A request that a running process has not answered for this long is lost.
 const ANSWER_US: u64 = 3_000_000;
 
-/// Below this many calls per simulated second, or with rarer faults than this, simulated time proves too little to count.
+/// A run with fewer calls per simulated second, or with rarer faults, is too idle for its simulated time to be counted.
 const CALLS_PER_SECOND_MIN: u64 = 20;
 const FAULT_EVERY_US: u64 = 10_000_000;
 
-/// What one run did.
+/// The result and statistics of one run.
 #[derive(Clone, Debug, Default)]
 pub struct RunOutcome {
     pub seed: u64,
     pub profile: &'static str,
     pub simulated_us: u64,
     pub operations: u64,
-    /// Whether the time counts: enough calls and enough faults for it to prove something.
+    /// Whether the run had enough calls and faults for its simulated time to be counted.
     pub counts_honestly: bool,
     pub counts: BTreeMap<&'static str, u64>,
     pub trace_hash: u64,
-    /// Most terms that began within ten seconds.
+    /// The largest number of terms that began within ten seconds.
     pub most_terms: u64,
-    /// With several clusters: the longest read beside their transactions, including reads that timed out.
+    /// With several clusters: the longest read during their transactions, including reads that timed out.
     pub slowest_read_us: u64,
-    /// When it ended.
+    /// The simulated time at which the run ended.
     pub lasted_us: u64,
-    /// What was caused: number, instant, kind.
+    /// The injected faults: sequence number, time and kind.
     pub faults: Vec<(u64, u64, String)>,
     pub violation: Option<String>,
 }
 
-/// What to run besides the seed.
+/// Options that override what the seed would choose.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub profile: Option<Profile>,
     pub trace: bool,
-    /// Faults left out, by their number.
+    /// The sequence numbers of the faults to skip.
     pub skip: BTreeSet<u64>,
     /// Faults end at this instant at the latest.
     pub faults_until_us: Option<u64>,
-    /// At most so many clients.
+    /// The maximum number of clients.
     pub clients_max: Option<u64>,
-    /// Several clusters that have transactions with each other, whatever the seed. One in [`TRANSACTIONS_EVERY`] seeds has them anyway.
+    /// Forces transactions across several clusters. Otherwise one in [`TRANSACTIONS_EVERY`] seeds has them.
     pub transactions: bool,
-    /// The cluster has registers, whatever the seed. One in [`REGISTERS_EVERY`] seeds has them anyway.
+    /// Forces registers. Otherwise one in [`REGISTERS_EVERY`] seeds has them.
     pub registers: bool,
 }
 
-/// One seed in so many is about several clusters.
+/// One seed in this many simulates several clusters.
 const TRANSACTIONS_EVERY: u64 = 20;
-/// One seed in so many is about a cluster with registers.
+/// One seed in this many simulates registers.
 const REGISTERS_EVERY: u64 = 10;
 const REGISTERS_AT: u64 = 3;
 const FEDERATED_US: (u64, u64) = (8_000_000, 25_000_000);
@@ -106,7 +106,7 @@ fn run_federation(seed: u64, mut rng: Rng, workload: FederationWorkload, duratio
     }
 }
 
-/// None: the cluster has none.
+/// Returns `None` if this run does not use registers.
 fn registers(seed: u64, options: &Options) -> Option<Box<SimRegisters>> {
     let has_registers = options.registers || options.profile.is_none() && seed % REGISTERS_EVERY == REGISTERS_AT;
     has_registers.then(|| Box::new(SimRegisters::new(seed)))
@@ -161,7 +161,7 @@ pub fn run(seed: u64, options: &Options) -> RunOutcome {
     }
 }
 
-/// A panic is a violation too: the code found a broken invariant itself.
+/// Reports a panic as a violation, because it means that the code under test detected a broken invariant.
 fn guarded(body: impl FnOnce() -> Result<(), BrokenPromise>) -> Result<(), BrokenPromise> {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text =

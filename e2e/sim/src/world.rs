@@ -37,7 +37,7 @@ const EVENTS_MAX: u64 = 3_000_000;
 
 /// Number of clients that compete for the lock.
 const LOCKER_COUNT: usize = 3;
-/// Lower bounds of election timeouts; the upper ones are twice that.
+/// The minimum election timeouts that a run can use. The maximum is twice the minimum.
 const ELECTION_US: [u64; 2] = [150_000, 300_000];
 
 /// Sizes and limits of one run, drawn from its seed.
@@ -246,7 +246,7 @@ impl Clock {
     pub(crate) fn set_rate(&mut self, now: u64, rate: u64) {
         *self = Clock { world: now, local: self.read(now).0, rate };
     }
-    /// Moves forward or back at once.
+    /// Makes the clock jump forward or backward.
     pub(crate) fn jump(&mut self, now: u64, by_us: i64) {
         let local = self.read(now).0.saturating_add_signed(by_us);
         *self = Clock { world: now, local, rate: self.rate };
@@ -281,7 +281,7 @@ pub struct SimMember {
     pub(crate) paused: bool,
     /// The newest boot seen of each peer. This survives restarts.
     pub(crate) seen: BTreeMap<MemberId, Boot>,
-    /// Copies of its volume, oldest first.
+    /// Copies of the member's volume, oldest first.
     pub(crate) copies: Vec<VolumeCopy>,
     /// Set if the member runs on a stale copy or an empty disk under its old ID. Holds its previously durable records.
     pub(crate) lost: Option<DurableRecords>,
@@ -291,9 +291,9 @@ pub struct SimMember {
     pub(crate) is_lying: bool,
     /// Whether a read fails during the next start.
     pub(crate) read_fails: bool,
-    /// A repair was tried since it last ran.
+    /// Whether a log repair was attempted since the member last ran.
     pub(crate) was_repaired: bool,
-    /// Factor on flush times.
+    /// The factor by which flush times are multiplied.
     pub disk_slowness: u64,
     pub(crate) waiting: Waiting,
     /// Whether the driver is working through a backlog of inputs.
@@ -542,7 +542,7 @@ impl World {
         self.events.retain(|_, event| !matches!(event, WorldEvent::Link { .. }));
     }
 
-    /// Runs until `until`; a due fault is handed to `faults`.
+    /// Runs until the time `until`, and lets `faults` inject each fault that is due.
     pub fn run(
         &mut self,
         until: u64,

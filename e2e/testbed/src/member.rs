@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::{MemberPorts, OwnedProcess};
 
-/// Dropping it kills the process. During a panic, it also prints the end of the log.
+/// A member process. Dropping this value kills the process and, during a panic, prints the end of its log.
 #[derive(Debug)]
 pub struct TestbedMember {
     pub name: String,
@@ -134,7 +134,7 @@ impl TestbedMember {
         std::fs::metadata(&self.log).map_or(0, |file| file.len())
     }
 
-    /// What was logged after [`TestbedMember::log_bytes`] returned `offset`.
+    /// The text that was logged after [`TestbedMember::log_bytes`] returned `offset`.
     pub fn log_since(&self, offset: u64) -> String {
         let log = std::fs::read(&self.log).unwrap_or_default();
         String::from_utf8_lossy(log.get(offset as usize..).unwrap_or_default()).into_owned()

@@ -84,7 +84,7 @@ impl Postgres {
 
     fn start(&mut self) {
         wait_for("PostgreSQL to start", || {
-            // It exits if a killed backend still has the shared memory.
+            // A new server exits if a killed backend still holds the shared memory.
             if self.server.as_mut().is_none_or(|server| server.try_wait().unwrap().is_some()) {
                 let mut command = self.command("postgres");
                 command.args(["-D", "data", "-k"]).arg(self.dir.path());

@@ -5,7 +5,7 @@ use std::process::{Child, Command, ExitStatus};
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Dropping it kills the process and waits for it.
+/// A child process that is killed and waited for when this value is dropped.
 #[derive(Debug)]
 pub struct OwnedProcess(Child);
 

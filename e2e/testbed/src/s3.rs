@@ -28,7 +28,7 @@ pub fn program() -> PathBuf {
     var_os("QUORATE_MINIO").map_or_else(|| crate::tool("minio"), PathBuf::from)
 }
 
-/// Dropping it kills the server and deletes its data.
+/// A running MinIO server. Dropping this value kills the server and deletes its data.
 #[derive(Debug)]
 pub struct S3Server {
     child: Child,

@@ -61,7 +61,7 @@ pub struct ReleaseArgs {
 enum Packaging {
     /// Refuses dynamically linked programs.
     Release,
-    /// Accepts them, and favors speed over symbols and size.
+    /// Accepts dynamically linked programs, and favors speed over symbols and size.
     Test,
 }
 

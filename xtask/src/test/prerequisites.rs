@@ -18,7 +18,7 @@ const BUILD_PROGRAMS: [(&str, &str); 6] =
 const SERVER_PROGRAMS: [(&str, &str); 4] =
     [("curl", "curl"), ("openssl", "openssl"), ("ssh-keygen", "openssh-client"), ("pg_createcluster", "postgresql")];
 
-/// What was found on this machine.
+/// The tools and permissions that were found on this machine.
 #[derive(Debug, Default)]
 struct HostFacts {
     absent_programs: Vec<&'static str>,
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_installable_or_not_needed_is_not_reported() {
+    fn installable_and_unneeded_tools_are_not_reported() {
         let host =
             HostFacts { absent_programs: vec!["curl", "make"], can_install_packages: true, ..HostFacts::default() };
         assert_eq!(missing(&[Needs::Servers, Needs::Kind], &host), [""; 0]);

@@ -44,7 +44,7 @@ impl ClientRequest {
     }
 }
 
-/// What a call is waiting for.
+/// The response that a call is waiting for.
 #[derive(Debug)]
 enum CallStage {
     Admission(Freshness),
@@ -79,12 +79,12 @@ pub(super) struct ClientCalls {
     pub slowest_read_us: u64,
 }
 
-/// How far a call has come.
+/// The progress of a call.
 enum CallProgress {
     Waiting,
     Permitted,
     Denied,
-    /// It ended without showing whether the caller has the permission.
+    /// The call ended without showing whether the caller has the permission.
     Ended,
 }
 
@@ -130,7 +130,7 @@ impl Federation {
         Ok(())
     }
 
-    /// The member has responded to what the call was waiting for.
+    /// Continues a call with the response that it was waiting for.
     pub(super) fn resume_call(&mut self, number: u64, answer: FederationAnswer) -> Result<(), BrokenPromise> {
         let Some(mut call) = self.clients.open.remove(&number) else { return Ok(()) };
         let progress = match (&call.stage, answer) {
@@ -224,7 +224,7 @@ impl Federation {
         Ok(CallProgress::Waiting)
     }
 
-    /// The member's state has this freshness now.
+    /// Runs the admission check against the member's current state, which has the given freshness.
     fn admit(&mut self, number: u64, call: &mut ClientCall, freshness: Freshness) -> CallResult {
         let Some(state) = self.local_overview(call.process) else { return Ok(CallProgress::Ended) };
         let rule = if matches!(call.request, ClientRequest::RootOnly) { AccessRule::Root } else { AccessRule::User };

@@ -44,7 +44,7 @@ fn grant_permission(role: Bytes) -> AuthCommand {
 #[derive(Clone, Debug)]
 pub(super) struct Login {
     pub caller: Caller,
-    /// Of a token: the log index of the state that issued it.
+    /// For a token, the log index of the state that issued it.
     issued_at: Option<Index>,
 }
 
@@ -54,7 +54,7 @@ impl Default for Login {
     }
 }
 
-/// What a client was told, and the committed log length at its invocation and at its return.
+/// The result that a client received, and the committed log length at the call's invocation and at its return.
 #[derive(Debug)]
 struct AccessResult {
     login: Login,
@@ -125,7 +125,7 @@ impl SimUsers {
         missing
     }
 
-    /// A client presents its certificate or its token. Now and then it logs in again, at the member that has applied most.
+    /// Returns a client's certificate or token. Occasionally the client logs in again, at the member with the highest applied index.
     pub(super) fn login(&mut self, newest: &View, rng: &mut Rng) -> Login {
         let store = newest.catalog().auth();
         if store.is_enabled() && rng.chance(200) {

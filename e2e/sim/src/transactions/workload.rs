@@ -1,4 +1,4 @@
-//! What the clients of the clusters do: transfers across clusters, reads, ordinary writes and changes of permissions.
+//! The workload of several clusters: transfers across clusters, reads, ordinary writes and changes of permissions.
 
 use bytes::Bytes;
 use quorate_member::ReadLevel;
@@ -74,7 +74,7 @@ fn all_accounts() -> Range {
     get(KeyRange::prefix(ACCOUNT_PREFIX))
 }
 
-/// Whether the time has come. If so, draws the next one.
+/// Whether the time `next` has been reached. If so, draws a new value for `next`.
 fn is_due(next: &mut u64, now: u64, (shortest, longest): (u64, u64), rng: &mut Rng) -> bool {
     let is_due = now >= *next;
     if is_due {

@@ -1,4 +1,4 @@
-//! A few seeds of every profile, in every `cargo test`: no promise is broken, and equal seeds give equal runs.
+//! Runs a few seeds of every profile in every `cargo test`. No invariant may be violated, and equal seeds must give equal runs.
 
 use quorate_sim::faults::Profile;
 use quorate_sim::run::{Options, run, run_contended};
@@ -8,7 +8,7 @@ fn options(profile: Option<Profile>) -> Options {
 }
 
 #[test]
-fn no_profile_breaks_a_promise() {
+fn no_profile_violates_an_invariant() {
     for profile in Profile::ALL {
         for seed in 1..=3 {
             let outcome = run(seed, &options(Some(profile)));
@@ -25,9 +25,9 @@ fn equal_seeds_give_equal_runs_and_others_do_not() {
     assert_ne!(first.trace_hash, run(8, &options(None)).trace_hash);
 }
 
-/// Seeds that found something once.
+/// Replays the seeds that have detected a bug in the past.
 #[test]
-fn seeds_that_found_something_stay_green() {
+fn regression_seeds_pass() {
     let lines = include_str!("../../regressions.txt").lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     for line in lines {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -39,9 +39,9 @@ fn seeds_that_found_something_stay_green() {
     }
 }
 
-/// The same seeds twice: money moves between several clusters, each with faults of its own.
+/// Runs each seed twice. Money moves between several clusters, each of which has its own faults.
 #[test]
-fn transactions_between_clusters_are_whole() {
+fn transactions_across_clusters_are_atomic() {
     let options = Options { transactions: true, ..Options::default() };
     let mut unseen = vec!["reads that met a prepared write", "votes held back for a read", "calls denied"];
     for seed in 1..=6 {
@@ -65,9 +65,9 @@ fn neither_reads_nor_transactions_starve_on_a_contended_range() {
     }
 }
 
-/// The same seeds twice: registers are read and written while members die, are cut off, join and leave.
+/// Runs each seed twice. Registers are read and written while members crash, are partitioned, join and leave.
 #[test]
-fn registers_are_linearizable_beside_the_cores() {
+fn registers_are_linearizable_during_faults() {
     let options = Options { registers: true, ..Options::default() };
     let mut moved = 0;
     for seed in 1..=6 {
