@@ -2,12 +2,13 @@
 //!
 //! Each locker obtains a lease, joins the lock's wait queue with a leased key, and makes fenced writes once it holds the lock. It renews
 //! the lease except while it sleeps. A former holder's writes must never follow those of the next holder, and no lease may expire early.
+//! Some lockers ask for a shared lock or a semaphore permit in the same queue, and may overlap as far as their limits allow.
 
 use quorate_audit::{Answer, Call, Outcome};
 use quorate_member::{MemberInput, ReadLevel, Renewal, encode_proposal};
 use quorate_raft::io::ReadMode;
 use quorate_raft::types::{Index, MemberId, Term, Token};
-use quorate_state::{Command, Fence, Guard, Put, RequestId};
+use quorate_state::{Command, Fence, Guard, HolderLimit, KeyRange, Put, Range, RequestId};
 
 use crate::machine;
 use crate::oracle::{BrokenPromise, hold};
@@ -94,8 +95,17 @@ impl Locker {
     }
 }
 
+/// The kind of lock that the locker with this lease asks for. Half of all leases are exclusive.
+fn holder_limit(lease: i64) -> HolderLimit {
+    match lease % 4 {
+        0 => HolderLimit::SHARED,
+        1 => HolderLimit::permits(2).unwrap_or(HolderLimit::EXCLUSIVE),
+        _ => HolderLimit::EXCLUSIVE,
+    }
+}
+
 fn lock_key(lease: i64) -> String {
-    format!("{LINE}{lease:x}")
+    String::from_utf8_lossy(&holder_limit(lease).key(LINE.as_bytes(), lease)).into_owned()
 }
 
 impl World {
@@ -170,7 +180,9 @@ impl World {
             let command = machine::command(&call);
             return self.locker_writes(number, target, call, command);
         }
-        let call = Call::Put { key: STOCK.to_owned(), value: format!("{token} {number}.{writes}") };
+        // The checker reads the holder's limit from the suffix of its token.
+        let suffix = key.find('.').map_or("", |at| &key[at..]);
+        let call = Call::Put { key: STOCK.to_owned(), value: format!("{token}{suffix} {number}.{writes}") };
         let request = locker.rng.chance(500).then_some(RequestId { session: locker.lease, number: writes });
         let guard = Guard { fence: Some(Fence { lock_key: key.into(), token }), request };
         let command = machine::guarded(machine::command(&call), guard);
@@ -251,15 +263,20 @@ impl World {
         let (now, overview) = (process.latest, process.machine.reader().overview());
         match word {
             LeaderWord::Turn { locker } => {
-                let line = process.machine.line(LINE);
+                let (line, view) = (process.machine.line(LINE), process.machine.view());
                 let Some(locker) = self.lockers.get_mut(locker) else { return Ok(()) };
                 let LockStage::InLine { token } = locker.stage else { return Ok(()) };
                 let own = (lock_key(locker.lease), token);
-                if line.first() == Some(&own) {
+                let older = Range { range: KeyRange::prefix(LINE), max_create_revision: token - 1, ..Range::default() };
+                let older = view.range(&older).map(|found| found.kvs).unwrap_or_default();
+                if !line.contains(&own) {
+                    locker.stage = LockStage::Leaseless;
+                } else if holder_limit(locker.lease).holds_behind(&older) {
                     locker.stage = LockStage::Holding { token };
                     self.count("locks taken");
-                } else if !line.contains(&own) {
-                    locker.stage = LockStage::Leaseless;
+                    if !older.is_empty() {
+                        self.count("locks taken together with other holders");
+                    }
                 }
             }
             LeaderWord::Latest { call } => {
@@ -327,7 +344,9 @@ impl World {
     /// I9: a lease must not expire before its guaranteed deadline.
     pub(crate) fn check_expiry(&self, client: u64, call: &Call) -> Result<(), BrokenPromise> {
         let lease = match call {
-            Call::DeleteRange { key, .. } if client == EXPIRIES => key.strip_prefix(LINE),
+            Call::DeleteRange { key, .. } if client == EXPIRIES => {
+                key.strip_prefix(LINE).and_then(|name| name.split('.').next())
+            }
             _ => None,
         };
         let Some(lease) = lease.and_then(|lease| i64::from_str_radix(lease, 16).ok()) else { return Ok(()) };

@@ -100,6 +100,7 @@ pub use model::corruption::{AlarmOrigin, CorruptAlarm};
 pub use model::error::{AuthError, RestoreRefusal, StateError};
 pub use model::guard::{Fence, Guard, RequestId};
 pub use model::history::RestoreStamp;
+pub use model::holder_limit::HolderLimit;
 pub use model::kv::validate::Limits;
 pub use model::kv::{
     Compare, CompareResult, CompareTarget, DeleteRange, KeyRange, Put, Range, SortOrder, SortTarget, Txn, TxnOp,
@@ -149,5 +150,5 @@ pub mod transaction {
         BeginTransaction, PARTICIPANTS_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_MAX, TransactionAnswer,
         TransactionCommand, made_ms, share_keys,
     };
-    pub use crate::storage::catalog::transaction::export::describe_transactions;
+    pub use crate::storage::catalog::transaction::export::{describe_transactions, prepared_transactions};
 }

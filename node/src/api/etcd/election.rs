@@ -13,6 +13,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use crate::api::etcd::lock_queue;
+use crate::api::etcd::lock_terms::LockTerms;
 use crate::api::request::{convert, status};
 use crate::api::{Api, ForLearner};
 use crate::features::watch::Filters;
@@ -57,8 +58,9 @@ impl Api {
 impl Election for Api {
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> Result<Response<pb::CampaignResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        let terms = LockTerms::of(request.metadata())?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let (elected, revision) = self.await_turn(&name, lease, value).await?;
+        let (elected, revision) = self.await_turn(&name, lease, value, terms).await?;
         let fence = elected.fence();
         let leader = pb::LeaderKey { name, key: elected.key, rev: elected.revision, lease: elected.lease };
         let answer = pb::CampaignResponse { header: Some(self.header(revision)), leader: Some(leader) };

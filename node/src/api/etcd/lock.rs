@@ -6,14 +6,16 @@ use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockRe
 use quorate_state::{Command, DeleteRange, KeyRange};
 use tonic::{Request, Response, Status};
 
+use crate::api::etcd::lock_terms::LockTerms;
 use crate::api::{Api, ForLearner};
 
 #[tonic::async_trait]
 impl Lock for Api {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
+        let terms = LockTerms::of(request.metadata())?;
         let LockRequest { name, lease } = request.into_inner();
-        let (holder, revision) = self.await_turn(&name, lease, Bytes::new()).await?;
+        let (holder, revision) = self.await_turn(&name, lease, Bytes::new(), terms).await?;
         let fence = holder.fence();
         Ok(self.with_fence(LockResponse { header: Some(self.header(revision)), key: holder.key }, &fence))
     }

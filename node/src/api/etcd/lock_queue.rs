@@ -2,19 +2,21 @@
 //!
 //! Each contender creates a key `name/LEASE` that is attached to its lease. The key with the lowest create revision holds the
 //! lock. etcd's client libraries use the same keys, so client-side and server-side contenders can share a queue.
+//! Keys of shared locks and semaphores have a suffix that admits further holders; see [`HolderLimit`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_state::{
-    Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Fence, KeyAccess, KeyRange, KeyValue, Put,
-    Range, Response, SortOrder, SortTarget, Txn, TxnOp, View,
+    Caller, Command, Compare, CompareResult, CompareTarget, DeleteRange, Feature, Fence, HolderLimit, KeyAccess,
+    KeyRange, KeyValue, Put, Range, Response, SortOrder, SortTarget, Txn, TxnOp, View,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 use crate::api::Api;
+use crate::api::etcd::lock_terms::{LockTerms, busy};
 use crate::api::request::status;
 use crate::config::synchronous::{self, OwnTerms};
 use crate::features::watch::{Filters, Hub, Sink, WatcherKey};
@@ -24,6 +26,8 @@ use crate::replica::handle::CallError;
 const TTL_WITHOUT_LEASE: i64 = 60;
 /// Retry interval for removing a key from the queue while there is no leader.
 const LEAVE_PAUSE: Duration = Duration::from_secs(1);
+/// A waiter that depends on more keys than this watches the whole queue, so that it needs few watchers.
+const WATCHED_KEYS_MAX: usize = 8;
 
 /// A key in a wait queue.
 #[derive(Clone, Debug)]
@@ -32,7 +36,7 @@ pub(crate) struct Contender {
     /// The key's create revision. It orders the queue and distinguishes this key from a later one with the same name.
     pub revision: i64,
     pub lease: i64,
-    prefix: Bytes,
+    limit: HolderLimit,
     value: Bytes,
 }
 
@@ -53,11 +57,6 @@ pub(crate) fn line_of(name: &[u8]) -> KeyRange {
     KeyRange::prefix(prefix_of(name))
 }
 
-/// Whether the key is named after its lease, as every queue key is.
-fn is_contender(kv: &KeyValue) -> bool {
-    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
-}
-
 /// A compare that succeeds if the key was created at `revision`. With 0, it succeeds if the key does not exist.
 pub(crate) fn is_created_at(key: &Bytes, revision: i64) -> Compare {
     let target = CompareTarget::CreateRevision(revision);
@@ -76,22 +75,30 @@ pub(crate) fn deletion(key: &Bytes, revision: i64) -> Command {
     Txn { compares, success, failure: Vec::new() }.into()
 }
 
-/// The first key in a queue or, with `below`, the last key created before that revision.
-fn in_line(view: &View, prefix: &Bytes, below: Option<i64>) -> Result<Option<Arc<KeyValue>>, Status> {
-    let range = Range {
-        range: KeyRange::prefix(prefix.clone()),
-        limit: 1,
+/// The keys that a contender created at `revision` waits for. See [`HolderLimit::blockers`].
+fn blockers(view: &View, name: &[u8], limit: HolderLimit, revision: i64) -> Result<Vec<Arc<KeyValue>>, Status> {
+    let older = Range {
+        range: line_of(name),
+        // An exclusive contender waits for its predecessor, whatever the other keys are.
+        limit: i64::from(limit == HolderLimit::EXCLUSIVE),
         sort_target: SortTarget::CreateRevision,
-        sort_order: if below.is_some() { SortOrder::Descend } else { SortOrder::Ascend },
-        max_create_revision: below.map_or(0, |below| below - 1),
+        sort_order: SortOrder::Descend,
+        max_create_revision: revision - 1,
         ..Range::default()
     };
-    Ok(view.range(&range).map_err(status::of_state)?.kvs.pop())
+    Ok(limit.blockers(&view.range(&older).map_err(status::of_state)?.kvs))
 }
 
-/// The current holder of the lock or election.
+/// The oldest key in a queue, which always holds the lock or leads the election.
 pub(crate) fn first_in_line(view: &View, name: &[u8]) -> Result<Option<Arc<KeyValue>>, Status> {
-    in_line(view, &prefix_of(name), None)
+    let (sort_target, sort_order) = (SortTarget::CreateRevision, SortOrder::Ascend);
+    let oldest = Range { range: line_of(name), limit: 1, sort_target, sort_order, ..Range::default() };
+    Ok(view.range(&oldest).map_err(status::of_state)?.kvs.pop())
+}
+
+/// The error for a contender that is blocked in `view` and will not wait any longer.
+fn busy_in(view: &View, name: &[u8]) -> Result<Status, Status> {
+    Ok(busy(&first_in_line(view, name)?.map(|oldest| oldest.key.clone()).unwrap_or_default()))
 }
 
 /// One call's claim on a queue key. If the call is cancelled before it acquires the lock, dropping this deletes the key so that
@@ -108,15 +115,30 @@ struct Place {
     written: Option<i64>,
 }
 
+impl Place {
+    /// The command that deletes the key unless another call has written it since, and the API through which to propose it.
+    fn departure(&self) -> Option<(Api, Command)> {
+        let compares = vec![is_changed_last_at(&self.contender.key, self.written?)];
+        let delete = DeleteRange { range: KeyRange::one(self.contender.key.clone()), prev_kv: false };
+        let txn = Txn { compares, success: vec![TxnOp::DeleteRange(delete)], failure: Vec::new() };
+        // The key must be deleted even if the caller has lost the permission to delete it.
+        Some((self.api.acting_as(Caller::System), txn.into()))
+    }
+
+    /// Deletes the key before the call returns, so that the key cannot block the client's next attempt.
+    async fn leave(&mut self) {
+        if let Some((api, deletion)) = self.departure()
+            && api.propose(&deletion).await.is_ok()
+        {
+            self.written = None;
+        }
+    }
+}
+
 impl Drop for Place {
     fn drop(&mut self) {
-        let Some(written) = self.written else { return };
-        // The key must go even if the caller has lost the permission to delete it.
-        let (api, key) = (self.api.acting_as(Caller::System), self.contender.key.clone());
+        let Some((api, deletion)) = self.departure() else { return };
         tokio::spawn(async move {
-            let compares = vec![is_changed_last_at(&key, written)];
-            let delete = TxnOp::DeleteRange(DeleteRange { range: KeyRange::one(key), prev_kv: false });
-            let deletion = Txn { compares, success: vec![delete], failure: Vec::new() }.into();
             while api.propose(&deletion).await.is_err() && !api.handle().shared.is_ending() {
                 sleep(LEAVE_PAUSE).await;
             }
@@ -125,26 +147,61 @@ impl Drop for Place {
 }
 
 impl Api {
-    /// Joins the queue for `name` and waits until this contender is first.
-    pub(crate) async fn await_turn(&self, name: &[u8], lease: i64, value: Bytes) -> Result<(Contender, i64), Status> {
-        let line = line_of(name);
+    /// Joins the queue for `name` and waits until this contender holds the lock.
+    pub(super) async fn await_turn(
+        &self,
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
+        LockTerms { limit, wait }: LockTerms,
+    ) -> Result<(Contender, i64), Status> {
+        let (line, deadline) = (line_of(name), wait.map(|wait| Instant::now() + wait));
         self.authorize(&self.handle().overview(), |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
+        if limit != HolderLimit::EXCLUSIVE {
+            self.require_shared_locks().await?;
+        }
+        if wait == Some(Duration::ZERO) {
+            self.refuse_if_busy(name, lease, limit).await?;
+        }
         let lease = if lease == 0 { self.grant(0, TTL_WITHOUT_LEASE).await?.id } else { lease };
         loop {
             // Use a separate task, so that the write completes and is undone even if this call is cancelled.
-            let (api, name, value) = (self.clone(), name.to_vec(), value.clone());
-            let entering = tokio::spawn(async move { api.enter(&name, lease, value).await });
+            let (api, owned_name, value) = (self.clone(), name.to_vec(), value.clone());
+            let entering = tokio::spawn(async move { api.enter(&owned_name, lease, limit, value).await });
             let mut place = entering.await.map_err(|_| status::of_call(CallError::Stopped))??;
-            if let Some(revision) = self.wait_in_line(&mut place).await? {
+            if let Some(revision) = self.wait_in_line(name, &mut place, deadline).await? {
                 place.written = None;
                 return Ok((place.contender.clone(), revision));
             }
         }
     }
 
-    async fn enter(self, name: &[u8], lease: i64, value: Bytes) -> Result<Place, Status> {
-        let prefix = prefix_of(name);
-        let key = Bytes::from([&prefix[..], format!("{lease:x}").as_bytes()].concat());
+    /// Older members would reject the fence of every holder except the oldest.
+    async fn require_shared_locks(&self) -> Result<(), Status> {
+        if self.handle().overview().require(Feature::SharedLocks).is_ok() {
+            return Ok(());
+        }
+        let overview = self.await_feature(Feature::SharedLocks).await?;
+        overview.require(Feature::SharedLocks).map_err(|_| {
+            status::not_all_members_can("a shared lock or semaphore", Feature::SharedLocks, overview.cluster_version())
+        })
+    }
+
+    /// Answers a contender that will not wait without writing its key, which could make a free lock look busy to others.
+    async fn refuse_if_busy(&self, name: &[u8], lease: i64, limit: HolderLimit) -> Result<(), Status> {
+        let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
+        self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line_of(name))).await?;
+        // A retried call may already have a key in the queue, and may even hold the lock.
+        let is_queued = view.get(&limit.key(&prefix_of(name), lease)).is_some();
+        if is_queued || blockers(&view, name, limit, i64::MAX)?.is_empty() {
+            Ok(())
+        } else {
+            Err(busy_in(&view, name)?)
+        }
+    }
+
+    async fn enter(self, name: &[u8], lease: i64, limit: HolderLimit, value: Bytes) -> Result<Place, Status> {
+        let key = limit.key(&prefix_of(name), lease);
         let put = Put { key: key.clone(), value: value.clone(), lease, ..Put::default() };
         let get = Range { range: KeyRange::one(key.clone()), ..Range::default() };
         let txn = Txn {
@@ -160,7 +217,7 @@ impl Api {
             _ => None,
         };
         let revision = found.as_ref().map_or(result.revision, |found| found.create_revision);
-        let contender = Contender { key, revision, lease, prefix, value };
+        let contender = Contender { key, revision, lease, limit, value };
         if found.as_ref().is_some_and(|found| found.value != contender.value) {
             self.proclaim_as(&contender.key, contender.revision, contender.value.clone()).await?;
         }
@@ -188,7 +245,7 @@ impl Api {
         let is_enforced = synchronous::is_enforced(self.current_overview().await?.catalog());
         if is_enforced {
             let found = self.handle().linearizable_view().await.map_err(status::of_call)?.get(key);
-            if found.is_some_and(|kv| !is_contender(&kv)) {
+            if found.is_some_and(|kv| HolderLimit::stated_by(&kv).is_none()) {
                 return Ok(self.write(command, None, OwnTerms::default()).await?.answer);
             }
         }
@@ -204,14 +261,18 @@ impl Api {
         }
     }
 
-    /// Waits until the contender is first and returns that revision. Returns `None` if the call that created the key has deleted
+    /// Waits until the contender holds the lock and returns that revision. Returns `None` if the call that created the key has deleted
     /// it while the lease is still alive, so the caller must join again.
-    async fn wait_in_line(&self, place: &mut Place) -> Result<Option<i64>, Status> {
-        let contender = place.contender.clone();
-        let line = KeyRange::prefix(contender.prefix.clone());
+    async fn wait_in_line(
+        &self,
+        name: &[u8],
+        place: &mut Place,
+        deadline: Option<Instant>,
+    ) -> Result<Option<i64>, Status> {
+        let (contender, line) = (place.contender.clone(), line_of(name));
         loop {
-            // Check in one view that the key still exists and is first, so that a contender with an expired lease never gets the
-            // lock.
+            // Check in one view that the key still exists and is not blocked, so that a contender with an expired lease never
+            // gets the lock.
             let view = self.handle().linearizable_view().await.map_err(status::of_call)?;
             self.authorize(&view, |rights| rights.range(KeyAccess::ReadWrite, &line)).await?;
             if view.leases().get(contender.lease).is_some_and(|lease| view.catalog().is_inherited(lease)) {
@@ -221,7 +282,8 @@ impl Api {
                 let may_enter_again = place.written.is_none() && view.leases().get(contender.lease).is_some();
                 return if may_enter_again { Ok(None) } else { Err(status::session_expired()) };
             };
-            let Some(before) = in_line(&view, &contender.prefix, Some(contender.revision))? else {
+            let blockers = blockers(&view, name, contender.limit, contender.revision)?;
+            if blockers.is_empty() {
                 if place.written == Some(own.mod_revision) {
                     return Ok(Some(view.revision()));
                 }
@@ -231,12 +293,13 @@ impl Api {
                     Some(revision) => return Ok(Some(revision)),
                     None => continue,
                 }
-            };
-            if place.written.is_none() {
-                // The key does not hold the lock yet, so this call may take it over. That is only safe while a predecessor
+            }
+            if let (None, [before]) = (place.written, &blockers[..]) {
+                // The key does not hold the lock yet, so this call may take it over. That is only safe while its blocker
                 // exists, since afterwards another call may have been granted the lock. As in `await_turn`, the task owns the
-                // place, so the key is removed even if the call is cancelled meanwhile.
-                let (api, contender) = (self.clone(), contender.clone());
+                // place, so the key is removed even if the call is cancelled meanwhile. The blockers of a semaphore's waiter may
+                // not fit in one Txn, so that key is taken over only when it holds the lock.
+                let (api, contender, before) = (self.clone(), contender.clone(), before.clone());
                 let taking = tokio::spawn(async move {
                     let written = api.take_over(&own, Some(&before)).await;
                     written.map(|written| Place { api, contender, written })
@@ -244,12 +307,24 @@ impl Api {
                 *place = taking.await.map_err(|_| status::of_call(CallError::Stopped))??;
                 continue;
             }
-            let keys = [before.key.clone(), contender.key.clone()].map(KeyRange::one);
-            let deletes = Filters { no_puts: true, no_deletes: false };
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                let error = busy_in(&view, name)?;
+                place.leave().await;
+                return Err(error);
+            }
+            let watched = match blockers.len() {
+                ..=WATCHED_KEYS_MAX => blockers.iter().chain([&own]).map(|kv| KeyRange::one(kv.key.clone())).collect(),
+                _ => vec![line.clone()],
+            };
             // Release the view before waiting, which may take days.
             let revision = view.revision();
             drop(view);
-            self.await_event(revision, &keys, deletes).await?;
+            let deletion = self.await_event(revision, &watched, Filters { no_puts: true, no_deletes: false });
+            match deadline {
+                // After the deadline, one more linearizable read tells a busy lock from an outage.
+                Some(deadline) => timeout_at(deadline, deletion).await.unwrap_or(Ok(()))?,
+                None => deletion.await?,
+            }
         }
     }
 

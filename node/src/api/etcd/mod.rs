@@ -9,5 +9,6 @@ pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod lock_queue;
+mod lock_terms;
 pub(crate) mod maintenance;
 pub(crate) mod watch;

@@ -21,6 +21,12 @@ pub(crate) const FENCE: &str = "quorate-fence";
 /// Makes a write execute at most once.
 pub(crate) const REQUEST_ID: &str = "quorate-request-id";
 
+/// Makes a lock shared or a semaphore, and limits the wait for a lock.
+pub(crate) const LOCK_LIMIT: &str = "quorate-lock-limit";
+pub(crate) const LOCK_WAIT: &str = "quorate-lock-wait";
+/// In the error for a busy lock: the oldest key of the lock's queue.
+pub(crate) const BLOCKING_KEY: &str = "quorate-blocking-key";
+
 /// The replication policy of a write, its timeout, and the action at the timeout.
 pub(crate) const ACK: &str = "quorate-ack";
 pub(crate) const ACK_TIMEOUT: &str = "quorate-ack-timeout";
@@ -43,6 +49,8 @@ const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 pub(crate) const EXECUTE: &str = "/quorate.v1.Transactions/Execute";
+const LOCK: &str = "/v3lockpb.Lock/Lock";
+const CAMPAIGN: &str = "/v3electionpb.Election/Campaign";
 const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// The calls that honor each header. The handler checks whether the header suits the request.
@@ -54,6 +62,8 @@ const HONOURED_BY: &[(&str, &[&str])] = &[
     (ACK, &[PUT, DELETE_RANGE, TXN]),
     (ACK_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
     (ON_TIMEOUT, &[PUT, DELETE_RANGE, TXN]),
+    (LOCK_LIMIT, &[LOCK, CAMPAIGN]),
+    (LOCK_WAIT, &[LOCK, CAMPAIGN]),
 ];
 
 /// The error for a call with an unknown, unsupported or repeated header.

@@ -9,6 +9,7 @@ pub mod error;
 pub mod guard;
 pub(crate) mod hash;
 pub mod history;
+pub(crate) mod holder_limit;
 pub(crate) mod kv;
 pub mod lease;
 pub(crate) mod lease_remainder;

@@ -7,6 +7,7 @@ use crate::model::cluster_version::Feature;
 use crate::model::codec::{get_u64, put_u64};
 use crate::model::error::StateError;
 use crate::model::guard::Fence;
+use crate::model::holder_limit::HolderLimit;
 use crate::model::sessions::{ClientSession, SESSIONS_MAX};
 use crate::storage::catalog::Table;
 use crate::storage::state::State;
@@ -27,11 +28,8 @@ impl<S: Store> State<S> {
         is_own: impl Fn(TransactionId) -> bool,
     ) -> Result<(), StateError> {
         let line = fence.line().ok_or(StateError::NotALockKey)?;
-        if self.living(&fence.lock_key).is_none_or(|kv| kv.create_revision != fence.token)
-            || self.catalog.predates_restore(fence.token)
-        {
-            return Err(StateError::LockLost);
-        }
+        let own = self.living(&fence.lock_key).filter(|kv| kv.create_revision == fence.token);
+        let own = own.filter(|_| !self.catalog.predates_restore(fence.token)).ok_or(StateError::LockLost)?;
         let contenders = || self.store.scan(&line, self.revision);
         if self.require(Feature::SettledFences).is_ok() && self.catalog.locked_by(&line).is_some() {
             let relevant = contenders().filter(|kv| kv.create_revision < fence.token || kv.key == fence.lock_key);
@@ -41,11 +39,12 @@ impl<S: Store> State<S> {
             }
         }
         // A contender that is still waiting has a key too.
-        let is_first = contenders().all(|kv| kv.create_revision >= fence.token);
-        if is_first { Ok(()) } else { Err(StateError::LockNotHeld) }
+        let limit = self.require(Feature::SharedLocks).map_or(HolderLimit::EXCLUSIVE, |()| HolderLimit::of(own));
+        let older = contenders().filter(|kv| kv.create_revision < fence.token);
+        if limit.holds_behind(older) { Ok(()) } else { Err(StateError::LockNotHeld) }
     }
 
-    /// The session of a lease, which may have made no request yet.
+    /// The session of a lease. The session is empty if the lease has made no request yet.
     pub(crate) fn session(&self, lease: i64) -> Result<ClientSession, StateError> {
         if self.leases.get(lease).is_none_or(|lease| self.catalog.is_inherited(lease)) {
             return Err(StateError::SessionNotFound);
@@ -65,7 +64,7 @@ impl<S: Store> State<S> {
         self.set_entry(Table::Sessions, &lease.to_be_bytes(), Some(encoded));
     }
 
-    /// Call when the lease has ended.
+    /// Deletes the session of a lease that has ended.
     pub(crate) fn close_session(&mut self, lease: i64) {
         if self.catalog.get(Table::Sessions, &lease.to_be_bytes()).is_some() {
             self.set_entry(Table::Sessions, &lease.to_be_bytes(), None);

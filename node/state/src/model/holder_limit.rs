@@ -1,0 +1,145 @@
+//! Decides which keys in a lock's wait queue hold the lock.
+//!
+//! Each key states in its name how many holders it tolerates, itself included. A key holds the lock if the keys up to and
+//! including it, in order of creation, do not exceed the limit of any of them. Keys only ever join at the end of the queue, so a
+//! holder remains a holder until its own key is deleted.
+//!
+//! Granting a lock and checking a fence both use this rule.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::version::KeyValue;
+
+/// The most holders that a key in a wait queue tolerates, itself included.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct HolderLimit(usize);
+
+impl HolderLimit {
+    pub const EXCLUSIVE: HolderLimit = HolderLimit(1);
+    pub const SHARED: HolderLimit = HolderLimit(usize::MAX);
+    /// The size of the largest semaphore.
+    pub const PERMITS_MAX: usize = 1_000;
+
+    /// The limit of a semaphore, or `None` if `count` is not between 1 and [`HolderLimit::PERMITS_MAX`].
+    pub fn permits(count: usize) -> Option<HolderLimit> {
+        (1..=HolderLimit::PERMITS_MAX).contains(&count).then_some(HolderLimit(count))
+    }
+
+    /// The queue key of a contender: `prefix`, its lease ID in hexadecimal, and `.shared` or `.maxN` unless it is exclusive.
+    pub fn key(self, prefix: &[u8], lease: i64) -> Bytes {
+        let name = match self {
+            HolderLimit::EXCLUSIVE => format!("{lease:x}"),
+            HolderLimit::SHARED => format!("{lease:x}.shared"),
+            HolderLimit(count) => format!("{lease:x}.max{count}"),
+        };
+        [prefix, name.as_bytes()].concat().into()
+    }
+
+    /// The limit that a key states, or `None` if [`HolderLimit::key`] would not give that name to a key with its lease.
+    pub fn stated_by(kv: &KeyValue) -> Option<HolderLimit> {
+        let start = kv.key.iter().rposition(|byte| *byte == b'/')? + 1;
+        let name = std::str::from_utf8(&kv.key[start..]).ok()?;
+        let limit = match name.split_once('.') {
+            None => HolderLimit::EXCLUSIVE,
+            Some((_, "shared")) => HolderLimit::SHARED,
+            Some((_, suffix)) => HolderLimit::permits(suffix.strip_prefix("max")?.parse().ok()?)?,
+        };
+        (kv.lease != 0 && limit.key(b"", kv.lease) == name).then_some(limit)
+    }
+
+    /// The limit of any key in a queue. A key that states no limit is exclusive, as it is for etcd's clients.
+    pub fn of(kv: &KeyValue) -> HolderLimit {
+        HolderLimit::stated_by(kv).unwrap_or(HolderLimit::EXCLUSIVE)
+    }
+
+    /// Whether a key with this limit holds the lock, given all older keys of its queue in any order.
+    pub fn holds_behind<'a>(self, older: impl IntoIterator<Item = &'a Arc<KeyValue>>) -> bool {
+        let (mut holders, mut lowest) = (1, self);
+        older.into_iter().all(|kv| {
+            (holders, lowest) = (holders + 1, lowest.min(HolderLimit::of(kv)));
+            holders <= lowest.0
+        })
+    }
+
+    /// A few of the `older` keys, of which at least one must be deleted before a key with this limit can hold the lock. The result
+    /// is empty if the key holds the lock already. `older` is sorted from the newest key to the oldest.
+    ///
+    /// Waiting for only these keys keeps a release from waking every waiter.
+    pub fn blockers(self, older: &[Arc<KeyValue>]) -> Vec<Arc<KeyValue>> {
+        if self.holds_behind(older) {
+            return Vec::new();
+        }
+        let limits = older.iter().map(|kv| HolderLimit::of(kv)).enumerate();
+        match limits.min_by_key(|(_, limit)| *limit).filter(|(_, limit)| *limit < self) {
+            None => older[..self.0].to_vec(),
+            Some((at, HolderLimit::EXCLUSIVE)) => vec![older[at].clone()],
+            Some((at, HolderLimit(count))) => {
+                older[..count].iter().chain(older.get(at).filter(|_| at >= count)).cloned().collect()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: [HolderLimit; 4] = [HolderLimit::EXCLUSIVE, HolderLimit(2), HolderLimit(3), HolderLimit::SHARED];
+
+    /// The keys of a queue, from the oldest to the newest.
+    fn queue(limits: &[HolderLimit]) -> Vec<Arc<KeyValue>> {
+        let key = |(lease, limit): (i64, &HolderLimit)| KeyValue {
+            key: limit.key(b"l/", lease),
+            lease,
+            ..KeyValue::default()
+        };
+        (1..).zip(limits).map(key).map(Arc::new).collect()
+    }
+
+    /// Every queue of five keys.
+    fn all_queues() -> impl Iterator<Item = [HolderLimit; 5]> {
+        (0..4_usize.pow(5)).map(|number| std::array::from_fn(|at| LIMITS[(number >> (2 * at)) % 4]))
+    }
+
+    #[test]
+    fn only_a_key_that_is_named_after_its_lease_states_a_limit() {
+        for (key, lease, limit) in [
+            ("l/1f", 0x1f, Some(HolderLimit::EXCLUSIVE)),
+            ("a.b/1f.shared", 0x1f, Some(HolderLimit::SHARED)),
+            ("l/1f.max1000", 0x1f, Some(HolderLimit(1_000))),
+            ("l/1f.shared", 0x20, None),
+            ("l/0.shared", 0, None),
+            ("l/1f.max0", 0x1f, None),
+            ("l/1f.max02", 0x1f, None),
+            ("l/1f.max1001", 0x1f, None),
+            ("1f.shared", 0x1f, None),
+        ] {
+            let kv = KeyValue { key: key.into(), lease, ..KeyValue::default() };
+            assert_eq!(HolderLimit::stated_by(&kv), limit, "{key}");
+        }
+    }
+
+    #[test]
+    fn the_holders_are_the_longest_start_of_the_queue_that_exceeds_no_holders_limit() {
+        for limits in all_queues() {
+            let keys = queue(&limits);
+            let fits = |count: &usize| limits[..*count].iter().all(|limit| *count <= limit.0);
+            let expected = (1..=limits.len()).rfind(fits).unwrap();
+            for (at, limit) in limits.iter().enumerate() {
+                assert_eq!(limit.holds_behind(&keys[..at]), at < expected, "key {at} of {limits:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_waiter_cannot_hold_the_lock_while_all_of_its_blockers_exist() {
+        for [own, older @ ..] in all_queues() {
+            let keys = queue(&older);
+            let blockers = own.blockers(&keys);
+            assert_eq!(blockers.is_empty(), own.holds_behind(&keys), "{own:?} behind {older:?}");
+            assert_eq!(blockers.is_empty(), own.holds_behind(&blockers), "{own:?} behind {older:?}");
+        }
+    }
+}
