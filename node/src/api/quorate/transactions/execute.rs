@@ -20,7 +20,7 @@ use crate::api::etcd::kv;
 use crate::api::request::details::{self, ErrorDetails};
 use crate::api::request::{headers, status};
 use crate::features::transactions::wire::ShareCaller;
-use crate::features::transactions::{PREPARE_TIMEOUT, unix_ms};
+use crate::features::transactions::{PREPARE_TIMEOUT, aborts, unix_ms};
 use crate::replica::handle::{CallError, TransactionNews};
 
 fn hash_of(shares: &[pb::Share]) -> u64 {
@@ -30,6 +30,11 @@ fn hash_of(shares: &[pb::Share]) -> u64 {
         context.update(&one);
     }
     context.finish().as_ref()[..8].iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte))
+}
+
+fn append(share: &mut pb::Share, other: pb::Share) {
+    share.compare.extend(other.compare);
+    share.operations.extend(other.operations);
 }
 
 /// What the caller gets for a commit that a participant has yet to apply.
@@ -77,8 +82,8 @@ impl Api {
         metadata: &MetadataMap,
         request: pb::ExecuteRequest,
     ) -> Result<pb::Transaction, Status> {
-        let (protocol, partial) = (protocol(&request)?, PartialCommit::of(metadata)?);
-        let pb::ExecuteRequest { client_id: given, shares, protocol: _, lock_wait_ms } = request;
+        let partial = protocol(&request).and_then(|_| PartialCommit::of(metadata))?;
+        let pb::ExecuteRequest { client_id: given, shares, protocol: requested, lock_wait_ms } = request;
         if lock_wait_ms >= PREPARE_TIMEOUT_MS {
             return Err(Status::invalid_argument(format!(
                 "lock_wait_ms: {lock_wait_ms} is too long, as a transaction without all votes is aborted after {PREPARE_TIMEOUT_MS} \
@@ -106,7 +111,13 @@ impl Api {
             let what = format!("{} on Execute", headers::FENCE);
             return Err(status::not_all_members_can(&what, Feature::CombinedGuarantees, overview.cluster_version()));
         }
-        let participants = self.enlist(shares, &caller).await?;
+        // Merging shares can leave too few participants for three-phase commit, so the protocol is checked again.
+        let merged = pb::ExecuteRequest {
+            shares: self.name_own_share(shares).await?,
+            protocol: requested,
+            ..Default::default()
+        };
+        let (protocol, participants) = (protocol(&merged)?, self.enlist(merged.shares, &caller).await?);
         let begin = BeginTransaction { client_id, request_hash, now_ms, lock_wait_ms, protocol, participants };
         let command = match fence {
             Some(fence) => TransactionCommand::BeginFenced { begin, fence, incarnation },
@@ -119,6 +130,31 @@ impl Api {
             ));
         }
         self.report_outcome(&overview, number, partial).await
+    }
+
+    /// Gives a share without a participant name to this cluster, whose name clients need not know. If another share names this
+    /// cluster, the unnamed share is appended to it.
+    async fn name_own_share(&self, mut shares: Vec<pb::Share>) -> Result<Vec<pb::Share>, Status> {
+        let unnamed = shares.extract_if(.., |one| one.participant.is_empty()).reduce(|mut own, next| {
+            append(&mut own, next);
+            own
+        });
+        let Some(mut own) = unnamed else { return Ok(shares) };
+        let (links, cluster) = (&self.transactions().links, self.transactions().cluster());
+        for one in &mut shares {
+            if links.history(&one.participant).await.map_err(details::rejected)?.cluster == cluster {
+                append(one, own);
+                return Ok(shares);
+            }
+        }
+        own.participant = links.name_of(cluster).await.ok_or_else(|| {
+            details::rejected(Status::failed_precondition(
+                "shares: a share without a participant name, which an idempotency key adds, is for the coordinating cluster, but \
+                 no reachable participant is this cluster: set participant/NAME to its own client URLs",
+            ))
+        })?;
+        shares.push(own);
+        Ok(shares)
     }
 
     /// Validates the shares and resolves the name of each participant to its current cluster.
@@ -157,7 +193,9 @@ impl Api {
     ) -> Result<pb::Transaction, Status> {
         let id = overview.catalog().transaction_id(self.transactions().cluster(), number);
         let record = self.outcome(id, partial.report_by).await?;
-        if record.decision() == Some(false) {
+        if record.decision() == Some(false)
+            && record.cause.as_ref().is_none_or(|cause| aborts::may_follow_a_restore(cause.kind))
+        {
             // The abort may mean that a participant was replaced or restored, which only the leader has noticed.
             record.participants.iter().for_each(|one| self.transactions().links.forget_history(&one.name));
         }
