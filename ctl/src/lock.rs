@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use quorate_client::Lock;
+use quorate_client::{Client, Error, Lock, LockOptions, Reason};
 use quorate_process::note;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use serde_json::json;
@@ -29,9 +29,12 @@ const LEAVE_QUEUE: Duration = Duration::from_millis(300);
 const HELP: &str = "\
 Without a command, quoratectl prints the fence and waits for a signal.
 
-A command inherits the endpoints and credentials. It also gets QUORATE_FENCE, which fences its quoratectl writes, and
-ETCD_LOCK_KEY and ETCD_LOCK_REV. quoratectl exits with the command's status. If the lock is lost, the command gets
-SIGTERM, then SIGKILL after two seconds, and the status is 3.";
+A command inherits the endpoints and credentials. It also gets QUORATE_FENCE, which fences the writes of quoratectl
+and of clients that are configured from the environment, and ETCD_LOCK_KEY and ETCD_LOCK_REV. quoratectl exits with the
+command's status. If the lock is lost, the command gets SIGTERM, then SIGKILL after two seconds, and the status is 3.
+
+With --try or --wait, a lock that stays busy fails with the reason LOCK_BUSY, and the error names the key that holds it.
+An unreachable cluster fails with another reason.";
 
 #[derive(Args, Debug)]
 struct HoldArgs {
@@ -41,6 +44,12 @@ struct HoldArgs {
     /// Give up after waiting this long [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = wait_limit)]
     wait: Option<Duration>,
+    /// Fail at once instead of waiting
+    #[arg(long = "try", conflicts_with = "wait")]
+    try_only: bool,
+    /// Exit with this status instead of 1 if --try or --wait gives up because another process is the holder
+    #[arg(long, value_name = "STATUS")]
+    busy_exit_code: Option<u8>,
     /// The command to run, with its arguments
     #[arg(trailing_var_arg = true)]
     command: Vec<OsString>,
@@ -50,6 +59,12 @@ struct HoldArgs {
 #[command(after_help = HELP)]
 pub(crate) struct LockArgs {
     name: String,
+    /// Hold the lock together with other shared holders
+    #[arg(long, conflicts_with = "permits")]
+    shared: bool,
+    /// Take one permit of a semaphore that has this many
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    permits: Option<u32>,
     #[command(flatten)]
     hold: HoldArgs,
 }
@@ -62,7 +77,7 @@ pub(crate) struct ElectArgs {
     #[arg(required_unless_present = "listen")]
     proposal: Option<String>,
     /// Print the value of each leader instead of campaigning
-    #[arg(short, long, conflicts_with_all = ["proposal", "ttl", "wait"])]
+    #[arg(short, long, conflicts_with_all = ["proposal", "ttl", "wait", "try_only", "busy_exit_code"])]
     listen: bool,
     #[command(flatten)]
     hold: HoldArgs,
@@ -70,20 +85,25 @@ pub(crate) struct ElectArgs {
 
 fn wait_limit(text: &str) -> Result<Duration> {
     let limit = quorate_duration::parse(text)?;
-    ensure!(!limit.is_zero(), "even a free lock takes time to acquire: use a positive duration, such as 1s");
+    ensure!(!limit.is_zero(), "use a positive duration, such as 1s, or --try to fail without waiting");
     Ok(limit)
 }
 
 impl LockArgs {
     pub async fn run(self, invocation: &Invocation) -> Result<ExitCode> {
-        self.hold.run(invocation, &self.name, "").await
+        let options = self.hold.options().permits(self.permits.unwrap_or(1));
+        let options = if self.shared { options.shared() } else { options };
+        self.hold.run(invocation, &self.name, async |client| client.lock_with(&self.name, options).await).await
     }
 }
 
 impl ElectArgs {
     pub async fn run(self, invocation: &Invocation) -> Result<ExitCode> {
         if let Some(proposal) = &self.proposal {
-            return self.hold.run(invocation, &self.name, proposal).await;
+            let campaign = async |client: &Client| {
+                client.campaign_with(&self.name, proposal, self.hold.options()).await.map(Lock::from)
+            };
+            return self.hold.run(invocation, &self.name, campaign).await;
         }
         let mut leaders = invocation.client().await?.observe(&self.name);
         loop {
@@ -94,33 +114,57 @@ impl ElectArgs {
 }
 
 impl HoldArgs {
-    async fn run(&self, invocation: &Invocation, name: &str, value: &str) -> Result<ExitCode> {
+    fn options(&self) -> LockOptions {
+        let options = LockOptions::new(self.ttl);
+        self.wait.or(self.try_only.then_some(Duration::ZERO)).map_or(options, |limit| options.wait(limit))
+    }
+
+    async fn run(
+        &self,
+        invocation: &Invocation,
+        name: &str,
+        acquire: impl AsyncFnOnce(&Client) -> Result<Lock, Error>,
+    ) -> Result<ExitCode> {
         let client = invocation.client().await?;
-        let mut signals = ForwardedSignals::listen()?;
+        let (endpoints, mut signals) = (invocation.connection.config()?.endpoints, ForwardedSignals::listen()?);
         let acquired = tokio::select! {
-            held = client.campaign(name, value, self.ttl) => Ok(held?),
-            () = sleep(self.wait.unwrap_or(Duration::MAX)) => Err("timed out"),
-            _ = signals.next() => Err("interrupted"),
+            held = acquire(&client) => held.map_err(Some),
+            _ = signals.next() => Err(None),
         };
         let held = match acquired {
             Ok(held) => held,
-            Err(why) => {
+            Err(error) => {
                 sleep(LEAVE_QUEUE).await;
-                bail!("{why} while waiting for {name}");
+                return self.give_up(name, error.with_context(|| format!("interrupted while waiting for {name}"))?);
             }
         };
         let result = match self.command.split_first() {
             Some((program, args)) => {
                 let mut command = Command::new(program);
                 command.args(args).envs(invocation.connection.variables());
+                // A client library has no default endpoint, so the command gets the endpoints that are in effect.
+                if !endpoints.is_empty() {
+                    command.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
+                }
                 supervise(command, &held, &mut signals).await
             }
             None => hold(invocation, &held, &mut signals).await,
         };
-        if let Err(error) = held.resign().await {
+        if let Err(error) = held.release().await {
             note(&format!("warning: {name} may stay held until its TTL passes: {error}"));
         }
         result
+    }
+
+    fn give_up(&self, name: &str, error: Error) -> Result<ExitCode> {
+        if let Some(status) = self.busy_exit_code.filter(|_| error.reason() == Reason::LockBusy) {
+            note(&format!("quoratectl: {error}"));
+            return Ok(status.into());
+        }
+        if self.wait.is_some() && (error.reason() == Reason::LockBusy || error.is_transient()) {
+            return Err(error).with_context(|| format!("timed out while waiting for {name}"));
+        }
+        Err(error.into())
     }
 }
 

@@ -19,6 +19,12 @@ fn a_lock_is_released_however_its_command_ends() {
         ("quoratectl lock l -- quoratectl put k v", 0, "OK\n"),
         ("QUORATE_FENCE=$(quoratectl lock l printenv QUORATE_FENCE) quoratectl del k", 1, "the lock is lost"),
         ("quoratectl lock l -- quoratectl lock l --wait 200ms -- true", 1, "timed out while waiting for l"),
+        ("quoratectl lock l -- quoratectl lock l --try -- true", 1, "the lock is busy: the key l/"),
+        ("quoratectl lock l --shared -- quoratectl lock l --try --busy-exit-code 75 -- true", 75, ".shared holds it"),
+        ("quoratectl lock l --shared -- quoratectl lock l --shared --try -- quoratectl put k v", 0, "OK\n"),
+        ("s='quoratectl lock l --permits 2 --try --'; $s $s quoratectl put k v", 0, "OK\n"),
+        ("s='quoratectl lock l --permits 2 --try --'; $s $s $s true", 1, ".max2 holds it"),
+        ("quoratectl lock l --permits 0 -- true", 2, "--permits"),
         (
             "coproc quoratectl elect e me; p=$!; read <&$COPROC; read v < <(exec quoratectl elect -l e); kill $! $p; wait $p && echo $v",
             0,
