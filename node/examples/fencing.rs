@@ -61,7 +61,7 @@ struct Args {
     auditor: Option<u64>,
 }
 
-/// `node/tests/inventory.rs` calls it as well.
+/// The entry point of the example. `node/tests/inventory.rs` also calls this function.
 #[tokio::main(worker_threads = 1)]
 pub async fn main() -> Result<()> {
     let args = Args::parse();

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use common::Cluster;
 
-const NAME: &str = "frozen_holders_never_oversell_and_do_without_the_fence";
+const NAME: &str = "frozen_holders_oversell_only_without_the_fence";
 /// The minimum number of times that a holder is paused. Set this variable for a longer run.
 const FREEZES: (&str, u64) = ("TEST_FREEZES", 10);
 const SELLERS: u64 = 4;
@@ -25,7 +25,7 @@ fn main() -> anyhow::Result<()> {
     // Honor Cargo's test name filter, as the standard harness would.
     let mut names = args.iter().filter(|arg| !arg.starts_with('-')).peekable();
     if names.peek().is_none() || names.any(|name| NAME.contains(name.as_str())) {
-        tokio::runtime::Runtime::new()?.block_on(frozen_holders_never_oversell_and_do_without_the_fence());
+        tokio::runtime::Runtime::new()?.block_on(frozen_holders_oversell_only_without_the_fence());
         println!("test {NAME} ... ok");
     }
     Ok(())
@@ -44,7 +44,7 @@ fn start(cluster: &Cluster, stock: u64, more: &[&str]) -> Child {
         .expect("the example starts")
 }
 
-async fn frozen_holders_never_oversell_and_do_without_the_fence() {
+async fn frozen_holders_oversell_only_without_the_fence() {
     let freezes = std::env::var(FREEZES.0).map_or(FREEZES.1, |freezes| freezes.parse().expect("a number"));
     let (fenced, unfenced) = (Cluster::start(3, &[]), Cluster::start(1, &[]));
     fenced.leader().await;

@@ -42,7 +42,7 @@ struct IdLease {
     window: Mutex<NumberWindow>,
 }
 
-/// Reserves its number until it is dropped.
+/// A request ID whose number stays reserved until this value is dropped.
 pub(crate) struct IssuedId {
     source: Arc<IdLease>,
     number: u64,

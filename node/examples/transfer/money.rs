@@ -20,7 +20,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The outcome of a transfer.
 pub enum Moved {
     Yes,
-    /// Nothing was changed, for this reason.
+    /// The transfer changed nothing. The field gives the reason.
     No(String),
 }
 
@@ -93,7 +93,7 @@ impl Bank {
         }
     }
 
-    /// Either cluster can coordinate.
+    /// Executes the transaction. Either cluster can be its coordinator.
     async fn execute(&self, transaction: Transaction) -> quorate_client::Result<pb::Transaction> {
         self.clusters[fastrand::usize(..2)].execute(transaction.lock_wait(LOCK_WAIT)).await
     }

@@ -123,7 +123,7 @@ impl Watching {
         tokio::time::timeout(QUIET, self.responses.message()).await.is_err()
     }
 
-    /// (kind, key, revision) of the next `count` events.
+    /// Returns the kind, key and revision of each of the next `count` events.
     async fn events(&mut self, count: usize) -> Vec<(EventType, String, i64)> {
         let mut all = Vec::new();
         while all.len() < count {
@@ -237,7 +237,7 @@ async fn transactions() {
     assert_eq!(first.header.expect("a header").revision, 2);
     let second = kv.txn(create("2")).await.expect("runs").into_inner();
     assert!(!second.succeeded);
-    assert_eq!(second.header.expect("a header").revision, 2, "a branch of reads makes no revision");
+    assert_eq!(second.header.expect("a header").revision, 2, "a branch that only reads does not advance the revision");
     let Some(Answer::ResponseRange(found)) = &second.responses[0].response else { panic!("{second:?}") };
     assert_eq!(found.kvs[0].value, "1");
 
@@ -325,7 +325,7 @@ async fn watchers_share_a_stream() {
     let response = watching.next().await;
     assert_eq!((response.watch_id, response.events[0].r#type()), (7, EventType::Delete));
     watching.ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 99 })).await;
-    assert!(watching.is_quiet().await, "the cancel of an unknown watcher is answered by nothing");
+    assert!(watching.is_quiet().await, "cancelling an unknown watcher gets no response");
 }
 
 #[tokio::test]

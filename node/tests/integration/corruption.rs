@@ -1,4 +1,4 @@
-//! The CORRUPT alarm that an administrator raises. `auditor.rs` tests the one that an audit raises.
+//! The CORRUPT alarm that an administrator raises. `auditor.rs` tests the alarm that an audit raises.
 
 use quorate_proto::etcdserverpb::MemberRemoveRequest;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::common::{Cluster, until};
 
-/// Small, because the tests copy whole data directories.
+/// The log is kept small, because the tests copy whole data directories.
 const SEGMENT_BYTES: u64 = 1 << 20;
 
 fn segment(data_dir: &Path) -> PathBuf {
@@ -23,7 +23,7 @@ fn damage(data_dir: &Path) -> Vec<u8> {
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("it holds something");
     let whole = bytes.clone();
     let middle = used / 2 / 4096 * 4096 + 512;
-    assert!(bytes[middle..middle + 512].iter().any(|byte| *byte != 0), "something is there to damage");
+    assert!(bytes[middle..middle + 512].iter().any(|byte| *byte != 0), "the log has entries to corrupt");
     bytes[middle..middle + 512].fill(0xA5);
     std::fs::write(&path, bytes).expect("the log can be damaged");
     whole
@@ -47,7 +47,7 @@ async fn a_corrupt_log_is_repaired_from_peers_at_startup() {
     assert!(cluster.log(1).contains("repaired wal-0000000000000001.seg"), "{}", cluster.log(1));
     let mended = std::fs::read(segment(&cluster.data_dir(1))).expect("the log is there");
     let used = whole.iter().rposition(|byte| *byte != 0).expect("it held something");
-    assert!(mended[..used] == whole[..used], "the log is byte for byte what it was");
+    assert!(mended[..used] == whole[..used], "the log is unchanged");
     assert!(cluster.data_dir(1).join("log/wal-0000000000000001.seg.damaged").exists());
 }
 
@@ -67,7 +67,7 @@ async fn a_single_member_with_a_corrupt_log_reports_it_and_stops() {
     let log = cluster.log(0);
     assert!(log.contains("wal-0000000000000001.seg is damaged at byte") && log.contains("under a new id"), "{log}");
     let after = std::fs::read(segment(&cluster.data_dir(0))).expect("the log is there");
-    assert!(after == damaged, "a log that cannot be mended is left as it is");
+    assert!(after == damaged, "an irreparable log is left unchanged");
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn irreparable_damage_is_reported_and_left_unchanged() {
     assert!(told.fault.contains("meta") && told.fault.contains("under a new id"), "{}", told.fault);
     assert!(std::fs::read(&path).expect("it is there") == damaged);
     cluster.members[0].put_surely("k2", "the others go on").await;
-    assert!(cluster.members[2].terminate(), "it waits to be stopped");
+    assert!(cluster.members[2].terminate(), "the member keeps running until it is stopped");
 }
 
 #[tokio::test]
@@ -97,7 +97,7 @@ async fn a_copy_of_a_data_directory_halts_with_its_original() {
     cluster.members[2].kill();
     let (original, copy) = (cluster.data_dir(2), cluster.data_dir(2).with_extension("copy"));
     copy_dir(&original, &copy);
-    // Both are started once: equal generations, different nonces.
+    // Each directory is started once, so both have the same generation but different nonces.
     cluster.run(2, "new");
     cluster.await_count(2, 1).await;
     cluster.members[2].kill();
@@ -150,7 +150,7 @@ async fn a_shortened_log_is_detected_after_the_leader_that_knew_its_length_has_f
     let leader = cluster.leader().await;
     let (reverted, witness) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.members[reverted].put_surely("k", "v").await;
-    // The copy is of the current start, so its generation does not give it away.
+    // The copy is taken during the current run of the member, so its generation does not reveal that it is outdated.
     let (original, copy) = (cluster.data_dir(reverted), cluster.data_dir(reverted).with_extension("copy"));
     cluster.members[reverted].signal(Signal::STOP).expect("the member runs");
     copy_dir(&original, &copy);

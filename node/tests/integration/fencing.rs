@@ -22,7 +22,7 @@ fn channel(member: &Member) -> Channel {
     Endpoint::from_shared(format!("http://{}", member.client_address())).expect("a valid address").connect_lazy()
 }
 
-/// A call with headers.
+/// Builds a request with these headers.
 fn with<T>(message: T, headers: &[(&'static str, &str)]) -> Request<T> {
     let mut request = Request::new(message);
     for (name, value) in headers {
@@ -120,7 +120,7 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
     for round in 0..ROUNDS {
         let (key, id) = (format!("r{round}"), format!("{session:x}.{}", round + 1));
         let leader = cluster.leader().await;
-        // Sent to every member at once, again and again, while the leader is killed.
+        // The request is sent repeatedly to all members at once while the leader is killed.
         let members: Vec<_> = cluster.members.iter().map(Member::kv).collect();
         let sending = members.into_iter().map(|mut kv| {
             let (key, id) = (key.clone(), id.clone());
@@ -138,7 +138,7 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
         let mut known = None;
         for outcome in join_all(sending).await.into_iter().flat_map(|sent| sent.expect("no panic")).flatten() {
             let revision = outcome.into_inner().header.expect("a header").revision;
-            assert_eq!(*known.get_or_insert(revision), revision, "every answer is the first one");
+            assert_eq!(*known.get_or_insert(revision), revision, "every retry returns the result of the first attempt");
         }
         cluster.run(leader, "new");
         let again = || async { put(&cluster.members[leader], (&key, ""), &[(REQUEST_ID, &id)]).await.ok() };
@@ -153,7 +153,11 @@ async fn a_repeated_request_is_executed_once_across_killed_leaders_and_restarts(
     cluster.leader().await;
     for (key, id, revision) in &revisions {
         let again = || async { put(&cluster.members[1], (key, ""), &[(REQUEST_ID, id)]).await.ok() };
-        assert_eq!(until("it is answered", again).await.0, *revision, "as before everybody was killed");
+        assert_eq!(
+            until("it is answered", again).await.0,
+            *revision,
+            "the result is the same as before all members were killed"
+        );
         let found = get(&cluster.members[2], key, &[]).await.expect("reads").expect("it is there");
         assert_eq!(found.kvs[0].version, 1, "{key} was written once");
     }

@@ -21,7 +21,7 @@ pub async fn post(member: &Member, route: &str, headers: &[(&str, &str)], json: 
     http::Response::from_parts(parts, serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap())
 }
 
-/// One member that holds `a=x`.
+/// Starts one member and puts the key `a` with the value `x`.
 async fn ready() -> Cluster {
     let cluster = Cluster::start(1, &[]);
     cluster.members[0].put_surely("a", "x").await;

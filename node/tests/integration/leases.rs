@@ -28,7 +28,7 @@ async fn revoke(member: &Member, id: i64) -> Result<(), Status> {
     LeaseClient::new(channel(member)).lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
 }
 
-/// One time to live for each id; 0 for leases that are gone.
+/// Returns the TTL of each lease, or 0 for a lease that no longer exists.
 async fn keep_alive(member: &Member, ids: impl IntoIterator<Item = i64>) -> Result<Vec<i64>, Status> {
     let requests: Vec<_> = ids.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }).collect();
     let wanted = requests.len();
@@ -87,12 +87,12 @@ async fn list(member: &Member) -> Option<usize> {
 async fn no_lease_ends_early_and_all_end_while_leaders_are_killed() {
     const LEASES: i64 = 1_000;
     const KILLS: usize = 4;
-    /// A kill proves nothing if this machine was too slow to renew the leases in time. Then there is another one.
+    /// A leader kill proves nothing if this machine was too slow to renew the leases in time, so the test then kills again.
     const KILLS_MAX: usize = 12;
     const TTL: Duration = Duration::from_secs(15);
     let mut cluster = Cluster::start(3, &[]);
     until("a lease is granted", || async { grant(&cluster.members[0], 5_000, 1).await.ok() }).await;
-    // By the client's own clock a lease lives from the call on that granted or renewed it.
+    // By the client's clock, a lease's TTL starts when the call that granted or renewed the lease was sent.
     let mut promised = Instant::now() + TTL;
     let ttl = i64::try_from(TTL.as_secs()).expect("short");
     let granted = futures::future::join_all((1..=LEASES).map(|id| grant(&cluster.members[0], id, ttl))).await;
@@ -195,9 +195,9 @@ fn lock(member: &Member, lease: i64) -> JoinHandle<Result<Response<LockResponse>
     tokio::spawn(async move { client.lock(LockRequest { name: "l".into(), lease }).await })
 }
 
-/// The keys that stand in line, once they are so many.
+/// Waits until the lock's queue has the given number of keys, and returns them.
 async fn in_line(member: &Member, count: i64) -> Vec<KeyValue> {
-    until("they stand in line", || async {
+    until("the waiters are in the queue", || async {
         let range = pb::RangeRequest { key: "l/".into(), range_end: "l0".into(), ..Default::default() };
         member.kv().range(range).await.ok().map(Response::into_inner).filter(|found| found.count == count)
     })
@@ -206,7 +206,7 @@ async fn in_line(member: &Member, count: i64) -> Vec<KeyValue> {
 }
 
 #[tokio::test]
-async fn a_lock_goes_to_who_waited_longest_and_never_to_one_whose_lease_has_ended() {
+async fn a_lock_goes_to_the_oldest_waiter_and_never_to_a_waiter_with_an_expired_lease() {
     let cluster = Cluster::start(3, &[]);
     cluster.leader().await;
     let members = &cluster.members;
@@ -271,7 +271,7 @@ async fn a_retried_lock_call_takes_over_its_place_in_the_queue() {
     // Long enough for the abandoned call to remove the key, if it were going to.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let keys: Vec<_> = in_line(&members[leader], 2).await.into_iter().map(|kv| kv.key).collect();
-    assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from who has it");
+    assert_eq!(keys, ["l/2", "l/3"], "the lock is taken from its holder");
     assert!(!behind.is_finished());
 
     // The first call's key reaches the head of the queue, but that call does not learn of it.
@@ -289,7 +289,7 @@ async fn a_retried_lock_call_takes_over_its_place_in_the_queue() {
     in_line(&members[leader], 1).await;
     let behind = lock(&members[leader], 3);
     in_line(&members[leader], 2).await;
-    assert!(!behind.is_finished(), "the lock is taken from who has it");
+    assert!(!behind.is_finished(), "the lock is taken from its holder");
 
     // The first call's member stays paused, and the second call is cancelled.
     let early = lock(&members[first], 1);

@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::common::{Cluster, until};
 use quorate_proto::etcdserverpb::PutRequest;
 
-/// One member that is not started yet.
+/// Configures one member without starting it.
 fn alone(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::start(0, flags);
     cluster.add();
@@ -38,7 +38,7 @@ async fn a_member_serves_and_stops_even_if_its_log_output_is_broken() {
     let cases: [(&str, Stdio); 3] =
         [("a full disk", file("/dev/full").into()), ("nobody reads", pipe.into()), ("the reader goes", of_gone.into())];
     for (what, log) in cases {
-        // Enough to fill a pipe.
+        // This produces enough log output to fill a pipe.
         let mut cluster = alone(&["--log-level", "trace"]);
         cluster.run_under(0, "new", ":", log);
         cluster.members[0].put_surely("k", "before").await;
@@ -121,7 +121,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
     let idle: Vec<TcpStream> = (0..200)
         .map(|_| {
             let mut idle = TcpStream::connect(address).expect("the kernel takes it");
-            // Some are closed by now.
+            // The member has closed some of these connections by now.
             let _ = idle.write_all(IDLE);
             idle
         })
@@ -139,7 +139,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
     let mut answer = String::new();
     probe.read_to_string(&mut answer).expect("it is answered");
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(cluster.members[0].status().await.is_some(), "whoever runs the cluster is answered");
+    assert!(cluster.members[0].status().await.is_some(), "an administrator's call is answered");
     drop(idle);
     cluster.members[0].put_surely("k", "others come in again").await;
     assert!(cluster.members[0].is_running());
@@ -149,7 +149,7 @@ async fn connections_beyond_the_open_file_limit_are_refused_and_the_member_conti
 async fn a_file_size_limit_fails_checkpoints_but_not_the_member() {
     let mut cluster = alone(&["--snapshot-count", "50", "--log-segment-bytes", "1048576"]);
     let log = File::create(cluster.data_dir(0).with_extension("log")).expect("a log");
-    // In units of 512 bytes: two segments.
+    // The limit is in units of 512 bytes, and equals two log segments.
     cluster.run_under(0, "new", "ulimit -f 4096", log.into());
     for n in 0..120 {
         cluster.members[0].put_surely(&format!("k{n}"), &"v".repeat(50_000)).await;

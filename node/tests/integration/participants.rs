@@ -82,7 +82,7 @@ impl House {
         .await;
     }
 
-    /// Connects with these credentials, by TLS.
+    /// Connects over TLS with these credentials.
     async fn channel(&self, shown: &Credentials) -> Result<Channel, tonic::transport::Error> {
         let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(self.authority.pem()));
         let tls = tls.identity(Identity::from_pem(&shown.cert, &shown.key));
@@ -204,7 +204,7 @@ async fn rotating_one_clusters_ca_does_not_interrupt_transactions() {
     for house in [&a, &b] {
         house.configure(&trust(&both)).await;
     }
-    // On both ports.
+    // The CA is rotated on both the client port and the peer port.
     let loads = || b.cluster.log(0).matches("took a new certificate").count();
     let before = loads();
     std::fs::write(b.files.path().join("ca.crt"), &both).expect("writable");

@@ -74,7 +74,7 @@ async fn a_write_reports_acknowledging_and_missing_replicas() {
         let refused = put(&cluster.members[at], &key, &headers).await.expect_err("one member is down");
         let why = format!("replication: 2/3 replicas acknowledged; missing: m{down}; the write is committed");
         assert_eq!((refused.code(), refused.message()), (Code::Unknown, &why[..]));
-        assert_eq!(cluster.members[at].get(&key).await.expect("reads"), Some("v".to_owned()), "it is committed");
+        assert_eq!(cluster.members[at].get(&key).await.expect("reads"), Some("v".to_owned()), "the write is committed");
         let rolling_back = [headers[0], headers[1], ("quorate-on-timeout", "rollback")];
         let refused = put(&cluster.members[at], "dropped", &rolling_back).await.expect_err("one member is down");
         let why = format!("replication: 2/3 replicas acknowledged; missing: m{down}; the write was rolled back");

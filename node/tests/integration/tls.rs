@@ -97,7 +97,7 @@ async fn status(port: u16, ca: Option<&str>, pair: Option<&Pair>) -> Result<Stat
     answer.map(tonic::Response::into_inner).map_err(|status| format!("{status:?}"))
 }
 
-/// Whether etcdctl can write.
+/// Whether etcdctl can write a key through this endpoint.
 fn etcdctl(port: u16, scheme: &str, files: &[(&str, &PathBuf)], limit: &str) -> bool {
     let mut command = Command::new(quorate_testbed::tool("etcdctl"));
     command

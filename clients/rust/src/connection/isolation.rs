@@ -15,9 +15,9 @@ use crate::{ClientConfig, Error, Outcome, Reason};
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 /// How long a probe may take before other members are tried.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// After an election, all members answer at about the same time. The current one gets this long to do so.
+/// After an election, all members answer at about the same time. The current member gets this long to answer.
 const GRACE: Duration = Duration::from_millis(200);
-/// Limits one search, so that the next one tries members that were down.
+/// Limits one search, so that the next search tries members that were down.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 const REPROBE_DELAY: Duration = Duration::from_millis(50);
 
@@ -26,7 +26,7 @@ const REPROBE_DELAY: Duration = Duration::from_millis(50);
 pub struct Isolation(pub(super) Option<watch::Receiver<bool>>);
 
 impl Isolation {
-    /// Completes once later calls go to another member. Streams on the old one should then be reopened.
+    /// Completes once later calls go to another member. Streams on the old member should then be reopened.
     ///
     /// This method is cancel safe.
     pub async fn detected(&mut self) -> Error {
@@ -39,7 +39,7 @@ impl Isolation {
     }
 }
 
-/// Probes `link`. If it is isolated, returns a link to a member that is not.
+/// Probes `link`. If its member is isolated, returns a link to a member that reaches a quorum.
 pub(super) async fn replacement(config: &ClientConfig, link: &MemberLink, probe: &QuorumProbe) -> Option<MemberLink> {
     let passes = async {
         while probe.run(|request| link.send(request)).await.is_err() {

@@ -1,4 +1,4 @@
-//! Calls that test a member.
+//! Probe calls that test whether a member responds and whether it can reach a quorum.
 
 use http::{HeaderValue, Request, Response};
 use quorate_proto::etcdserverpb::MemberListRequest;

@@ -10,7 +10,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::{connect, until, version};
 
-/// Less than the first member needs to notice anything.
+/// Shorter than the time that the first member needs to detect its own isolation.
 const LIMIT: Duration = Duration::from_secs(25);
 
 /// After the task is aborted, the first member hears nothing from its peers. They still execute the writes that it forwards.

@@ -1,4 +1,4 @@
-//! A commit that a participant has yet to apply.
+//! Tests how the client reports a commit that a participant has not applied yet.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ async fn a_commit_shows_whether_all_participants_applied_it_and_can_be_awaited()
     assert!(!all_applied(&committing));
     assert_fails(client.with_timeout(SHORT / 10).wait_applied(&committing).await, Reason::Committing, Outcome::Applied);
 
-    // A caller that does not ask for such a result gets an error.
+    // A caller that does not send `allow-committing` gets an error instead.
     until(async || {
         let mut request = tonic::Request::new(pb::ExecuteRequest::from(retry.clone()));
         request.set_timeout(SHORT);

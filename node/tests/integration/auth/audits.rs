@@ -1,4 +1,4 @@
-//! The auditor needs no user.
+//! The auditor keeps working under authentication, although it has no user.
 
 use quorate_testbed::wait_for;
 

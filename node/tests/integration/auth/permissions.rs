@@ -37,7 +37,7 @@ async fn every_rpc_refuses_callers_without_the_right() {
     assert_eq!(app.ok("Auth/RoleGet", json!({"role": "app"})).await["perm"][0]["key"], b64("app/"));
 }
 
-/// Requests for keys under `prefix`, with whether each reads and whether it writes.
+/// Requests for keys under `prefix`, each with flags that say whether the request reads and whether it writes.
 fn requests(prefix: &str, lease: i64) -> Vec<(&'static str, Value, bool, bool)> {
     let name = b64(&format!("{prefix}/k"));
     let (one, previous) = (json!({"key": name}), json!({"key": name, "prev_kv": true}));

@@ -76,7 +76,7 @@ impl RpcCaller {
         RpcCaller { channel: Endpoint::from_shared(url.to_owned()).unwrap().connect_lazy(), headers: Vec::new() }
     }
 
-    /// The same credentials on a new connection.
+    /// Opens a new connection with the same credentials.
     pub fn at(&self, url: &str) -> RpcCaller {
         RpcCaller { headers: self.headers.clone(), ..RpcCaller::to(url) }
     }
@@ -109,7 +109,7 @@ impl RpcCaller {
         Ok(client.streaming(request, path, JsonValueCodec(method.output())).await.map_err(describe)?.into_inner())
     }
 
-    /// The first response.
+    /// Returns the first response message of the call.
     pub async fn call(&self, name: &str, message: Value) -> Result<Value, String> {
         next(&mut self.open(name, futures::stream::iter([message])).await?).await
     }

@@ -20,7 +20,7 @@ pub type Headers<'a> = &'a [(&'static str, &'a str)];
 #[derive(Debug)]
 pub struct WireReply {
     pub code: Code,
-    /// An error has the field `message`.
+    /// A failed call is represented by an object with the field `message`.
     pub body: Value,
     pub headers: BTreeMap<String, String>,
 }

@@ -1,4 +1,4 @@
-//! Reads beside prepared writes. The test acts as the coordinator, which the clusters cannot reach.
+//! Reads of keys that have prepared writes. The test acts as the coordinator, which the clusters cannot reach.
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ async fn count(member: &Member, limit: Duration) -> Result<i64, Status> {
     Ok(member.kv().range(within(limit, range)).await?.get_ref().count)
 }
 
-/// `None` after another error, such as a deadline that a slow member missed.
+/// Returns `None` after an unrelated error, such as a deadline that a slow member missed.
 fn is_blocked<T>(result: Result<T, Status>) -> Option<bool> {
     result.map_or_else(|error| error.message().contains("key is locked").then_some(true), |_| Some(false))
 }
@@ -83,7 +83,7 @@ async fn the_leader_of_an_election_waits_for_a_prepared_candidate() {
     };
     assert!(until("it reports the transaction", || async { is_blocked(leader(BRIEF).await) }).await);
     let (elected, ()) = tokio::join!(leader(Duration::from_secs(30)), commit(member, 1));
-    assert_eq!(elected.expect("it is committed").into_inner().kv.expect("a key").value, "new");
+    assert_eq!(elected.expect("the write is committed").into_inner().kv.expect("a key").value, "new");
 }
 
 #[tokio::test]
