@@ -6,19 +6,21 @@ use std::time::Duration;
 use http::HeaderValue;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
+use tonic::service::{Interceptor, InterceptorLayer};
 use tonic::{Response, Status};
 
 use crate::connection::UnaryCall;
+use crate::idempotency::MarkerLeases;
 use crate::request_ids::RequestIds;
 use crate::retry::CallKind;
-use crate::{ClientConfig, Connection, Consistency, Error, Reason, Result, SessionToken, locked};
+use crate::{ClientConfig, Connection, Consistency, Error, IdempotencyKey, Reason, Result, SessionToken, locked};
 
 pub(crate) const SESSION: &str = "quorate-session";
 pub(crate) const FENCE: &str = "quorate-fence";
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most seconds that the `grpc-timeout` header can express.
-const MAX_TIMEOUT: Duration = Duration::from_secs(99_999_999);
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(99_999_999);
 
 /// A client of one cluster. Clones, including those made by the `with_` methods, share the connection and the session.
 ///
@@ -27,12 +29,14 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(99_999_999);
 pub struct Client {
     pub(crate) connection: Connection,
     pub(crate) request_ids: Arc<RequestIds>,
+    pub(crate) marker_leases: Arc<MarkerLeases>,
     pub(crate) session: Arc<Mutex<Option<SessionToken>>>,
     pub(crate) timeout: Duration,
     pub(crate) consistency: Option<Consistency>,
     pub(crate) replication: Replication,
     pub(crate) fence: Option<String>,
     pub(crate) request_id: Option<String>,
+    pub(crate) idempotency_key: Option<IdempotencyKey>,
 }
 
 /// Overrides the cluster's synchronous replication settings. Unset fields keep the cluster's value.
@@ -47,9 +51,9 @@ pub struct Replication {
 /// What happens to a write that misses its replication policy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnTimeout {
-    /// It stays, and fails with [`Reason::NotReplicated`].
+    /// The write stays committed, and fails with [`Reason::NotReplicated`].
     Report,
-    /// It is discarded, and fails with [`Reason::RolledBack`].
+    /// The write is discarded, and fails with [`Reason::RolledBack`].
     Rollback,
 }
 
@@ -64,12 +68,14 @@ impl From<Connection> for Client {
         Client {
             connection,
             request_ids: Arc::default(),
+            marker_leases: Arc::default(),
             session: Arc::default(),
             timeout: DEFAULT_TIMEOUT,
             consistency: None,
             replication: Replication::default(),
             fence: None,
             request_id: None,
+            idempotency_key: None,
         }
     }
 }
@@ -78,6 +84,13 @@ impl Client {
     /// Connects and logs in. If no endpoint responds, the error names the cause for each.
     pub async fn connect(config: ClientConfig) -> Result<Client> {
         Connection::open(config).await.map(Client::from)
+    }
+
+    /// Connects as [`ClientConfig::from_env`] describes, or to the cluster of the `quoratectl lock` that started this process.
+    /// If `QUORATE_FENCE` is set, all writes are fenced with it.
+    pub async fn from_env() -> Result<Client> {
+        let client = Client::connect(ClientConfig::inherited(crate::config::variable)).await?;
+        Ok(Client { fence: crate::config::variable("QUORATE_FENCE").map(|fence| fence.trim().to_owned()), ..client })
     }
 
     /// The transport, for generated stubs.
@@ -104,7 +117,40 @@ impl Client {
     /// Makes writes conditional on a lock that another process holds. See [`Lock::fence`](crate::Lock::fence).
     #[must_use]
     pub fn with_fence(&self, fence: impl Into<String>) -> Client {
-        Client { fence: Some(fence.into()), ..self.clone() }
+        Client { fence: Some(fence.into().trim().to_owned()), ..self.clone() }
+    }
+
+    /// Makes writes independent of any lock.
+    #[must_use]
+    pub fn without_fence(&self) -> Client {
+        Client { fence: None, ..self.clone() }
+    }
+
+    /// Makes one put, delete, `txn`, `execute` or update take effect at most once, across processes and restarts. Any later
+    /// write with the same key fails with [`Reason::AlreadyApplied`] until the [retention](IdempotencyKey::retention) has passed.
+    ///
+    /// A call that writes nothing, for example because a condition is false, leaves the key unused.
+    #[must_use]
+    pub fn with_idempotency_key(&self, key: impl Into<IdempotencyKey>) -> Client {
+        Client { idempotency_key: Some(key.into()), ..self.clone() }
+    }
+
+    /// Passes each attempt of each call through a tonic interceptor, which can add metadata or reject the call.
+    #[must_use]
+    pub fn with_interceptor(&self, interceptor: impl Interceptor + Clone + Send + Sync + 'static) -> Client {
+        self.with_connection(self.connection.layer(InterceptorLayer::new(interceptor)))
+    }
+
+    /// Sends calls through a connection to the same cluster, such as the result of [`Connection::layer`].
+    #[must_use]
+    pub fn with_connection(&self, connection: Connection) -> Client {
+        Client { connection, ..self.clone() }
+    }
+
+    /// A client for the library's own calls: its reads are linearizable, and its writes have none of the caller's options.
+    pub(crate) fn plain(&self) -> Client {
+        let replication = Replication::default();
+        Client { consistency: None, replication, fence: None, request_id: None, idempotency_key: None, ..self.clone() }
     }
 
     /// Replaces the automatic request ID with `LEASE.NUMBER`, so that one write can be retried across processes.
@@ -113,7 +159,7 @@ impl Client {
         Client { request_id: Some(id.into()), ..self.clone() }
     }
 
-    /// Covers all keys that this client has read or written.
+    /// Returns a token that covers everything that this client has read or written.
     pub fn session_token(&self) -> Option<SessionToken> {
         *locked(&self.session)
     }

@@ -94,9 +94,40 @@ impl ClientConfig {
 
     /// Reads `QUORATE_SECRET_DIR` and `QUORATE_ENDPOINTS`.
     pub fn from_env() -> ClientConfig {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        ClientConfig::from_variables(variable)
+    }
+
+    fn from_variables(variable: impl Fn(&str) -> Option<String>) -> ClientConfig {
         let secret_dir = variable("QUORATE_SECRET_DIR").map(PathBuf::from);
         ClientConfig { secret_dir, ..ClientConfig::new(variable("QUORATE_ENDPOINTS")) }
+    }
+
+    /// Like [`ClientConfig::from_env`], but also reads the variables that `quoratectl lock` gives to its command. Variables that
+    /// were set for etcdctl never redirect a process that has its own endpoints, or its own Secret and no fence.
+    pub(crate) fn inherited(variable: impl Fn(&str) -> Option<String>) -> ClientConfig {
+        let own = ClientConfig::from_variables(&variable);
+        if !own.endpoints.is_empty() || (own.secret_dir.is_some() && variable("QUORATE_FENCE").is_none()) {
+            return own;
+        }
+        let (username, password) = match (variable("ETCDCTL_USER"), variable("ETCDCTL_PASSWORD")) {
+            (Some(ref user), None) if let Some((name, password)) = user.split_once(':') => {
+                (Some(name.into()), Some(password.into()))
+            }
+            separate => separate,
+        };
+        let file = |name| variable(name).map(|path| Pem::File(path.into()));
+        ClientConfig {
+            endpoints: variable("ETCDCTL_ENDPOINTS").into_iter().collect(),
+            ca: file("ETCDCTL_CACERT"),
+            cert: file("ETCDCTL_CERT"),
+            key: file("ETCDCTL_KEY"),
+            server_name: variable("QUORATE_TLS_SERVER_NAME"),
+            insecure_skip_verify: variable("ETCDCTL_INSECURE_SKIP_TLS_VERIFY").is_some_and(|value| value == "true"),
+            default_to_tls: variable("ETCDCTL_INSECURE_TRANSPORT").is_some_and(|value| value == "false"),
+            username,
+            password,
+            ..own
+        }
     }
 
     /// The URLs that a connection would try now.
@@ -173,6 +204,11 @@ impl ClientConfig {
     }
 }
 
+/// Reads an environment variable. An empty value counts as unset.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 fn unreadable(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::configuration(format!("{what} {} cannot be read: {error}", path.display()))
 }
@@ -190,10 +226,8 @@ pub fn decode_text(bytes: &[u8]) -> String {
     }
 }
 
-/// Removes indentation and separates files that were concatenated without a newline.
 fn normalize_pem(text: &str) -> String {
-    let text = text.replace('\u{feff}', "").replace("----------BEGIN ", "-----\n-----BEGIN ");
-    text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect()
+    String::from_utf8_lossy(&quorate_trust::normalize_pem(text.as_bytes())).into_owned()
 }
 
 pub(crate) fn url(endpoint: &Uri) -> String {
@@ -250,6 +284,25 @@ impl fmt::Debug for Pem {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_variables_of_quoratectl_apply_only_to_a_process_without_its_own_cluster() {
+        let exported = [("ETCDCTL_ENDPOINTS", "lock:1"), ("ETCDCTL_USER", "shop:a:b")];
+        let (secret, fence) = (("QUORATE_SECRET_DIR", "/secret"), ("QUORATE_FENCE", "l/1@1.2"));
+        for (own, endpoints) in [
+            (&[][..], &["lock:1"][..]),
+            (&[secret, fence], &["lock:1"]),
+            (&[secret], &[]),
+            (&[("QUORATE_ENDPOINTS", "own:1"), fence], &["own:1"]),
+        ] {
+            let variable = |name: &str| {
+                exported.iter().chain(own).find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
+            };
+            let config = ClientConfig::inherited(variable);
+            assert_eq!(config.endpoints, endpoints, "{own:?}");
+            assert_eq!(config.password.as_deref(), (endpoints == ["lock:1"]).then_some("a:b"), "{own:?}");
+        }
+    }
 
     #[test]
     fn secrets_are_read_as_editors_save_them() {

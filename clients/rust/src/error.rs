@@ -2,11 +2,14 @@
 
 use std::fmt;
 
+use bytes::Bytes;
+use quorate_proto::quorate::v1::AbortCause;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 const REASON: &str = "quorate-reason";
 const CLIENT_ID: &str = "quorate-client-id";
+const REVISION: &str = "quorate-revision";
 const OUTCOME: &str = "quorate-outcome";
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -33,11 +36,11 @@ macro_rules! wire_enum {
 wire_enum! {
     /// Whether a failed call took effect, considering all of its attempts.
     Outcome {
-        /// It had no effect and never will.
+        /// The call had no effect and never will.
         NotApplied = "NOT_APPLIED",
-        /// It took effect. Do not repeat it.
+        /// The call took effect. Do not repeat it.
         Applied = "APPLIED",
-        /// It may have taken effect, or may still do so.
+        /// The call may have taken effect, or may still do so.
         Unknown = "UNKNOWN",
     }
 }
@@ -75,13 +78,23 @@ wire_enum! {
         ResponseLost = "RESPONSE_LOST",
         /// A cross-cluster transaction is committed, but a participant has not applied it yet.
         Committing = "COMMITTING",
-        /// A cross-cluster transaction aborted.
+        /// A cross-cluster transaction aborted. See [`Error::abort_cause`].
         Aborted = "ABORTED",
         Unauthenticated = "UNAUTHENTICATED",
         PermissionDenied = "PERMISSION_DENIED",
         Unsupported = "UNSUPPORTED",
         InvalidArgument = "INVALID_ARGUMENT",
         Other = "OTHER",
+        /// The cluster is working, and another key holds the lock. See [`Error::blocking_key`].
+        LockBusy = "LOCK_BUSY",
+        /// An update met conflicting writes until its timeout.
+        Conflict = "CONFLICT",
+        /// An earlier call with the same idempotency key took effect.
+        AlreadyApplied = "ALREADY_APPLIED",
+        /// The coordinator has deleted the record of a transaction that every participant finished.
+        TransactionFinished = "TRANSACTION_FINISHED",
+        /// The cluster has no record of the transaction.
+        TransactionUnknown = "TRANSACTION_UNKNOWN",
     }
 }
 
@@ -107,8 +120,10 @@ const FALLBACK: &[(Code, &str, Reason)] = &[
     (Code::FailedPrecondition, "request id: ", Reason::SessionExpired),
     (Code::FailedPrecondition, "needs cluster version", Reason::Unsupported),
     (Code::NotFound, "lease not found", Reason::LeaseNotFound),
+    (Code::NotFound, "every participant has ended", Reason::TransactionFinished),
     (Code::OutOfRange, "has been compacted", Reason::Compacted),
     (Code::Aborted, "rolled back", Reason::RolledBack),
+    (Code::Aborted, "the cluster was restored", Reason::Restored),
     (Code::AlreadyExists, "request id: ", Reason::ResponseLost),
     (Code::Unknown, "the write is committed", Reason::NotReplicated),
     (Code::Unknown, "the write was applied", Reason::ResponseLost),
@@ -131,6 +146,7 @@ pub struct Error {
     reason: Reason,
     outcome: Outcome,
     status: Status,
+    abort_cause: Option<Box<AbortCause>>,
 }
 
 impl Error {
@@ -139,11 +155,12 @@ impl Error {
         let code = match reason {
             Reason::Unavailable => Code::Unavailable,
             Reason::Configuration | Reason::InvalidArgument => Code::InvalidArgument,
-            Reason::Aborted => Code::Aborted,
+            Reason::Aborted | Reason::Conflict => Code::Aborted,
+            Reason::AlreadyApplied => Code::AlreadyExists,
             Reason::Committing => Code::Unknown,
             _ => Code::FailedPrecondition,
         };
-        Error { reason, outcome: Outcome::NotApplied, status: Status::new(code, message) }
+        Error { reason, outcome: Outcome::NotApplied, status: Status::new(code, message), abort_cause: None }
     }
 
     pub(crate) fn configuration(message: impl Into<String>) -> Error {
@@ -169,6 +186,25 @@ impl Error {
         self
     }
 
+    pub(crate) fn with_revision(mut self, revision: i64) -> Error {
+        self.status.metadata_mut().insert(REVISION, revision.into());
+        self
+    }
+
+    pub(crate) fn with_abort_cause(self, cause: Option<AbortCause>) -> Error {
+        Error { abort_cause: cause.map(Box::new), ..self }
+    }
+
+    /// With [`Reason::Aborted`], the participant, the kind of cause and any SQLSTATE. `None` below cluster version 0.4.
+    pub fn abort_cause(&self) -> Option<&AbortCause> {
+        self.abort_cause.as_deref()
+    }
+
+    /// With [`Reason::LockBusy`], the oldest key in the lock's queue. `None` if the key is longer than a trailer can be.
+    pub fn blocking_key(&self) -> Option<Bytes> {
+        Some(percent_encoding::percent_decode_str(trailer(&self.status, "quorate-blocking-key")?).collect())
+    }
+
     /// After [`Client::execute`](crate::Client::execute), the ID with which the transaction can safely be repeated.
     pub fn client_id(&self) -> Option<&str> {
         trailer(&self.status, CLIENT_ID)
@@ -191,9 +227,9 @@ impl Error {
         &self.status
     }
 
-    /// With [`Reason::NotReplicated`] or [`Reason::ResponseLost`], the revision of the write, if known.
+    /// With [`Reason::NotReplicated`], [`Reason::ResponseLost`] or [`Reason::AlreadyApplied`], the revision of the write, if known.
     pub fn revision(&self) -> Option<i64> {
-        trailer(&self.status, "quorate-revision")?.parse().ok()
+        trailer(&self.status, REVISION)?.parse().ok()
     }
 
     /// With [`Reason::NotReplicated`] or [`Reason::ResponseLost`], whether the conditions of the `Txn` held, if known.
@@ -243,12 +279,12 @@ fn classify(status: &Status) -> (Reason, Outcome) {
 impl From<Status> for Error {
     fn from(status: Status) -> Error {
         let (reason, outcome) = classify(&status);
-        Error { reason, outcome, status }
+        Error { reason, outcome, status, abort_cause: None }
     }
 }
 
 impl From<Error> for Status {
-    fn from(Error { reason, outcome, mut status }: Error) -> Status {
+    fn from(Error { reason, outcome, mut status, .. }: Error) -> Status {
         status.metadata_mut().insert(REASON, MetadataValue::from_static(reason.as_str()));
         status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(outcome.as_str()));
         status

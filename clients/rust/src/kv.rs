@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, TxnResponse,
@@ -11,7 +12,10 @@ use tonic::Response;
 
 use crate::client::{SESSION, headers, trailer};
 use crate::retry::CallKind;
+use crate::session::ReadPosition;
 use crate::{Client, Consistency, Error, KeyValue, Outcome, Reason, Result, bytes, locked, request_ids};
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// One key or a range of keys, in etcd's encoding. Strings and byte slices convert to a single key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,7 +95,13 @@ impl Client {
     /// Reads [`Keys`], or sends a request with a limit, revision or sort order.
     pub async fn range(&self, request: impl Into<RangeRequest>) -> Result<RangeResponse> {
         let request = request.into();
-        self.read("/etcdserverpb.KV/Range", &request, request.serializable).await.map(Response::into_inner)
+        self.read(RANGE, &request, request.serializable).await.map(Response::into_inner)
+    }
+
+    pub(crate) async fn range_with_position(&self, request: RangeRequest) -> Result<(RangeResponse, ReadPosition)> {
+        let response = self.read(RANGE, &request, request.serializable).await?;
+        let position = ReadPosition::of(&response);
+        Ok((response.into_inner(), position))
     }
 
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<Written<PutResponse>> {
@@ -100,6 +110,16 @@ impl Client {
 
     /// A put with options, such as a lease.
     pub async fn put_with(&self, request: PutRequest) -> Result<Written<PutResponse>> {
+        let Some(key) = &self.idempotency_key else { return self.send_put(request).await };
+        let write = Box::pin(self.write_once(key, Request::RequestPut(request), |response, txn| match response {
+            OpResponse::ResponsePut(put) => Some(PutResponse { header: txn.header, ..put }),
+            _ => None,
+        }));
+        write.await
+    }
+
+    /// Sends a put without the client's idempotency key.
+    pub(crate) async fn send_put(&self, request: PutRequest) -> Result<Written<PutResponse>> {
         self.write("/etcdserverpb.KV/Put", &request).await
     }
 
@@ -108,13 +128,29 @@ impl Client {
     }
 
     pub async fn delete_with(&self, request: DeleteRangeRequest) -> Result<Written<DeleteRangeResponse>> {
-        self.write("/etcdserverpb.KV/DeleteRange", &request).await
+        let Some(key) = &self.idempotency_key else {
+            return self.write("/etcdserverpb.KV/DeleteRange", &request).await;
+        };
+        let write =
+            Box::pin(self.write_once(key, Request::RequestDeleteRange(request), |response, txn| match response {
+                OpResponse::ResponseDeleteRange(delete) => Some(DeleteRangeResponse { header: txn.header, ..delete }),
+                _ => None,
+            }));
+        write.await
     }
 
     /// Runs a [`Txn`](crate::Txn) in this cluster. A false condition is not an error: check `succeeded`.
     pub async fn txn(&self, request: impl Into<TxnRequest>) -> Result<Written<TxnResponse>> {
-        const PATH: &str = "/etcdserverpb.KV/Txn";
         let request = request.into();
+        match &self.idempotency_key {
+            Some(key) if contains(&request, is_write) => Box::pin(self.txn_once(key, &request)).await,
+            _ => self.send_txn(request).await,
+        }
+    }
+
+    /// Sends a `Txn` without the client's idempotency key.
+    pub(crate) async fn send_txn(&self, request: TxnRequest) -> Result<Written<TxnResponse>> {
+        const PATH: &str = "/etcdserverpb.KV/Txn";
         if contains(&request, is_write) || self.fence.is_some() {
             return self.write(PATH, &request).await.map_err(|error| by_branch(&request, error));
         }
@@ -187,7 +223,7 @@ fn by_branch(txn: &TxnRequest, error: Error) -> Error {
     error.with_outcome(outcome)
 }
 
-fn is_write(op: &Request) -> bool {
+pub(crate) fn is_write(op: &Request) -> bool {
     matches!(op, Request::RequestPut(_) | Request::RequestDeleteRange(_))
 }
 
@@ -195,7 +231,7 @@ fn contains(txn: &TxnRequest, matches: fn(&Request) -> bool) -> bool {
     branch_contains(&txn.success, matches) || branch_contains(&txn.failure, matches)
 }
 
-fn branch_contains(ops: &[RequestOp], matches: fn(&Request) -> bool) -> bool {
+pub(crate) fn branch_contains(ops: &[RequestOp], matches: fn(&Request) -> bool) -> bool {
     ops.iter().filter_map(|op| op.request.as_ref()).any(|op| match op {
         Request::RequestTxn(nested) => contains(nested, matches),
         other => matches(other),

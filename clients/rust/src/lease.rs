@@ -16,7 +16,7 @@ use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Connection, Error, Reason, Result};
 
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How much faster than ours the leader's clock may run.
+/// The fraction by which the leader's clock may run faster than the client's.
 const CLOCK_DRIFT: f64 = 0.05;
 
 /// A lease that is renewed in the background. Dropping it revokes it in the background.
@@ -66,7 +66,9 @@ impl Lease {
         let connection = connection.clone();
         let task = tokio::spawn(async move {
             tokio::select! {
-                () = keep_alive(&connection, id, ttl, sent, &validity) => {}
+                () = keep_alive(&connection, id, ttl, sent, &validity) => {
+                    tracing::warn!(lease = format_args!("{id:x}"), "the lease has ended or could not be renewed in time");
+                }
                 () = validity.closed() => {}
             }
             validity.send_replace(None);

@@ -2,6 +2,7 @@
 //!
 //! [`Client`] fails over between members, retries writes so that they take effect at most once, and reports in each
 //! [`Error`] whether the write was applied. [`Connection`] is its transport and works with any stub in [`proto`].
+//! The crate logs through `tracing`, and [`testing`] starts a member for an application's tests.
 //!
 //! ```no_run
 //! use quorate_client::{Client, ClientConfig};
@@ -15,33 +16,44 @@
 //! # }
 //! ```
 
+mod cache;
 mod client;
 mod config;
 mod connection;
 mod error;
+mod idempotency;
 mod kv;
 mod lease;
 mod lock;
+mod lock_options;
 mod register;
 mod request_ids;
 mod retry;
+mod scan;
 mod session;
+pub mod testing;
 mod transaction;
 mod txn;
+mod update;
 mod watch;
 
+pub use cache::{CacheSnapshot, PrefixCache};
 pub use client::{Client, OnTimeout, Replication};
 pub use config::{ClientConfig, Pem, decode_text};
 pub use connection::{Connection, Isolation};
 pub use error::{Error, Outcome, Reason, Result};
+pub use idempotency::IdempotencyKey;
 pub use kv::{Keys, Written};
 pub use lease::Lease;
 pub use lock::{LeaderObserver, Leadership, Lock};
+pub use lock_options::LockOptions;
 pub use quorate_proto as proto;
 pub use quorate_proto::mvccpb::{Event, KeyValue};
+pub use scan::Scan;
 pub use session::{Consistency, SessionToken};
 pub use transaction::{Transaction, all_applied, transaction_outcome};
 pub use txn::Txn;
+pub use update::{Update, UpdateAcross};
 pub use watch::Watcher;
 
 fn bytes(data: impl AsRef<[u8]>) -> bytes::Bytes {

@@ -10,14 +10,21 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::v3electionpb::{CampaignRequest, CampaignResponse, LeaderKey};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
 use tonic::Response;
+use tonic::metadata::MetadataMap;
 
 use crate::client::{FENCE, trailer};
 use crate::connection::UnaryCall;
-use crate::retry::RetryDelay;
-use crate::{Client, Error, KeyValue, Keys, Lease, Outcome, Reason, Result, bytes};
+use crate::retry::{RetryDelay, timed_out};
+use crate::{Client, Error, KeyValue, Keys, Lease, LockOptions, Outcome, Reason, Result, bytes};
 
-/// A held lock. It dereferences to a [`Client`] whose writes are applied only while the lock is held.
+/// How long after the end of a limited wait the member's answer may arrive.
+const ANSWER_GRACE: Duration = Duration::from_secs(1);
+/// Even a short wait needs time for the lease and the queue key on a slow link.
+const ANSWER_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+
+/// A held lock or semaphore permit. It dereferences to a [`Client`] whose writes are applied only while the lock is held.
 ///
 /// Dropping it releases the lock in the background. Call [`Lock::release`] before the process exits.
 #[derive(Debug)]
@@ -29,7 +36,7 @@ pub struct Lock {
     monitor: KeyMonitor,
 }
 
-/// Notices a lock that was broken by deleting its key, which leaves the lease alive.
+/// Detects that the lock's key was deleted. The lease stays alive in that case, so its renewals would not reveal the loss.
 #[derive(Debug)]
 struct KeyMonitor {
     is_deleted: Arc<AtomicBool>,
@@ -78,8 +85,18 @@ impl Client {
     ///
     /// Dropping the future, for example with `tokio::time::timeout`, leaves the queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
+        self.lock_with(name, LockOptions::new(ttl)).await
+    }
+
+    /// Takes a lock only if it is free, and otherwise fails with [`Reason::LockBusy`].
+    pub async fn try_lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock> {
+        self.lock_with(name, LockOptions::new(ttl).wait(Duration::ZERO)).await
+    }
+
+    /// Takes a shared lock or a semaphore permit, or limits the wait. See [`Client::lock`].
+    pub async fn lock_with(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<Lock> {
         // The Lock and Election services use the same queue keys.
-        Ok(self.campaign(name, "", ttl).await?.0)
+        self.contend(CampaignRequest { name: bytes(name), ..CampaignRequest::default() }, options).await
     }
 
     /// Runs `work` under a lock and then releases it, whether or not `work` succeeds.
@@ -98,24 +115,58 @@ impl Client {
 
     /// Waits to be elected and publishes `value`. See [`Client::lock`].
     pub async fn campaign(&self, name: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<Leadership> {
-        if name.as_ref().is_empty() {
-            return Err(Error::new(Reason::InvalidArgument, "the name of a lock or election must not be empty"));
-        }
-        let mut request = CampaignRequest { name: bytes(name), value: bytes(value), lease: 0 };
-        loop {
-            match self.acquire(&mut request, ttl).await {
-                Err(error) if error.reason() == Reason::LeaseNotFound => {}
-                // The lease is being revoked, which removes any key from the queue.
-                result => return result.map(Leadership).map_err(|error| error.with_outcome(Outcome::NotApplied)),
-            }
-        }
+        self.campaign_with(name, value, LockOptions::new(ttl)).await
     }
 
-    async fn acquire(&self, request: &mut CampaignRequest, ttl: Duration) -> Result<Lock> {
-        let lease = self.lease(ttl).await?;
+    /// Like [`Client::campaign`], with a limit on the wait. An election cannot be shared.
+    pub async fn campaign_with(
+        &self,
+        name: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        options: LockOptions,
+    ) -> Result<Leadership> {
+        if !options.is_exclusive() {
+            return Err(Error::new(
+                Reason::InvalidArgument,
+                "an election has one leader: remove `shared` and `permits`",
+            ));
+        }
+        self.contend(CampaignRequest { name: bytes(name), value: bytes(value), lease: 0 }, options)
+            .await
+            .map(Leadership)
+    }
+
+    async fn contend(&self, mut request: CampaignRequest, options: LockOptions) -> Result<Lock> {
+        if request.name.is_empty() {
+            return Err(Error::new(Reason::InvalidArgument, "the name of a lock or election must not be empty"));
+        }
+        options.validate()?;
+        let wait_until = options.wait.map(|wait| Instant::now() + wait);
+        let acquire = async {
+            loop {
+                match self.acquire(&mut request, options, wait_until).await {
+                    Err(error) if error.reason() == Reason::LeaseNotFound => {}
+                    // The lease is being revoked, which removes any key from the queue.
+                    result => return result.map_err(|error| error.with_outcome(Outcome::NotApplied)),
+                }
+            }
+        };
+        let Some(wait) = options.wait else { return acquire.await };
+        // The member ends the wait for a busy lock, so this limit is reached only if no member answers.
+        let limit = if wait.is_zero() { self.timeout } else { ANSWER_TIMEOUT_MIN.max(wait + ANSWER_GRACE) };
+        timeout(limit, acquire).await.unwrap_or_else(|_| Err(timed_out("a member to grant or refuse the lock")))
+    }
+
+    async fn acquire(
+        &self,
+        request: &mut CampaignRequest,
+        options: LockOptions,
+        wait_until: Option<Instant>,
+    ) -> Result<Lock> {
+        let lease = self.lease(options.ttl).await?;
         request.lease = lease.id();
         let response = tokio::select! {
-            response = self.wait_in_queue(request) => Some(response?),
+            response = self.wait_in_queue(request, options, wait_until) => Some(response?),
             () = lease.lost() => None,
         };
         let response = response.filter(|_| !lease.is_lost());
@@ -125,15 +176,20 @@ impl Client {
             let message = "the server issued no fence; connect to Quorate, and use a lock name shorter than 1 KiB";
             return Err(Error::new(Reason::Unsupported, message));
         };
-        let monitor = KeyMonitor::start(self.clone(), &holder, ttl);
+        let monitor = KeyMonitor::start(self.clone(), &holder, options.ttl);
         Ok(Lock { client: self.with_fence(fence), lease, holder, monitor })
     }
 
-    async fn wait_in_queue(&self, request: &CampaignRequest) -> Result<Response<CampaignResponse>> {
-        let campaign = UnaryCall::new("/v3electionpb.Election/Campaign", request)?;
+    async fn wait_in_queue(
+        &self,
+        request: &CampaignRequest,
+        options: LockOptions,
+        wait_until: Option<Instant>,
+    ) -> Result<Response<CampaignResponse>> {
         let (mut delay, mut previous) = (RetryDelay::default(), None);
         loop {
-            let mut call = Box::pin(self.connection.unary(&campaign, None));
+            let wait_left = wait_until.map(|until| until.saturating_duration_since(Instant::now()));
+            let mut call = Box::pin(self.send_campaign(request, options, wait_left));
             tokio::select! {
                 biased;
                 result = &mut call => match result {
@@ -146,7 +202,29 @@ impl Client {
         }
     }
 
-    /// A partitioned member would never see the lock become free.
+    async fn send_campaign(
+        &self,
+        request: &CampaignRequest,
+        options: LockOptions,
+        wait_left: Option<Duration>,
+    ) -> Result<Response<CampaignResponse>> {
+        let (headers, no_headers) = (options.headers(wait_left)?, MetadataMap::new());
+        let call = UnaryCall::new("/v3electionpb.Election/Campaign", request)?.with_headers(&headers);
+        match self.connection.unary(&call, None).await {
+            // The options are valid, so this member is older than 0.4 and rejects the headers as unknown.
+            Err(error) if error.reason() == Reason::InvalidArgument && !headers.is_empty() => {
+                if options.is_exclusive() && options.wait != Some(Duration::ZERO) {
+                    return self.connection.unary(&call.with_headers(&no_headers), None).await;
+                }
+                let message =
+                    format!("try-lock, shared locks and semaphores need members of release 0.4 or later: {error}");
+                Err(Error::new(Reason::Unsupported, message))
+            }
+            result => result,
+        }
+    }
+
+    /// Completes when the client leaves its member. A partitioned member would never see the lock become free.
     async fn member_left(&self) {
         let isolated = async { Some(self.connection.isolation().await.ok()?.detected().await) };
         tokio::select! {
@@ -170,7 +248,7 @@ impl Lock {
         &self.holder.key
     }
 
-    /// A number that increases with each holder, for fencing other systems.
+    /// A number that increases with each holder, for fencing other systems. Holders of a shared lock have different tokens.
     pub fn token(&self) -> i64 {
         self.holder.rev
     }
@@ -223,7 +301,7 @@ impl Leadership {
     /// Publishes a new value without an election.
     pub async fn proclaim(&self, value: impl AsRef<[u8]>) -> Result<()> {
         let (key, value, lease) = (self.key().clone(), bytes(value), self.lease_id());
-        self.put_with(PutRequest { key, value, lease, ..PutRequest::default() }).await.map(drop)
+        self.send_put(PutRequest { key, value, lease, ..PutRequest::default() }).await.map(drop)
     }
 
     pub async fn resign(self) -> Result<()> {
@@ -254,6 +332,12 @@ impl Deref for Lock {
 
     fn deref(&self) -> &Client {
         &self.client
+    }
+}
+
+impl From<Leadership> for Lock {
+    fn from(leadership: Leadership) -> Lock {
+        leadership.0
     }
 }
 

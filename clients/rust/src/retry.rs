@@ -89,6 +89,12 @@ impl Connection {
             {
                 return Err(error);
             }
+            tracing::debug!(
+                reason = error.reason().as_str(),
+                outcome = outcome.as_str(),
+                error = error.message(),
+                "retrying a call"
+            );
             last = Some(error);
         }
     }

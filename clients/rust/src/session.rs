@@ -4,7 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::{Error, Reason};
+use quorate_proto::etcdserverpb::RangeResponse;
+use tonic::Response;
+
+use crate::client::{SESSION, trailer};
+use crate::{Error, Reason, Result};
 
 /// What a read must include. Every level also includes what the client's [`SessionToken`] covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +51,38 @@ pub struct SessionToken {
 impl SessionToken {
     pub(crate) fn supersedes(self, old: SessionToken) -> bool {
         self.cluster != old.cluster || (self.incarnation, self.index) > (old.incarnation, old.index)
+    }
+}
+
+/// The history and the revision at which a read was answered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReadPosition {
+    cluster: u64,
+    /// `None` if the server is etcd.
+    incarnation: Option<u64>,
+    pub revision: i64,
+}
+
+impl ReadPosition {
+    pub fn of(response: &Response<RangeResponse>) -> ReadPosition {
+        let header = response.get_ref().header.unwrap_or_default();
+        let token = trailer(response, SESSION).and_then(|token| token.parse::<SessionToken>().ok());
+        ReadPosition {
+            cluster: header.cluster_id,
+            incarnation: token.map(|token| token.incarnation),
+            revision: header.revision,
+        }
+    }
+
+    /// Whether this position is in the same history as `other`, and not before it.
+    pub fn includes(self, other: ReadPosition) -> bool {
+        (self.cluster, self.incarnation) == (other.cluster, other.incarnation) && self.revision >= other.revision
+    }
+
+    /// Fails unless this position [includes](ReadPosition::includes) that of an earlier read.
+    pub fn check_includes(self, earlier: ReadPosition) -> Result<()> {
+        let restored = || Error::new(Reason::Restored, "the cluster was restored or replaced; read the keys again");
+        if self.includes(earlier) { Ok(()) } else { Err(restored()) }
     }
 }
 

@@ -9,6 +9,9 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use crate::retry::{CallKind, RetryDelay};
 use crate::{Client, Error, Outcome, Reason, Result, Txn};
 
+/// Members of releases before 0.4 do not set `commit_decided`, and report the decision only with this message.
+const DECIDED_BEFORE_0_4: &str = "decided, applying";
+
 /// An atomic change in several clusters, by two-phase commit unless [`Transaction::three_phase`] is set.
 #[derive(Clone, Default, Debug)]
 #[must_use]
@@ -59,7 +62,7 @@ pub fn transaction_outcome(transaction: &pb::Transaction) -> Outcome {
     match transaction.state() {
         State::PreCommitted | State::Committing | State::Committed => Outcome::Applied,
         // This state is the decision of two-phase commit, but not of three-phase commit.
-        State::Prepared if transaction.message == "decided, applying" => Outcome::Applied,
+        State::Prepared if transaction.commit_decided || transaction.message == DECIDED_BEFORE_0_4 => Outcome::Applied,
         State::Aborting | State::Aborted => Outcome::NotApplied,
         State::Unknown | State::Initiated | State::Preparing | State::Prepared | State::PreCommitting => {
             Outcome::Unknown
@@ -74,6 +77,7 @@ pub fn all_applied(transaction: &pb::Transaction) -> bool {
 
 fn aborted(transaction: &pb::Transaction) -> Error {
     Error::new(Reason::Aborted, format!("transaction {} aborted: {}", transaction.id, transaction.message))
+        .with_abort_cause(transaction.abort_cause.clone())
 }
 
 impl Client {
@@ -82,7 +86,13 @@ impl Client {
     /// It returns when all participants have applied the commit, or else after about 15 seconds or shortly before the timeout. See
     /// [`all_applied`] and [`Client::wait_applied`].
     pub async fn execute(&self, transaction: impl Into<pb::ExecuteRequest>) -> Result<pb::Transaction> {
-        let mut request = transaction.into();
+        match &self.idempotency_key {
+            Some(key) => Box::pin(self.execute_once(key, transaction.into())).await,
+            None => self.send_execute(transaction.into()).await,
+        }
+    }
+
+    pub(crate) async fn send_execute(&self, mut request: pb::ExecuteRequest) -> Result<pb::Transaction> {
         let is_new = request.client_id.is_empty();
         if is_new {
             request.client_id = uuid::Uuid::now_v7().to_string();
@@ -121,9 +131,7 @@ impl Client {
             match self.call(CallKind::Read, path, &request, &MetadataMap::new(), deadline).await {
                 Ok(response) => latest = response.into_inner(),
                 // The coordinator forgets only finished transactions.
-                Err(error)
-                    if outcome == Outcome::Applied && error.message().contains("every participant has ended") =>
-                {
+                Err(error) if outcome == Outcome::Applied && error.reason() == Reason::TransactionFinished => {
                     latest.set_state(pb::TransactionState::Committed);
                     latest.message.clear();
                 }
@@ -169,5 +177,7 @@ mod tests {
             let transaction = pb::Transaction { state: state.into(), message: message.into(), ..Default::default() };
             assert_eq!(transaction_outcome(&transaction), outcome, "{state:?}");
         }
+        let decided = pb::Transaction { state: Prepared.into(), commit_decided: true, ..Default::default() };
+        assert_eq!(transaction_outcome(&decided), Outcome::Applied);
     }
 }

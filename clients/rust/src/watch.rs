@@ -5,8 +5,10 @@ use std::collections::VecDeque;
 use futures::{Stream, StreamExt, stream};
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse};
-use tokio::sync::oneshot;
+use quorate_proto::etcdserverpb::{
+    RangeResponse, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use tokio::sync::{oneshot, watch};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
@@ -20,9 +22,22 @@ pub struct Watcher {
     /// `start_revision` is the first revision that has not been received.
     request: WatchCreateRequest,
     cluster_id: u64,
+    progress_requests: ProgressRequests,
     stream: Option<EventStream>,
     events: VecDeque<Event>,
     delay: RetryDelay,
+}
+
+/// If set, each value that is sent to the channel requests a progress notification from the member.
+type ProgressRequests = Option<watch::Receiver<()>>;
+
+/// What one step of a watch has done.
+#[derive(Debug)]
+pub(crate) enum WatchUpdate {
+    /// A new stream was opened, possibly on another member.
+    Opened,
+    /// All changes up to `revision` have been received. A member never splits a revision between two responses.
+    Advanced { events: Vec<Event>, revision: i64 },
 }
 
 #[derive(Debug)]
@@ -47,15 +62,31 @@ impl Client {
 
     /// A watch with options, such as a start revision, filters or previous values.
     pub async fn watch_with(&self, request: WatchCreateRequest) -> Result<Watcher> {
+        self.start_watch(request, None).await
+    }
+
+    pub(crate) async fn start_watch(
+        &self,
+        request: WatchCreateRequest,
+        progress_requests: ProgressRequests,
+    ) -> Result<Watcher> {
         // Progress notifications keep the resume point of an idle watch ahead of compaction.
         let mut request = WatchCreateRequest { progress_notify: true, fragment: false, ..request };
-        let (stream, created) = self.open_watch(&request).await?;
+        let (stream, created) = self.open_watch(&request, &progress_requests).await?;
         let header = created.header.unwrap_or_default();
         if request.start_revision == 0 {
             request.start_revision = header.revision + 1;
         }
         let (client, events, delay) = (self.clone(), VecDeque::new(), RetryDelay::default());
-        Ok(Watcher { client, request, cluster_id: header.cluster_id, stream: Some(stream), events, delay })
+        Ok(Watcher {
+            client,
+            request,
+            cluster_id: header.cluster_id,
+            progress_requests,
+            stream: Some(stream),
+            events,
+            delay,
+        })
     }
 
     /// Completes when `keys` may have changed since `read`.
@@ -68,12 +99,16 @@ impl Client {
         }
     }
 
-    async fn open_watch(&self, request: &WatchCreateRequest) -> Result<(EventStream, WatchResponse)> {
+    async fn open_watch(
+        &self,
+        request: &WatchCreateRequest,
+        progress: &ProgressRequests,
+    ) -> Result<(EventStream, WatchResponse)> {
         let attempt = || async {
-            match self.create_watch(request.clone()).await {
+            match self.create_watch(request.clone(), progress.clone()).await {
                 Err(error) if error.is_access_denied() => {
                     self.connection.reauthenticate();
-                    self.create_watch(request.clone()).await
+                    self.create_watch(request.clone(), progress.clone()).await
                 }
                 result => result,
             }
@@ -81,10 +116,13 @@ impl Client {
         self.connection.retry(CallKind::Read, self.deadline(), attempt).await
     }
 
-    async fn create_watch(&self, request: WatchCreateRequest) -> Result<(EventStream, WatchResponse)> {
+    async fn create_watch(
+        &self,
+        request: WatchCreateRequest,
+        progress: ProgressRequests,
+    ) -> Result<(EventStream, WatchResponse)> {
         let (open, closed) = oneshot::channel();
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(request)) };
-        let mut request = Request::new(stream::iter([create]).chain(stream::pending()).take_until(closed));
+        let mut request = Request::new(request_stream(request, progress).take_until(closed));
         // A partitioned member then ends the stream instead of staying silent.
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let mut stub = WatchClient::new(self.connection()).max_decoding_message_size(usize::MAX);
@@ -93,6 +131,17 @@ impl Client {
         let created = stream.receive().await?;
         Ok((stream, created))
     }
+}
+
+/// The requests of one watch stream. It never ends by itself.
+fn request_stream(create: WatchCreateRequest, progress: ProgressRequests) -> impl Stream<Item = WatchRequest> + Send {
+    let progress = stream::unfold(progress, |progress| async move {
+        let mut progress = progress?;
+        progress.changed().await.ok()?;
+        Some((RequestUnion::ProgressRequest(WatchProgressRequest {}), Some(progress)))
+    });
+    let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress).chain(stream::pending());
+    requests.map(|request| WatchRequest { request_union: Some(request) })
 }
 
 impl EventStream {
@@ -121,7 +170,7 @@ fn cancellation(response: &WatchResponse) -> Error {
             format!("revisions before {} were compacted; read the keys and watch again", response.compact_revision);
         return Error::new(Reason::Compacted, message);
     }
-    // etcd's protocol has only a text here.
+    // etcd's protocol gives the reason for a cancellation only as text.
     let reasons = [
         ("permission denied", Reason::PermissionDenied),
         ("invalid auth token", Reason::Unauthenticated),
@@ -144,14 +193,25 @@ impl Watcher {
             if let Some(event) = self.events.pop_front() {
                 return Ok(event);
             }
-            if let Err(error) = self.advance().await {
-                // An open watch is cancelled when its credentials are rotated. Reopening logs in again.
-                let was_rotated = self.stream.take().is_some() && error.is_access_denied();
-                if !error.is_transient() && !was_rotated {
-                    return Err(error);
-                }
-                self.delay.wait().await;
+            if let WatchUpdate::Advanced { events, .. } = self.next_update().await? {
+                self.events = events.into();
             }
+        }
+    }
+
+    pub(crate) async fn next_update(&mut self) -> Result<WatchUpdate> {
+        loop {
+            let error = match self.advance().await {
+                Ok(update) => return Ok(update),
+                Err(error) => error,
+            };
+            // An open watch is cancelled when its credentials are rotated. Reopening logs in again.
+            let was_rotated = self.stream.take().is_some() && error.is_access_denied();
+            if !error.is_transient() && !was_rotated {
+                return Err(error);
+            }
+            tracing::debug!(%error, start_revision = self.request.start_revision, "reopening a watch");
+            self.delay.wait().await;
         }
     }
 
@@ -160,21 +220,21 @@ impl Watcher {
         stream::try_unfold(self, |mut watcher| async move { Ok(Some((watcher.next().await?, watcher))) })
     }
 
-    async fn advance(&mut self) -> Result<()> {
+    async fn advance(&mut self) -> Result<WatchUpdate> {
         let Some(stream) = &mut self.stream else {
-            let (stream, created) = self.client.open_watch(&self.request).await?;
+            let (stream, created) = self.client.open_watch(&self.request, &self.progress_requests).await?;
             if created.header.unwrap_or_default().cluster_id != self.cluster_id {
                 return Err(Error::new(Reason::Restored, "the cluster was replaced; read the keys and watch again"));
             }
             self.stream = Some(stream);
-            return Ok(());
+            return Ok(WatchUpdate::Opened);
         };
         let response = stream.receive().await?;
         // While a watch catches up, the header's revision is ahead of its events.
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         let received = last.map_or(response.header.unwrap_or_default().revision, |kv| kv.mod_revision);
         self.request.start_revision = self.request.start_revision.max(received + 1);
-        (self.events, self.delay) = (response.events.into(), RetryDelay::default());
-        Ok(())
+        self.delay = RetryDelay::default();
+        Ok(WatchUpdate::Advanced { events: response.events, revision: self.request.start_revision - 1 })
     }
 }

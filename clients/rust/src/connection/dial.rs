@@ -33,7 +33,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 /// A connection to one member.
 pub(super) struct MemberLink {
     sender: http2::SendRequest<Body>,
-    endpoint: Uri,
+    pub endpoint: Uri,
     pub config: Arc<LoadedConfig>,
     /// The position of the endpoint in the rotation.
     pub turn: usize,
@@ -65,7 +65,7 @@ async fn send(sender: &http2::SendRequest<Body>, endpoint: &Uri, mut request: Re
     }
 }
 
-/// Starts at the endpoint with index `next`, and leaves `next` after the one that responded and passed `probe`.
+/// Starts at the endpoint with index `next`, and leaves `next` after the endpoint that responded and passed `probe`.
 pub(super) async fn any(options: &ClientConfig, next: &mut usize, probe: Option<&QuorumProbe>) -> Result<MemberLink> {
     let config = Arc::new(options.load()?);
     let uses_tls = config.endpoints.iter().any(is_https);

@@ -17,6 +17,7 @@ use super::dial::{self, MemberLink};
 use super::isolation::{self, Isolation, PROBE_INTERVAL};
 use super::probe::QuorumProbe;
 use super::unary;
+use crate::config::url;
 use crate::{ClientConfig, Error, Outcome, Reason, Result, locked};
 
 /// `None` if there is no password or authentication is disabled.
@@ -54,6 +55,7 @@ impl MemberSelector {
 
     /// Sends later calls through `link`.
     fn adopt(&self, link: MemberLink) -> Arc<MemberLink> {
+        tracing::info!(endpoint = url(&link.endpoint), "connected to a member");
         let link = Arc::new(link);
         // Subscribers are notified only when a link is given up.
         self.link.send_if_modified(|current| current.replace(link.clone()).is_some());
@@ -75,6 +77,7 @@ impl MemberSelector {
                 }
                 let probe = QuorumProbe { token: members.token().flatten() };
                 if let Some(other) = isolation::replacement(&members.config, &link, &probe).await {
+                    tracing::info!(endpoint = url(&link.endpoint), "leaving a member that cannot reach its peers");
                     let is_needed = members.open_link().is_none_or(|current| Arc::ptr_eq(&current, &link));
                     let turn = is_needed.then(|| members.adopt(other).turn);
                     link.is_isolated.send_replace(true);
@@ -174,6 +177,9 @@ impl MemberSelector {
 
     fn note_failure(&self, link: &Arc<MemberLink>, error: &Error) {
         if error.needs_failover() {
+            if self.link.borrow().as_ref().is_some_and(|current| Arc::ptr_eq(current, link)) {
+                tracing::info!(endpoint = url(&link.endpoint), %error, "leaving a member after a failed call");
+            }
             self.abandon(link);
         }
     }

@@ -11,12 +11,14 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::HeaderValue;
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
-use tower::{Service, ServiceExt};
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, Layer, Service, ServiceExt};
 
 pub use self::isolation::Isolation;
 use self::members::MemberSelector;
@@ -34,6 +36,11 @@ pub struct Connection(Route);
 enum Route {
     Members(Arc<MemberSelector>),
     Channel(Channel),
+    /// `service` is `inner` wrapped in a layer.
+    Layered {
+        inner: Arc<Connection>,
+        service: BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>,
+    },
 }
 
 impl Connection {
@@ -42,33 +49,57 @@ impl Connection {
         Ok(Connection(Route::Members(MemberSelector::open(config).await?)))
     }
 
+    /// Wraps the connection in a tower layer, which sees each attempt of each call. It does not see logins or the probes that detect
+    /// an isolated member. Use the result with [`Client::with_connection`](crate::Client::with_connection).
+    #[must_use]
+    pub fn layer<S, B>(&self, layer: impl Layer<Connection, Service = S>) -> Connection
+    where
+        S: Service<http::Request<Body>, Response = http::Response<B>> + Clone + Send + Sync + 'static,
+        S::Future: Send + 'static,
+        S::Error: Into<BoxError> + 'static,
+        B: hyper::body::Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        let service = layer.layer(self.clone()).map_response(|response: http::Response<B>| response.map(Body::new));
+        let service = BoxCloneSyncService::new(service.map_err(|error: S::Error| Status::from_error(error.into())));
+        Connection(Route::Layered { inner: Arc::new(self.clone()), service })
+    }
+
+    fn members(&self) -> Option<&MemberSelector> {
+        match &self.0 {
+            Route::Members(members) => Some(members),
+            Route::Channel(_) => None,
+            Route::Layered { inner, .. } => inner.members(),
+        }
+    }
+
     /// Sends later calls to the next member. Calls in progress continue.
     pub fn fail_over(&self) {
-        if let Route::Members(members) = &self.0 {
+        if let Some(members) = self.members() {
             members.fail_over();
         }
     }
 
     /// Reads the credentials and logs in before the next call. Use it if a stream reports an invalid token in a message.
     pub fn reauthenticate(&self) {
-        if let Route::Members(members) = &self.0 {
+        if let Some(members) = self.members() {
             members.reauthenticate();
         }
     }
 
     /// Monitors the member that the next call will use, for streams of generated stubs. Connects and logs in if necessary.
     pub async fn isolation(&self) -> Result<Isolation> {
-        match &self.0 {
-            Route::Members(members) => members.isolation().await,
-            Route::Channel(_) => Ok(Isolation(None)),
+        match self.members() {
+            Some(members) => members.isolation().await,
+            None => Ok(Isolation(None)),
         }
     }
 
     /// Completes when the current member is abandoned.
     pub(crate) async fn failed_over(&self) {
-        match &self.0 {
-            Route::Members(members) => members.failed_over().await,
-            Route::Channel(_) => std::future::pending().await,
+        match self.members() {
+            Some(members) => members.failed_over().await,
+            None => std::future::pending().await,
         }
     }
 
@@ -80,7 +111,7 @@ impl Connection {
         let request = || call.request(timeout.as_ref());
         match &self.0 {
             Route::Members(members) => members.unary(request).await,
-            Route::Channel(_) => Ok(unary::read(self.clone().call(request()).await?).await?),
+            Route::Channel(_) | Route::Layered { .. } => Ok(unary::read(self.clone().call(request()).await?).await?),
         }
     }
 }
@@ -107,6 +138,7 @@ impl Service<http::Request<Body>> for Connection {
             Route::Channel(channel) => {
                 Box::pin(async { channel.oneshot(request).await.map_err(|error| Status::from_error(error.into())) })
             }
+            Route::Layered { service, .. } => Box::pin(service.oneshot(request)),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! Locks and elections.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use quorate_client::{Keys, Outcome, Reason};
+use quorate_client::{Client, Keys, LockOptions, Outcome, Reason};
 use quorate_testbed::Testbed;
 
 use crate::writes::revoke_all_leases;
@@ -116,4 +117,97 @@ async fn a_waiter_keeps_its_place_when_the_client_fails_over() {
     let second = second.unwrap();
     assert_eq!(second.token(), place);
     second.put("k", "").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_semaphore_fills_its_permits_and_never_exceeds_them() {
+    let (_cluster, client) = single().await;
+    // With ten permits, a waiter has too many blockers to watch each of them.
+    for permits in [3, 10] {
+        let (holders, has_filled) = (AtomicU32::new(0), tokio::sync::watch::Sender::new(false));
+        let tasks = (0..2 * permits + 1).map(|_| async {
+            let permit = client.lock_with("pool", LockOptions::new(TTL).permits(permits)).await.unwrap();
+            let count = holders.fetch_add(1, Ordering::SeqCst) + 1;
+            assert!(count <= permits, "{count} holders of {permits} permits");
+            has_filled.send_modify(|has_filled| *has_filled |= count == permits);
+            has_filled.subscribe().wait_for(|has_filled| *has_filled).await.unwrap();
+            permit.put("k", "").await.unwrap();
+            holders.fetch_sub(1, Ordering::SeqCst);
+            permit.release().await.unwrap();
+        });
+        soon(futures::future::join_all(tasks)).await;
+    }
+}
+
+#[tokio::test]
+async fn only_shared_locks_and_semaphores_need_cluster_version_0_4() {
+    let cluster = Testbed::start(1, &["--max-cluster-version=0.3"]);
+    let client = connect(cluster.endpoints()).await;
+    let _held = client.try_lock("l", TTL).await.unwrap();
+    assert_fails(client.try_lock("l", TTL).await, Reason::LockBusy, Outcome::NotApplied);
+    assert_fails(client.lock_with("s", LockOptions::new(TTL).shared()).await, Reason::Unsupported, Outcome::NotApplied);
+    assert_fails(
+        client.lock_with("s", LockOptions::new(TTL).permits(0)).await,
+        Reason::InvalidArgument,
+        Outcome::NotApplied,
+    );
+}
+
+#[tokio::test]
+async fn a_shared_waiter_that_loses_its_key_queues_again_behind_a_later_writer() {
+    let (_cluster, client) = single().await;
+    let queue = async || client.range(Keys::prefix("l/")).await.unwrap().kvs;
+    let spawn = |options: LockOptions| {
+        let client = client.clone();
+        tokio::spawn(async move { client.lock_with("l", options).await.unwrap() })
+    };
+    let first = client.lock("l", TTL).await.unwrap();
+    let reader = spawn(LockOptions::new(TTL).shared());
+    until(async || queue().await.len() == 2).await;
+    let writer = spawn(LockOptions::new(TTL));
+    until(async || queue().await.len() == 3).await;
+    client.delete(queue().await.into_iter().find(|kv| kv.key.ends_with(b".shared")).unwrap().key).await.unwrap();
+    until(async || queue().await.len() == 3).await;
+
+    first.release().await.unwrap();
+    let writer = soon(writer).await.unwrap();
+    writer.put("k", "").await.unwrap();
+    assert!(!reader.is_finished());
+    writer.release().await.unwrap();
+    soon(reader).await.unwrap().put("k", "").await.unwrap();
+}
+
+/// The test runs itself as the child process, because a process cannot safely change its own environment.
+#[tokio::test]
+async fn a_child_process_inherits_the_fence_and_the_endpoints() {
+    if std::env::var_os("QUORATE_FENCE").is_some() {
+        let client = Client::from_env().await.unwrap().with_timeout(LONG);
+        assert_fails(client.put("k", "").await, Reason::LockLost, Outcome::NotApplied);
+        client.without_fence().put("child", "").await.unwrap();
+        return;
+    }
+    let (cluster, client) = single().await;
+    let lock = client.lock("l", TTL).await.unwrap();
+    let mut child = tokio::process::Command::new(std::env::current_exe().unwrap());
+    child.args(["--exact", "locks::a_child_process_inherits_the_fence_and_the_endpoints"]).env_clear();
+    child.env("QUORATE_FENCE", lock.fence()).env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]);
+    lock.release().await.unwrap();
+    let output = child.output().await.unwrap();
+    assert_eq!(version(&client, "child").await, 1, "{output:?}");
+}
+
+#[tokio::test]
+async fn an_interceptor_can_add_a_fence() {
+    let (_cluster, client) = single().await;
+    let lock = client.lock("l", TTL).await.unwrap();
+    let fence: tonic::metadata::AsciiMetadataValue = lock.fence().parse().unwrap();
+    let intercepted = client.with_interceptor(move |mut request: tonic::Request<()>| {
+        request.metadata_mut().insert("quorate-fence", fence.clone());
+        Ok(request)
+    });
+    // Granting the lease for request IDs would reject a fence, so the first write goes without the interceptor.
+    client.put("k", "").await.unwrap();
+    intercepted.put("k", "").await.unwrap();
+    lock.release().await.unwrap();
+    assert_fails(intercepted.put("k", "").await, Reason::LockLost, Outcome::NotApplied);
 }

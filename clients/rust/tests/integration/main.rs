@@ -1,13 +1,17 @@
-//! The client against member processes.
+//! Tests the client against real member processes.
 #![allow(clippy::unwrap_used, reason = "a failure in a helper fails its test")]
 
 mod authentication;
+mod caches;
 mod connecting;
+mod fixture;
 mod isolation;
 mod locks;
 mod proxy;
 mod reads;
+mod scenarios;
 mod transactions;
+mod updates;
 mod writes;
 
 use std::time::Duration;
@@ -51,7 +55,7 @@ async fn until(mut condition: impl AsyncFnMut() -> bool) {
     soon(poll).await;
 }
 
-/// How often the key was written.
+/// The number of times that the key was written.
 async fn version(client: &Client, key: &str) -> i64 {
     client.get(key).await.unwrap().map_or(0, |kv| kv.version)
 }

@@ -1,0 +1,227 @@
+//! A local copy of the keys under a prefix, kept current by a watch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use quorate_proto::mvccpb::event::EventType;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
+
+use crate::retry::{RetryDelay, timed_out};
+use crate::session::ReadPosition;
+use crate::watch::WatchUpdate;
+use crate::{Client, Error, Event, KeyValue, Keys, Result, bytes};
+
+/// How often [`PrefixCache::sync`] asks the member how far the watch has advanced.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A local copy of the keys under a prefix. It reloads them after a compaction or a restore, and keeps its last contents while the
+/// cluster is unreachable.
+///
+/// Clones share the copy. Dropping the last clone ends the watch.
+#[derive(Clone, Debug)]
+pub struct PrefixCache {
+    source: CacheSource,
+    state: watch::Receiver<CacheState>,
+    /// The value of [`CacheState::changes`] when [`PrefixCache::changed`] last returned.
+    seen_changes: u64,
+    _task: Arc<AbortOnDrop>,
+}
+
+/// The keys under a prefix at one revision, so it contains either all or none of the changes of each transaction.
+///
+/// A snapshot never changes. While one is held, the cache's next update copies the index of its keys.
+#[derive(Clone, Debug)]
+pub struct CacheSnapshot {
+    position: ReadPosition,
+    kvs: Arc<BTreeMap<Bytes, KeyValue>>,
+}
+
+#[derive(Clone, Debug)]
+struct CacheSource {
+    client: Client,
+    keys: Keys,
+    /// Each value sent makes the watch request a progress notification.
+    progress_requests: watch::Sender<()>,
+}
+
+#[derive(Debug)]
+struct CacheState {
+    snapshot: CacheSnapshot,
+    /// Counts reloads and updates that had events.
+    changes: u64,
+    error: Option<Error>,
+}
+
+#[derive(Debug)]
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl Client {
+    /// Loads the keys under `prefix`, and keeps them current in a background task.
+    pub async fn cache(&self, prefix: impl AsRef<[u8]>) -> Result<PrefixCache> {
+        let source =
+            CacheSource { client: self.plain(), keys: Keys::prefix(prefix), progress_requests: watch::Sender::new(()) };
+        let (publisher, state) = watch::channel(CacheState { snapshot: source.load().await?, changes: 0, error: None });
+        let task = tokio::spawn(source.clone().maintain(publisher)).abort_handle();
+        Ok(PrefixCache { source, state, seen_changes: 0, _task: Arc::new(AbortOnDrop(task)) })
+    }
+}
+
+impl PrefixCache {
+    /// The current contents, which may lag behind the cluster.
+    pub fn snapshot(&self) -> CacheSnapshot {
+        self.state.borrow().snapshot.clone()
+    }
+
+    /// Why the watch ended or the last reload failed, until a reload succeeds.
+    pub fn error(&self) -> Option<Error> {
+        self.state.borrow().error.clone()
+    }
+
+    /// Waits until the contents have changed since this method last returned. A slow caller skips to the newest contents.
+    pub async fn changed(&mut self) -> CacheSnapshot {
+        let seen = self.seen_changes;
+        // The task ends early only if its runtime shuts down, and the contents then never change.
+        if self.state.wait_for(|state| state.changes != seen).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        let state = self.state.borrow();
+        self.seen_changes = state.changes;
+        state.snapshot.clone()
+    }
+
+    /// Returns contents that include every write acknowledged before this call, within the client's timeout.
+    pub async fn sync(&self) -> Result<CacheSnapshot> {
+        let (deadline, mut state) = (self.source.client.deadline(), self.state.clone());
+        let target = self.source.position().await?;
+        let is_current = |state: &CacheState| state.snapshot.position.includes(target);
+        loop {
+            if let Some(snapshot) = Some(self.snapshot()).filter(|snapshot| snapshot.position.includes(target)) {
+                return Ok(snapshot);
+            }
+            if Instant::now() >= deadline {
+                return Err(self.error().unwrap_or_else(|| timed_out("the cache to catch up")));
+            }
+            self.source.progress_requests.send_replace(());
+            let caught_up = async {
+                if state.wait_for(is_current).await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            let _ = timeout(PROGRESS_INTERVAL, caught_up).await;
+        }
+    }
+}
+
+impl CacheSnapshot {
+    pub fn revision(&self) -> i64 {
+        self.position.revision
+    }
+
+    /// Looks up a whole key, including the prefix.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
+        self.kvs.get(key.as_ref())
+    }
+
+    /// All keys in ascending order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &KeyValue> + ExactSizeIterator {
+        self.kvs.values()
+    }
+
+    pub fn len(&self) -> usize {
+        self.kvs.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.kvs.is_empty()
+    }
+
+    fn apply(&mut self, events: Vec<Event>, revision: i64) {
+        self.position.revision = revision;
+        for event in events {
+            let is_delete = event.r#type() == EventType::Delete;
+            let (Some(kv), kvs) = (event.kv, Arc::make_mut(&mut self.kvs)) else { continue };
+            if is_delete {
+                kvs.remove(&kv.key);
+            } else {
+                kvs.extend([entry(kv)]);
+            }
+        }
+    }
+}
+
+/// Copies the key and value, because they are slices that would keep their whole response in memory.
+fn entry(kv: KeyValue) -> (Bytes, KeyValue) {
+    let (key, value) = (bytes(&kv.key), bytes(&kv.value));
+    (key.clone(), KeyValue { key, value, ..kv })
+}
+
+impl CacheSource {
+    /// Reads all keys in one request. With pages, frequent compaction could keep a load from ever finishing.
+    async fn load(&self) -> Result<CacheSnapshot> {
+        let (response, position) = self.client.range_with_position(self.keys.clone().into()).await?;
+        Ok(CacheSnapshot { position, kvs: Arc::new(response.kvs.into_iter().map(entry).collect()) })
+    }
+
+    /// The cluster's current position. The read covers the whole prefix, so it waits for cross-cluster transactions on any key.
+    async fn position(&self) -> Result<ReadPosition> {
+        Ok(self.client.range_with_position(RangeRequest { count_only: true, ..self.keys.clone().into() }).await?.1)
+    }
+
+    async fn maintain(self, publisher: watch::Sender<CacheState>) {
+        let mut delay = RetryDelay::default();
+        loop {
+            let Err(mut error) = self.follow(&publisher, &mut delay).await;
+            let snapshot = loop {
+                publisher.send_modify(|state| state.error = Some(error));
+                delay.wait().await;
+                match self.load().await {
+                    Ok(snapshot) => break snapshot,
+                    Err(failure) => error = failure,
+                }
+                tracing::warn!(prefix = ?self.keys.key, %error, "the cache cannot load its keys");
+            };
+            tracing::info!(prefix = ?self.keys.key, revision = snapshot.revision(), "reloaded the cache");
+            publisher.send_modify(|state| *state = CacheState { snapshot, changes: state.changes + 1, error: None });
+        }
+    }
+
+    /// Applies changes to the published snapshot until the watch cannot continue from its revision.
+    async fn follow(
+        &self,
+        publisher: &watch::Sender<CacheState>,
+        delay: &mut RetryDelay,
+    ) -> Result<std::convert::Infallible> {
+        let start_revision = publisher.borrow().snapshot.revision() + 1;
+        let request = WatchCreateRequest { start_revision, ..self.keys.clone().into() };
+        let mut watcher = self.client.start_watch(request, Some(self.progress_requests.subscribe())).await?;
+        let mut update = WatchUpdate::Opened;
+        loop {
+            match update {
+                // A cluster that lost its data can keep its ID and have a lower revision. The watch would then just stay silent.
+                WatchUpdate::Opened => {
+                    let cached = publisher.borrow().snapshot.position;
+                    self.position().await?.check_includes(cached)?;
+                }
+                WatchUpdate::Advanced { events, revision } => {
+                    *delay = RetryDelay::default();
+                    publisher.send_modify(|state| {
+                        state.changes += u64::from(!events.is_empty());
+                        state.snapshot.apply(events, revision);
+                    });
+                }
+            }
+            update = watcher.next_update().await?;
+        }
+    }
+}

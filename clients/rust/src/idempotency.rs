@@ -1,0 +1,235 @@
+//! Idempotency keys that the caller chooses.
+//!
+//! A write under an idempotency key requires that a marker key is absent, and creates the marker in the same transaction. The
+//! marker is ordinary data, so a backup or a restore keeps it consistent with the write. A lease deletes it after the retention.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest, TxnResponse};
+use quorate_proto::quorate::v1 as pb;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use crate::kv::{branch_contains, is_write};
+use crate::retry::timed_out;
+use crate::{Client, Error, KeyValue, Outcome, Reason, Result, Txn, Written, bytes};
+
+const DEFAULT_PREFIX: &str = "_idempotency/";
+const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
+const RETENTION_MIN: Duration = Duration::from_secs(1);
+/// Below the longest TTL that members accept, with the margin that [`Client::marker_lease`] adds.
+const RETENTION_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+/// Covers the time between choosing a lease and writing the marker.
+const TTL_MARGIN: Duration = Duration::from_secs(60);
+/// An expiring lease deletes all of its keys in one revision, and the permission check of a put visits all keys of its lease.
+const MARKERS_PER_LEASE: u32 = 1_000;
+/// How long a committed transaction may be delayed by attaching the lease to its marker.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Identifies one operation across processes and restarts. See [`Client::with_idempotency_key`].
+///
+/// Strings and byte slices convert to a key with the default retention and prefix.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[must_use]
+pub struct IdempotencyKey {
+    key: Bytes,
+    prefix: Bytes,
+    retention: Duration,
+}
+
+impl IdempotencyKey {
+    pub fn new(key: impl AsRef<[u8]>) -> IdempotencyKey {
+        IdempotencyKey { key: bytes(key), prefix: DEFAULT_PREFIX.into(), retention: DEFAULT_RETENTION }
+    }
+
+    /// Sets the least time for which the cluster remembers that the key was used. The default is 24 hours.
+    pub fn retention(self, retention: Duration) -> IdempotencyKey {
+        IdempotencyKey { retention, ..self }
+    }
+
+    /// Sets the prefix of the marker, which the user must be allowed to read and write. The default is `_idempotency/`.
+    pub fn prefix(self, prefix: impl AsRef<[u8]>) -> IdempotencyKey {
+        IdempotencyKey { prefix: bytes(prefix), ..self }
+    }
+
+    /// The marker's key, if the options are valid.
+    fn marker(&self) -> Result<Bytes> {
+        if self.key.is_empty() {
+            return Err(Error::new(Reason::InvalidArgument, "the idempotency key must not be empty"));
+        }
+        if !(RETENTION_MIN..=RETENTION_MAX).contains(&self.retention) {
+            let message = format!("retention: {:?}: use a duration from one second to 100 years", self.retention);
+            return Err(Error::new(Reason::InvalidArgument, message));
+        }
+        Ok([&self.prefix[..], &self.key[..]].concat().into())
+    }
+}
+
+impl<K: AsRef<[u8]>> From<K> for IdempotencyKey {
+    fn from(key: K) -> IdempotencyKey {
+        IdempotencyKey::new(key)
+    }
+}
+
+/// The lease that new markers are attached to, for each retention. These leases are never renewed or revoked.
+#[derive(Debug, Default)]
+pub(crate) struct MarkerLeases(Mutex<HashMap<Duration, MarkerLease>>);
+
+#[derive(Debug)]
+struct MarkerLease {
+    id: i64,
+    /// A marker that is attached later would expire before its retention has passed.
+    usable_until: Instant,
+    uses: u32,
+}
+
+/// Requires that the marker is absent, and creates it.
+fn claim(marker: &Bytes, lease: i64) -> Txn {
+    let put = Request::RequestPut(PutRequest { key: marker.clone(), lease, ..PutRequest::default() });
+    Txn::new().compare(marker, CompareResult::Equal, TargetUnion::CreateRevision(0)).operation(put)
+}
+
+impl Client {
+    /// Runs a `Txn` that contains a write, unless the key was used before.
+    pub(crate) async fn txn_once(&self, key: &IdempotencyKey, txn: &TxnRequest) -> Result<Written<TxnResponse>> {
+        let marker = key.marker()?;
+        if branch_contains(&txn.failure, is_write) {
+            let message =
+                "a Txn with an idempotency key must not write if a condition is false: move the write to a second Txn";
+            return Err(Error::new(Reason::InvalidArgument, message));
+        }
+        let result = self.with_marker_lease(key, |lease| {
+            let (mut txn, claim) = (txn.clone(), claim(&marker, lease));
+            txn.compare.extend(claim.conditions);
+            txn.success.extend(claim.operations);
+            txn.failure.extend(Txn::new().get(&marker).operations);
+            self.send_txn(txn)
+        });
+        let mut written = match result.await {
+            Err(error) if error.succeeded() == Some(false) => return self.check_unused(key).await.and(Err(error)),
+            result => result.map_err(Error::under_caller_id)?,
+        };
+        match written.response.responses.pop().and_then(|op| op.response) {
+            Some(Response::ResponseRange(found)) if !found.kvs.is_empty() => {
+                Err(self.already_applied(key, &found.kvs[0]).await)
+            }
+            _ => Ok(written),
+        }
+    }
+
+    /// Runs one put or delete unless the key was used before. `unwrap` extracts the operation's response.
+    pub(crate) async fn write_once<R>(
+        &self,
+        key: &IdempotencyKey,
+        write: Request,
+        unwrap: fn(Response, &TxnResponse) -> Option<R>,
+    ) -> Result<Written<R>> {
+        let Written { mut response, acked, degraded } = self.txn_once(key, &Txn::new().operation(write).into()).await?;
+        let own = response.responses.pop().and_then(|op| unwrap(op.response?, &response));
+        let malformed = || {
+            Error::new(Reason::Other, "the member's response does not match the request").with_outcome(Outcome::Unknown)
+        };
+        Ok(Written { response: own.ok_or_else(malformed)?, acked, degraded })
+    }
+
+    /// Runs a cross-cluster transaction unless the key was used before.
+    pub(crate) async fn execute_once(
+        &self,
+        key: &IdempotencyKey,
+        mut request: pb::ExecuteRequest,
+    ) -> Result<pb::Transaction> {
+        // Leased keys cannot take part in a transaction, so the marker gets its lease after the commit.
+        let claim = claim(&key.marker()?, 0);
+        // An empty participant name means the coordinating cluster.
+        request.shares.push(pb::Share {
+            participant: String::new(),
+            compare: claim.conditions,
+            operations: claim.operations,
+        });
+        match self.send_execute(request).await {
+            Ok(committed) => {
+                self.attach_lease(key).await;
+                Ok(committed)
+            }
+            // Another participant may have refused first, for example because the earlier transaction changed its keys.
+            Err(abort) if abort.reason() == Reason::Aborted => match self.check_unused(key).await {
+                Ok(()) => Err(abort),
+                Err(used) if used.reason() == Reason::AlreadyApplied => Err(used),
+                Err(_) => Err(abort.with_outcome(Outcome::Unknown)),
+            },
+            Err(error) => Err(error.under_caller_id()),
+        }
+    }
+
+    /// Fails with [`Reason::AlreadyApplied`] if the key's marker exists.
+    pub(crate) async fn check_unused(&self, key: &IdempotencyKey) -> Result<()> {
+        match self.plain().get(key.marker()?).await.map_err(Error::under_caller_id)? {
+            Some(marker) => Err(self.already_applied(key, &marker).await),
+            None => Ok(()),
+        }
+    }
+
+    async fn already_applied(&self, key: &IdempotencyKey, marker: &KeyValue) -> Error {
+        // The process that committed the transaction may have stopped before it attached the lease.
+        if marker.lease == 0 {
+            self.attach_lease(key).await;
+        }
+        let (name, revision) = (key.key.escape_ascii(), marker.create_revision);
+        let message =
+            format!("the operation with the idempotency key \"{name}\" was already applied at revision {revision}");
+        Error::new(Reason::AlreadyApplied, message).with_outcome(Outcome::Applied).with_revision(revision)
+    }
+
+    /// Makes an existing marker expire. If this fails, the marker only stays longer than it has to.
+    async fn attach_lease(&self, key: &IdempotencyKey) {
+        let Ok(marker) = key.marker() else { return };
+        let client = self.plain().with_timeout(self.timeout.min(ATTACH_TIMEOUT));
+        let attach = |lease| {
+            client.send_put(PutRequest { key: marker.clone(), lease, ignore_value: true, ..PutRequest::default() })
+        };
+        if let Err(error) = client.with_marker_lease(key, attach).await {
+            tracing::warn!(?marker, %error, "the marker of an idempotency key may have no lease, and would then not expire");
+        }
+    }
+
+    /// Runs `write` with a lease for the key's marker, and once more with a new lease if the first lease no longer exists.
+    async fn with_marker_lease<T, F>(&self, key: &IdempotencyKey, write: impl Fn(i64) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let lease = self.marker_lease(key.retention, None).await?;
+        match write(lease).await {
+            Err(error) if error.reason() == Reason::LeaseNotFound && error.outcome() == Outcome::NotApplied => {
+                write(self.marker_lease(key.retention, Some(lease)).await?).await
+            }
+            result => result,
+        }
+    }
+
+    /// Returns a lease other than `rejected` that outlives `retention`.
+    async fn marker_lease(&self, retention: Duration, rejected: Option<i64>) -> Result<i64> {
+        let leases = timeout_at(self.deadline(), self.marker_leases.0.lock()).await;
+        let mut leases = leases.map_err(|_| timed_out("a lease for the idempotency key"))?;
+        let now = Instant::now();
+        leases.retain(|_, lease| {
+            now < lease.usable_until && lease.uses < MARKERS_PER_LEASE && Some(lease.id) != rejected
+        });
+        if let Some(lease) = leases.get_mut(&retention) {
+            lease.uses += 1;
+            return Ok(lease.id);
+        }
+        let reuse = retention / 10;
+        let request = LeaseGrantRequest { id: 0, ttl: ((retention + reuse + TTL_MARGIN).as_secs() + 1).cast_signed() };
+        // A lease whose response is lost has no keys and expires, so the grant may be repeated.
+        let granted =
+            self.call_read(|connection| async move { LeaseClient::new(connection).lease_grant(request).await }).await?;
+        leases.insert(retention, MarkerLease { id: granted.id, usable_until: now + reuse, uses: 1 });
+        Ok(granted.id)
+    }
+}

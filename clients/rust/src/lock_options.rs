@@ -1,0 +1,71 @@
+//! The kinds of locks, and limits on the wait for a lock.
+
+use std::time::Duration;
+
+use tonic::metadata::MetadataMap;
+
+use crate::client::{MAX_TIMEOUT, headers};
+use crate::{Error, Reason, Result};
+
+/// The largest semaphore that members accept.
+const PERMITS_MAX: u32 = 1_000;
+
+/// Options for [`Client::lock_with`](crate::Client::lock_with). The default is an exclusive lock and an unlimited wait.
+///
+/// All kinds of locks with one name share a queue, which is served in order of arrival.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[must_use]
+pub struct LockOptions {
+    pub(crate) ttl: Duration,
+    pub(crate) wait: Option<Duration>,
+    /// The most holders at a time. `None` is unlimited.
+    permits: Option<u32>,
+}
+
+impl LockOptions {
+    /// If this process stops, other processes can acquire the lock after `ttl`.
+    pub fn new(ttl: Duration) -> LockOptions {
+        LockOptions { ttl, wait: None, permits: Some(1) }
+    }
+
+    /// Admits any number of shared holders, but no exclusive holder.
+    pub fn shared(self) -> LockOptions {
+        LockOptions { permits: None, ..self }
+    }
+
+    /// Makes the lock a semaphore with 1 to 1,000 permits, of which this call takes one.
+    pub fn permits(self, count: u32) -> LockOptions {
+        LockOptions { permits: Some(count), ..self }
+    }
+
+    /// Fails with [`Reason::LockBusy`] if the lock is still held after `limit`. With zero, the call does not wait at all.
+    ///
+    /// If no member answers, the call fails with another reason: up to three seconds after a positive limit, and at the
+    /// client's timeout with a limit of zero.
+    pub fn wait(self, limit: Duration) -> LockOptions {
+        LockOptions { wait: Some(limit.min(MAX_TIMEOUT)), ..self }
+    }
+
+    pub(crate) fn is_exclusive(self) -> bool {
+        self.permits == Some(1)
+    }
+
+    pub(crate) fn validate(self) -> Result<()> {
+        match self.permits {
+            Some(count) if !(1..=PERMITS_MAX).contains(&count) => Err(Error::new(
+                Reason::InvalidArgument,
+                format!("permits: {count}: use a number from 1 to {PERMITS_MAX}"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// The headers of one attempt, which has `wait_left` of the wait limit left.
+    pub(crate) fn headers(self, wait_left: Option<Duration>) -> Result<MetadataMap> {
+        let limit = self.permits.map_or_else(|| "shared".to_owned(), |count| count.to_string());
+        headers([
+            ("quorate-lock-limit", Some(limit).filter(|_| !self.is_exclusive())),
+            ("quorate-lock-wait", wait_left.map(|left| format!("{}ms", left.as_micros().div_ceil(1_000)))),
+        ])
+    }
+}

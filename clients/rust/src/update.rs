@@ -1,0 +1,358 @@
+//! Read-modify-write functions that run again after a conflict.
+//!
+//! An attempt records what the function reads and buffers what it writes. The commit requires that no key was changed since it was
+//! read.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
+use quorate_proto::quorate::v1::abort_cause::Kind;
+use tokio::time::{Instant, sleep};
+
+use crate::{Client, Error, KeyValue, Keys, Outcome, Reason, Result, Transaction, Txn, bytes};
+
+/// Waiting for another transaction's locks is cheaper than aborting and reading everything again.
+const LOCK_WAIT: Duration = Duration::from_secs(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The name under which an attempt records the keys of an update within one cluster.
+const LOCAL: &str = "";
+
+/// One attempt of [`Client::update`]. Its reads see one revision, and its own writes.
+#[derive(Debug)]
+pub struct Update(Attempt);
+
+/// One attempt of [`Client::update_across`]. Its reads see its own writes.
+#[derive(Debug)]
+pub struct UpdateAcross(Attempt);
+
+#[derive(Debug)]
+struct Attempt {
+    client: Client,
+    scope: Scope,
+    participants: BTreeMap<String, Footprint>,
+    read_count: usize,
+    /// The function may ignore a failed read, but its writes must not be committed without that key's condition.
+    failed_read: Option<Error>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Scope {
+    /// `revision` is that of the first read, or 0 before it.
+    OneCluster {
+        revision: i64,
+    },
+    AcrossClusters,
+}
+
+/// What an attempt has read and written in one participant.
+#[derive(Debug, Default)]
+struct Footprint {
+    reads: BTreeMap<Bytes, Option<KeyValue>>,
+    /// `None` deletes the key.
+    writes: BTreeMap<Bytes, Option<Bytes>>,
+    /// The names and parameters of SQL statements.
+    calls: Vec<(String, String)>,
+}
+
+impl Client {
+    /// Runs `work` and commits its writes atomically, provided that the keys it read are unchanged. Otherwise a clone of `work` runs
+    /// again, so `work` must have no other effects. If `work` fails, nothing is written.
+    ///
+    /// After the client's timeout, the call fails with [`Reason::Conflict`]. A commit with an unknown outcome is never repeated.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate_client::Client) -> quorate_client::Result<()> {
+    /// let moved = client.update(async |tx| {
+    ///     let Some(job) = tx.get("queued/7").await? else { return Ok(false) };
+    ///     tx.delete("queued/7");
+    ///     tx.put("running/7", job);
+    ///     Ok::<_, quorate_client::Error>(true)
+    /// });
+    /// println!("moved: {}", moved.await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    // With `AsyncFnMut`, the compiler could not prove that the future is `Send` if `work` borrows anything.
+    pub async fn update<T, E: From<Error>>(
+        &self,
+        work: impl AsyncFnOnce(&mut Update) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
+        let mut backoff = Backoff::new(self);
+        loop {
+            let mut update = Update(Attempt::begin(self, Scope::OneCluster { revision: 0 }).await?);
+            let result = work.clone()(&mut update).await;
+            match update.0.finish(result).await {
+                ControlFlow::Break(result) => return result,
+                ControlFlow::Continue(conflict) => backoff.wait(conflict).await?,
+            }
+        }
+    }
+
+    /// Like [`Client::update`], for keys in the participants of this cluster, which coordinates the transaction.
+    ///
+    /// Each read is a transaction of its own, so `work` can see values that never existed together. Its result or error is
+    /// returned only if they did. An abort that another attempt cannot cure is returned as [`Reason::Aborted`].
+    pub async fn update_across<T, E: From<Error>>(
+        &self,
+        work: impl AsyncFnOnce(&mut UpdateAcross) -> Result<T, E> + Clone,
+    ) -> Result<T, E> {
+        let mut backoff = Backoff::new(self);
+        loop {
+            let mut update = UpdateAcross(Attempt::begin(self, Scope::AcrossClusters).await?);
+            let result = work.clone()(&mut update).await;
+            match update.0.finish(result).await {
+                ControlFlow::Break(result) => return result,
+                ControlFlow::Continue(conflict) => backoff.wait(conflict).await?,
+            }
+        }
+    }
+}
+
+impl Update {
+    /// Returns the key's value, or `None` if the key does not exist.
+    pub async fn get(&mut self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        self.0.get(LOCAL, bytes(key)).await
+    }
+
+    /// Like [`Client::put`], this detaches the key from any lease.
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.0.footprint(LOCAL).writes.insert(bytes(key), Some(bytes(value)));
+    }
+
+    pub fn delete(&mut self, key: impl AsRef<[u8]>) {
+        self.0.footprint(LOCAL).writes.insert(bytes(key), None);
+    }
+}
+
+impl UpdateAcross {
+    /// Returns the key's value, or `None` if the key does not exist.
+    pub async fn get(&mut self, participant: &str, key: impl AsRef<[u8]>) -> Result<Option<Bytes>> {
+        self.0.get(participant, bytes(key)).await
+    }
+
+    pub fn put(&mut self, participant: &str, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        self.0.footprint(participant).writes.insert(bytes(key), Some(bytes(value)));
+    }
+
+    pub fn delete(&mut self, participant: &str, key: impl AsRef<[u8]>) {
+        self.0.footprint(participant).writes.insert(bytes(key), None);
+    }
+
+    /// Runs a named statement in a PostgreSQL participant as part of the commit. See [`Txn::call`].
+    pub fn call(&mut self, participant: &str, statement: &str, parameters: impl ToString) {
+        self.0.footprint(participant).calls.push((statement.to_owned(), parameters.to_string()));
+    }
+}
+
+impl Footprint {
+    /// Requires that every key is as it was read.
+    fn conditions(&self) -> Txn {
+        self.reads.iter().fold(Txn::new(), |txn, (key, read)| {
+            let revision = read.as_ref().map_or(0, |kv| kv.mod_revision);
+            txn.compare(key, CompareResult::Equal, TargetUnion::ModRevision(revision))
+        })
+    }
+
+    fn commit(&self) -> Txn {
+        let txn = self.writes.iter().fold(self.conditions(), |txn, (key, value)| match value {
+            Some(value) => txn.put(key, value),
+            None => txn.delete(key),
+        });
+        self.calls.iter().fold(txn, |txn, (statement, parameters)| txn.call(statement, parameters))
+    }
+}
+
+impl Attempt {
+    async fn begin(client: &Client, scope: Scope) -> Result<Attempt> {
+        let attempt =
+            Attempt { client: client.clone(), scope, participants: BTreeMap::new(), read_count: 0, failed_read: None };
+        attempt.check_idempotency_key().await?;
+        Ok(attempt)
+    }
+
+    /// The function must not judge data that its own earlier run has changed, and report that a sold item is out of stock.
+    async fn check_idempotency_key(&self) -> Result<()> {
+        match &self.client.idempotency_key {
+            Some(key) => self.client.check_unused(key).await,
+            None => Ok(()),
+        }
+    }
+
+    fn footprint(&mut self, participant: &str) -> &mut Footprint {
+        self.participants.entry(participant.to_owned()).or_default()
+    }
+
+    async fn get(&mut self, participant: &str, key: Bytes) -> Result<Option<Bytes>> {
+        let known = self.footprint(participant);
+        if let Some(written) = known.writes.get(&key) {
+            return Ok(written.clone());
+        }
+        if let Some(read) = known.reads.get(&key) {
+            return Ok(read.as_ref().map(|kv| kv.value.clone()));
+        }
+        match self.read(participant, &key).await {
+            Ok(read) => {
+                let value = read.as_ref().map(|kv| kv.value.clone());
+                self.footprint(participant).reads.insert(key, read);
+                self.read_count += 1;
+                Ok(value)
+            }
+            Err(error) => {
+                let error = self.read_failure(error);
+                self.failed_read.get_or_insert_with(|| error.clone());
+                Err(error)
+            }
+        }
+    }
+
+    async fn read(&mut self, participant: &str, key: &Bytes) -> Result<Option<KeyValue>> {
+        let reader = self.client.plain();
+        match &mut self.scope {
+            Scope::OneCluster { revision } => {
+                let mut response = reader.range(RangeRequest { revision: *revision, ..Keys::from(key).into() }).await?;
+                if *revision == 0 {
+                    *revision = response.header.unwrap_or_default().revision;
+                }
+                Ok(response.kvs.pop())
+            }
+            Scope::AcrossClusters => {
+                let read = Transaction::new().on(participant, Txn::new().get(key)).lock_wait(LOCK_WAIT);
+                Ok(reader.execute(read).await?.participants.pop().and_then(|mut result| result.kvs.pop()))
+            }
+        }
+    }
+
+    /// A read has no effect, but an earlier call with the same idempotency key may have had one.
+    fn read_failure(&self, error: Error) -> Error {
+        let error = error.with_outcome(Outcome::NotApplied);
+        if self.client.idempotency_key.is_some() { error.under_caller_id() } else { error }
+    }
+
+    /// Commits or validates the attempt. `Continue` carries the conflict that calls for another attempt.
+    async fn finish<T, E: From<Error>>(self, result: Result<T, E>) -> ControlFlow<Result<T, E>, Error> {
+        let has_writes = self.participants.values().any(|one| !one.writes.is_empty() || !one.calls.is_empty());
+        let ending = match self.failed_read.clone() {
+            Some(error) => Err(error),
+            None if result.is_ok() && has_writes => self.send(&self.client, Footprint::commit).await,
+            None => self.validate().await,
+        };
+        match ending {
+            Ok(()) => ControlFlow::Break(result),
+            Err(error) if is_conflict(&error) => ControlFlow::Continue(error),
+            Err(error) if error.reason() == Reason::AlreadyApplied => ControlFlow::Break(Err(error.into())),
+            Err(error) => ControlFlow::Break(result.and(Err(error.into()))),
+        }
+    }
+
+    /// Confirms that an attempt without a commit saw values that existed together. A single read needs no confirmation.
+    async fn validate(&self) -> Result<()> {
+        if self.read_count > 1 {
+            self.send(&self.client.plain(), Footprint::conditions).await.map_err(|error| self.read_failure(error))?;
+        }
+        self.check_idempotency_key().await
+    }
+
+    async fn send(&self, client: &Client, build: fn(&Footprint) -> Txn) -> Result<()> {
+        let mut shares: Vec<_> = self.participants.iter().map(|(name, footprint)| (name, build(footprint))).collect();
+        shares.retain(|(_, txn)| *txn != Txn::new());
+        if matches!(self.scope, Scope::AcrossClusters) {
+            let transaction = shares.into_iter().fold(Transaction::new(), |all, (name, txn)| all.on(name, txn));
+            return client.execute(transaction.lock_wait(LOCK_WAIT)).await.map(drop);
+        }
+        let txn = shares.pop().map(|(_, txn)| txn).unwrap_or_default();
+        let succeeded = match client.txn(txn).await {
+            Ok(response) => response.succeeded,
+            // The caller needs nothing from a lost response.
+            Err(error) if error.reason() == Reason::ResponseLost && error.succeeded() == Some(true) => true,
+            Err(error) if error.succeeded() == Some(false) => false,
+            Err(error) => return Err(error),
+        };
+        if succeeded { Ok(()) } else { Err(Error::new(Reason::Conflict, "a key changed after it was read")) }
+    }
+}
+
+/// Whether the attempt certainly had no effect, and another attempt may succeed.
+fn is_conflict(error: &Error) -> bool {
+    let may_pass = match error.reason() {
+        Reason::Conflict | Reason::Compacted => true,
+        Reason::Aborted => {
+            // Coordinators and participants older than 0.4 do not say whether the cause was a conflict.
+            matches!(abort_kind(error), Kind::CompareFailed | Kind::Unspecified)
+                || error.abort_cause().is_some_and(|cause| cause.retryable)
+        }
+        _ => false,
+    };
+    may_pass && error.outcome() == Outcome::NotApplied
+}
+
+fn abort_kind(error: &Error) -> Kind {
+    error.abort_cause().map_or(Kind::Unspecified, |cause| cause.kind())
+}
+
+/// Spaces out the attempts of one update, and ends them at the client's timeout.
+#[derive(Debug)]
+struct Backoff {
+    deadline: Instant,
+    longest: Duration,
+    attempts: u32,
+}
+
+impl Backoff {
+    fn new(client: &Client) -> Backoff {
+        Backoff { deadline: client.deadline(), longest: BACKOFF_MIN, attempts: 0 }
+    }
+
+    async fn wait(&mut self, conflict: Error) -> Result<()> {
+        self.attempts += 1;
+        let pause = self.longest.mul_f64(fastrand::f64());
+        if Instant::now() + pause >= self.deadline {
+            return Err(timeout_error(conflict, self.attempts));
+        }
+        tracing::debug!(attempts = self.attempts, error = %conflict, "running an update again");
+        self.longest = BACKOFF_MAX.min(self.longest * 2);
+        sleep(pause).await;
+        Ok(())
+    }
+}
+
+/// An outage, or an abort with an unknown cause, must not be reported as contention.
+fn timeout_error(last: Error, attempts: u32) -> Error {
+    if last.reason() == Reason::Aborted && matches!(abort_kind(&last), Kind::Unavailable | Kind::Unspecified) {
+        return last;
+    }
+    Error::new(Reason::Conflict, format!("the update timed out after {attempts} conflicts; the last was: {last}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::quorate::v1::AbortCause;
+
+    use super::*;
+
+    fn abort(cause: Option<(Kind, bool)>) -> Error {
+        let cause = cause.map(|(kind, retryable)| AbortCause { kind: kind.into(), retryable, ..AbortCause::default() });
+        Error::new(Reason::Aborted, "").with_abort_cause(cause)
+    }
+
+    #[test]
+    fn only_an_abort_that_another_attempt_may_cure_is_retried_and_only_contention_times_out_as_a_conflict() {
+        for (cause, at_timeout) in [
+            (Some((Kind::Conflict, true)), Some(Reason::Conflict)),
+            (Some((Kind::CompareFailed, false)), Some(Reason::Conflict)),
+            (Some((Kind::Unavailable, true)), Some(Reason::Aborted)),
+            (Some((Kind::Unspecified, false)), Some(Reason::Aborted)),
+            (None, Some(Reason::Aborted)),
+            (Some((Kind::StatementFailed, false)), None),
+            (Some((Kind::LockLost, false)), None),
+        ] {
+            let retried = Some(abort(cause)).filter(is_conflict);
+            assert_eq!(retried.map(|error| timeout_error(error, 1).reason()), at_timeout, "{cause:?}");
+        }
+        assert!(!is_conflict(&abort(Some((Kind::Conflict, true))).with_outcome(Outcome::Unknown)));
+    }
+}

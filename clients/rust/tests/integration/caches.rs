@@ -1,0 +1,24 @@
+//! Prefix caches. The scenario table covers transactions, compaction and restore.
+
+use crate::{single, soon};
+
+#[tokio::test]
+async fn a_cache_reloads_from_a_cluster_that_lost_its_data_and_has_a_lower_revision() {
+    let (mut cluster, client) = single().await;
+    let mut cache = client.cache("c/").await.unwrap();
+    client.put("c/lost", "").await.unwrap();
+    let before = tokio::spawn(async move { (cache.changed().await, cache) });
+    let (before, mut cache) = soon(before).await.unwrap();
+
+    let member = &mut cluster.members[0];
+    member.kill();
+    std::fs::remove_dir_all(&member.data_dir).unwrap();
+    member.start();
+    member.wait_ready();
+    assert!(soon(cache.changed()).await.is_empty());
+    assert!(before.get("c/lost").is_some(), "a snapshot never changes");
+
+    client.put("c/new", "").await.unwrap();
+    let synced = tokio::spawn(async move { cache.sync().await }).await.unwrap().unwrap();
+    assert_eq!(synced.iter().map(|kv| &kv.key[..]).collect::<Vec<_>>(), [b"c/new"]);
+}
