@@ -27,14 +27,21 @@ type Cache struct {
 	err       *Error
 }
 
+// cacheLoad is shared by the snapshots that derive from one load. Discarding it ends their watch, which causes a reload.
+type cacheLoad struct {
+	ctx     context.Context
+	discard context.CancelCauseFunc
+}
+
 // Cache loads the keys under prefix and follows their changes until the cache or the client is closed.
 // ctx limits only this call.
 func (c *Client) Cache(ctx context.Context, prefix string) (*Cache, error) {
 	cache := &Cache{client: c, prefix: prefix, stopped: make(chan struct{}), snapshot: &Snapshot{}, published: make(chan struct{})}
+	cache.ctx, cache.cancel = context.WithCancel(c.conn.ctx)
 	if err := cache.load(ctx); err != nil {
+		cache.cancel()
 		return nil, err
 	}
-	cache.ctx, cache.cancel = context.WithCancel(c.conn.ctx)
 	go cache.run()
 	return cache, nil
 }
@@ -74,11 +81,12 @@ func (c *Cache) Sync(ctx context.Context) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+	needsReload := !earlier.precedes(served, revision)
+	if needsReload {
+		earlier.origin.discard(errCacheRestored())
+	}
 	isCurrent := func(s *Snapshot) bool {
-		if !earlier.precedes(served, revision) && s.edition == earlier.edition {
-			return false // The cache has yet to reload.
-		}
-		return s.history == served && s.revision >= revision
+		return s.history == served && s.revision >= revision && !(needsReload && s.origin == earlier.origin)
 	}
 	if !isCurrent(c.Snapshot()) {
 		go func() {
@@ -98,6 +106,10 @@ func (c *Cache) Close() {
 
 func errCacheClosed() *Error {
 	return notApplied(ErrConfiguration, "the cache or its client is closed")
+}
+
+func errCacheRestored() *Error {
+	return notApplied(ErrRestored, "the cluster was restored or replaced after the cache was loaded")
 }
 
 // position returns the cluster's current history and revision. It reads the whole prefix, because the read then waits
@@ -152,6 +164,8 @@ func (c *Cache) load(ctx context.Context) *Error {
 		return classify(err)
 	}
 	loaded := &Snapshot{revision: response.Header.Revision, history: served, edition: c.Snapshot().edition + 1}
+	loaded.origin = &cacheLoad{}
+	loaded.origin.ctx, loaded.origin.discard = context.WithCancelCause(c.ctx)
 	for _, kv := range response.Kvs {
 		loaded.apply(&clientv3.Event{Type: clientv3.EventTypePut, Kv: kv})
 	}
@@ -187,13 +201,15 @@ func (c *Cache) run() {
 // follow publishes one snapshot for each watch response, until the watch fails.
 func (c *Cache) follow() *Error {
 	current := c.Snapshot()
-	w := c.client.newWatch(c.ctx, clientv3.OpWatch(c.prefix, clientv3.WithPrefix(), clientv3.WithRev(current.revision+1)))
+	ctx := current.origin.ctx
+	defer current.origin.discard(nil)
+	w := c.client.newWatch(ctx, clientv3.OpWatch(c.prefix, clientv3.WithPrefix(), clientv3.WithRev(current.revision+1)))
 	w.outageLimit = c.client.conn.config.Timeout
 	// A watch on a cluster that has gone back to a lower revision would wait without an error.
 	w.afterConnect = func() *Error {
-		served, revision, err := c.position(c.ctx)
+		served, revision, err := c.position(ctx)
 		if err == nil && !current.precedes(served, revision) {
-			return notApplied(ErrRestored, "the cluster was restored or replaced after the cache was loaded")
+			return errCacheRestored()
 		}
 		return err
 	}
@@ -201,7 +217,7 @@ func (c *Cache) follow() *Error {
 	c.mu.Lock()
 	c.watch = w
 	c.mu.Unlock()
-	if err := w.connect(c.ctx); err != nil {
+	if err := w.connect(ctx); err != nil {
 		return err
 	}
 	for {

@@ -87,6 +87,15 @@ func TestCacheAndScan(t *testing.T) {
 		fails(t, errorOf(cache.Changed(ctx, cache.Snapshot())), ErrConfiguration, NotApplied)
 	})
 
+	t.Run("a sync reloads if the cluster is behind the cache", func(t *testing.T) {
+		cache := must(client.Cache(ctx, "scan/"))
+		defer cache.Close()
+		ahead := *cache.Snapshot() // A wipe that the watch has not noticed leaves the cache in this state.
+		ahead.revision, ahead.root, ahead.size = ahead.revision+1000, nil, 0
+		cache.publish(&ahead)
+		equal(t, must(cache.Sync(ctx)).Len(), 3)
+	})
+
 	t.Run("progress alone is not a change", func(t *testing.T) {
 		cache := must(client.Cache(ctx, "quiet/"))
 		defer cache.Close()

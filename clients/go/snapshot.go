@@ -15,6 +15,7 @@ type Snapshot struct {
 	size     int
 	revision int64
 	history  history
+	origin   *cacheLoad
 	// edition increases with each change of the contents and each reload, but not with the revision alone.
 	edition uint64
 }

@@ -19,7 +19,7 @@ const (
 )
 
 // Tx is one attempt of [Client.Update]. Its reads come from one revision, and its writes are buffered until the
-// function returns.
+// function returns. Using it after that panics.
 type Tx struct{ workspace *workspace }
 
 // Get returns the value of a key, including the attempt's own writes. After an error, the attempt does not commit.
@@ -49,6 +49,7 @@ func (s scoped) Update(ctx context.Context, change func(*Tx) error) error {
 			}
 		}
 		err = change(&Tx{w})
+		w.end()
 		switch {
 		case w.failure != nil && w.failure.Is(ErrCompacted):
 			return w.failure, nil
@@ -140,7 +141,8 @@ type workspace struct {
 	reads  map[string]map[string]*mvccpb.KeyValue // A missing key has a nil entry.
 	writes map[string]map[string]clientv3.Op
 	// failure is the first failed read. It prevents the commit even if the caller ignores it.
-	failure *Error
+	failure  *Error
+	hasEnded bool
 }
 
 func newWorkspace(fetch keyReader) *workspace {
@@ -154,8 +156,24 @@ func store[V any](table map[string]map[string]V, participant, key string, value 
 	table[participant][key] = value
 }
 
-func (w *workspace) get(participant, key string) (value string, found bool, err error) {
+// enter locks the workspace for a call by the caller's function. A late write would be lost silently, so it panics.
+func (w *workspace) enter() {
 	w.mu.Lock()
+	if w.hasEnded {
+		w.mu.Unlock()
+		panic("quorate: an update was used after its function returned")
+	}
+}
+
+// end waits for a read that is in progress. The workspace does not change afterwards.
+func (w *workspace) end() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.hasEnded = true
+}
+
+func (w *workspace) get(participant, key string) (value string, found bool, err error) {
+	w.enter()
 	defer w.mu.Unlock()
 	if op, ok := w.writes[participant][key]; ok {
 		return string(op.ValueBytes()), op.IsPut(), nil
@@ -181,7 +199,7 @@ func (w *workspace) read(participant, key string) (kv *mvccpb.KeyValue, err *Err
 }
 
 func (w *workspace) write(participant string, op clientv3.Op) {
-	w.mu.Lock()
+	w.enter()
 	defer w.mu.Unlock()
 	store(w.writes, participant, string(op.KeyBytes()), op)
 }

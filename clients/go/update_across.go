@@ -41,7 +41,7 @@ func (tx *AcrossTx) Delete(participant, key string) {
 
 // Call runs a statement of a PostgreSQL participant when the attempt commits. See [Share.Call].
 func (tx *AcrossTx) Call(participant, statement string, parameters ...any) {
-	tx.workspace.mu.Lock()
+	tx.workspace.enter()
 	defer tx.workspace.mu.Unlock()
 	tx.calls[participant] = tx.calls[participant].Call(statement, parameters...)
 }
@@ -81,6 +81,7 @@ func (s scoped) UpdateAcross(ctx context.Context, change func(*AcrossTx) error) 
 		w := newWorkspace(c.participantReader(ctx))
 		tx := &AcrossTx{w, map[string]Share{}}
 		err = change(tx)
+		w.end()
 		failure := w.failure
 		switch {
 		case failure != nil:

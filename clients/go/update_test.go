@@ -66,6 +66,16 @@ func TestUpdate(t *testing.T) {
 		equal(t, stored(t, client, "ignored"), nil)
 	})
 
+	t.Run("panics on a write after its function has returned", func(t *testing.T) {
+		var late *Tx
+		check(client.Update(ctx, func(tx *Tx) error {
+			late = tx
+			return nil
+		}))
+		defer func() { equal(t, recover() != nil, true) }()
+		late.Put("late", "")
+	})
+
 	t.Run("gives up with a conflict", func(t *testing.T) {
 		waitFor(t, func() bool { // On a slow machine, the deadline can interrupt an attempt.
 			return errors.Is(client.Update(within(t, 200*time.Millisecond), func(tx *Tx) error {
