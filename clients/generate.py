@@ -16,7 +16,7 @@ PROTO = CLIENTS.parent / "common/proto/proto"
 SOURCES = {
     "mvcc": "etcd/mvccpb/kv.proto",
     "authpb": "etcd/authpb/auth.proto",
-    **{name: f"etcd/etcdserverpb/{name}.proto" for name in ("header", "kv", "watch", "lease", "auth")},
+    **{name: f"etcd/etcdserverpb/{name}.proto" for name in ("header", "kv", "watch", "lease", "auth", "maintenance")},
     "lock": "etcd/v3lockpb/lock.proto",
     "election": "etcd/v3electionpb/election.proto",
     "register": "quorate/v1/register.proto",
@@ -45,6 +45,18 @@ def protoc(*args: str) -> None:
     subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *args], check=True)
 
 
+def without_version_check(module: str) -> str:
+    """Remove the check that refuses every protobuf runtime older than protoc.
+
+    The rest of a module uses only the builder API of protobuf 3.20. The suite runs on the oldest supported runtime.
+    """
+    module = module.replace("from google.protobuf import runtime_version as _runtime_version\n", "")
+    module, count = re.subn(r"_runtime_version\.ValidateProtobufRuntimeVersion\([^)]*\)\n", "", module)
+    if count != 1:
+        sys.exit("protoc's version check has changed: update without_version_check")
+    return module
+
+
 def generate_python(work: Path, out: Path) -> None:
     for name, source in SOURCES.items():
         text = private_copy(PROTO / source)
@@ -53,6 +65,8 @@ def generate_python(work: Path, out: Path) -> None:
         write(work / f"quorate/_proto/{name}.proto", text)
     out.mkdir(parents=True)
     protoc(f"-I{work}", f"--python_out={out}", f"--pyi_out={out}", *(f"quorate/_proto/{n}.proto" for n in SOURCES))
+    for module in out.glob("quorate/_proto/*_pb2.py"):
+        write(module, without_version_check(module.read_text(encoding="utf-8")))
 
 
 def generate_go(work: Path, out: Path) -> None:

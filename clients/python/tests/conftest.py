@@ -15,7 +15,10 @@ from pathlib import Path
 import pytest
 from quorate import Client, NotAppliedError
 
+pytest_plugins = ["quorate.pytest_plugin"]
+
 PROGRAMS = Path(os.environ["QUORATE_PROGRAMS"])
+os.environ["QUORATE_NODE"] = str(PROGRAMS / "quorate-node")
 _ports = itertools.count(os.getpid() * 397)
 
 
@@ -64,6 +67,7 @@ class Member:
             f"--listen-metrics-urls=http://{self.metrics}",
             f"--election-timeout={election_timeout}",
             "--heartbeat-interval=100",
+            "--log-segment-bytes=8388608",
             *flags,
         ]
         self.start()
@@ -73,6 +77,10 @@ class Member:
 
     def wait_ready(self):
         wait_for(lambda: urllib.request.urlopen(f"http://{self.metrics}/readyz", timeout=5)).close()
+
+    def is_leader(self) -> bool:
+        with urllib.request.urlopen(f"http://{self.metrics}/metrics", timeout=5) as page:
+            return b"\netcd_server_is_leader 1\n" in page.read()
 
     def kill(self):
         self.process.kill()

@@ -11,12 +11,11 @@ import signal
 import subprocess
 import sys
 import threading
-import urllib.request
 from collections import Counter
 from pathlib import Path
 
 import pytest
-from conftest import wait_for
+from conftest import Member, wait_for
 
 APPS = Path(os.environ["QUORATE_INVENTORY"])
 SELLERS = {
@@ -77,11 +76,7 @@ class Market:
         return item in later
 
     def kill_leader(self):
-        def leads(member):
-            with urllib.request.urlopen(f"http://{member.metrics}/metrics", timeout=5) as page:
-                return b"\netcd_server_is_leader 1\n" in page.read()
-
-        leader = wait_for(lambda: next(filter(leads, self.members), None))
+        leader = wait_for(lambda: next(filter(Member.is_leader, self.members), None))
         leader.kill()
         before = len(self.claims)
         wait_for(lambda: len(self.claims) > before + 1)

@@ -9,8 +9,9 @@ from pathlib import Path
 
 from conftest import Member, free_address, wait_for
 from quorate import Client
+from quorate._threads import run
 
-# Less than the first member needs to notice anything.
+# Shorter than the first member's election timeout, so that member never notices its isolation.
 LIMIT = 40
 
 
@@ -53,9 +54,13 @@ def test_calls_leave_an_isolated_member(tmp_path: Path, cleanup: ExitStack) -> N
 
     cut.set()
     held.release()
-    calls += [pool.submit(writer.put, "k", ""), pool.submit(reader.get, "k"), pool.submit(lease._renew_while_valid)]
+    calls += [
+        pool.submit(writer.put, "k", ""),
+        pool.submit(reader.get, "k"),
+        pool.submit(run, lease._core._keeper._renew_while_valid()),
+    ]
     for call in calls:
         call.result(LIMIT)
     assert healthy.get("k").version == 1
     for idle in reader, renewer:
-        wait_for(lambda client=idle: not client._session.connection.route(LIMIT).link.needs_probe())
+        wait_for(lambda client=idle: not run(client._core._session.connection.route(LIMIT)).link.needs_probe())

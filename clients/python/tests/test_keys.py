@@ -11,9 +11,10 @@ from decimal import Decimal
 import pytest
 from conftest import LossyRelay, Member, fails, wait_for
 from quorate import AppliedError, Client, Committed, Event, Reason, Replication, Share, UnknownOutcomeError, op
-from quorate._keys import _by_branch
 from quorate._proto.kv_pb2 import TxnRequest
 from quorate._proto.transactions_pb2 import ParticipantResult
+from quorate._store import _by_branch
+from quorate._threads import run
 
 
 def test_reads_and_writes(cluster, connect):
@@ -98,7 +99,7 @@ def test_failover_neither_loses_nor_repeats(cluster, connect, fault):
     with client.watch("count") as watch, client.lock("held", ttl=30) as lock, ThreadPoolExecutor(40) as pool:
         writes = [pool.submit(lock.put, "count", "") for _ in range(160)]
         writes[20].result()
-        members[client._session.connection.route(30).link.index].process.send_signal(fault)
+        members[run(client._core._session.connection.route(30)).link.index].process.send_signal(fault)
         assert len({write.result().revision for write in writes}) == 160
         client.delete("count")
         assert [next(watch).kv.version for _ in writes] == list(range(1, 161))
@@ -107,8 +108,10 @@ def test_failover_neither_loses_nor_repeats(cluster, connect, fault):
 
 def test_the_leases_of_a_burst_are_given_up(cluster, connect):
     client = connect(*cluster())
-    session = client._session
-    (first, _), *_, (surplus, _) = [session._grant_and_take(session.deadline(None)) for _ in range(33)]
+    session = client._core._session
+    for _ in range(2):
+        run(session._add_numbering(session.deadline(None)))
+    (first, _), *_, (surplus, _) = [session._take_number() for _ in range(33)]
     first.unfinished.clear()
     surplus.used -= 60
     client.put("a", "")
@@ -190,6 +193,8 @@ def test_transactions_across_clusters(cluster, connect):
         lock.execute(bill)
     with fails(Reason.ABORTED):
         client.execute(take, bill)
+    update = client.update_across(lambda update: update.put("stock", "pears", "1") or update)
+    assert update.result.participants["stock"].revision == client.get("pears").mod_revision
     stored = connect(billing).get("charge#0")
     assert (stored.value, stored.version) == (rb'["alice", "1.10", "\\xff", null]', 1)
     result = ParticipantResult(kvs=[{"key": b"charge#0", "value": b'[{"balance":0.10}]'}])

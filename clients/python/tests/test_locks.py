@@ -4,14 +4,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import fails, wait_for
-from quorate import Lease, NotAppliedError, Reason, op
+from quorate import NotAppliedError, Reason, op
+from quorate._lease import Keeper
 
 
 def test_a_lock_is_renewed_scoped_and_fenced(cluster, connect):
     client = connect(*cluster())
     with pytest.raises(ZeroDivisionError), client.lock("a b/é", ttl=4) as lock:
-        with fails(Reason.UNAVAILABLE):
-            client.lock("a b/é", timeout=4.5)
+        assert not lock.lost.wait(4.5)
         lock.put("key", "first")
         raise ZeroDivisionError
     assert lock.lost.is_set()
@@ -40,16 +40,16 @@ def test_a_holder_notices_a_deleted_key(cluster, connect):
 
 def test_a_lock_outlasts_a_refused_renewal(cluster, connect, monkeypatch):
     lock = connect(*cluster()).lock("held", ttl=6)
-    renew, renewals = Lease._renew, []
+    renew, renewals = Keeper._renew, []
     refusals = [NotAppliedError(Reason.UNAUTHENTICATED, "authentication failed")]
 
-    def refuse_once(lease, route, deadline):
+    async def refuse_once(lease, route, deadline):
         if refusals:
             raise refusals.pop()
-        renewals.append(renew(lease, route, deadline))
+        renewals.append(await renew(lease, route, deadline))
         return renewals[-1]
 
-    monkeypatch.setattr(Lease, "_renew", refuse_once)
+    monkeypatch.setattr(Keeper, "_renew", refuse_once)
     wait_for(lambda: renewals or lock.lost.is_set())
     assert not lock.lost.is_set()
 

@@ -1,17 +1,30 @@
-"""The Python client for Quorate. Start with `Client`; `op` builds the parts of transactions."""
+"""The Python client for Quorate. Start with `Client`, or with `aio.Client` under asyncio.
 
-from . import op
-from ._client import Client
-from ._errors import AppliedError, NotAppliedError, Outcome, QuorateError, Reason, UnknownOutcomeError
-from ._keys import Keys, RangeResult, Replication, WriteResult
-from ._lease import Lease
-from ._lock import Leadership, Lock
+`op` builds the parts of transactions, and `quorate.testing` starts a member for an application's tests.
+"""
+
+from . import aio, op
+from ._blocking import Cache, Client, Keys, Leadership, Lease, Lock, Scan, Update, UpdateAcross, Watch
+from ._cache import Snapshot
+from ._errors import (
+    AbortCause,
+    AbortKind,
+    AppliedError,
+    NotAppliedError,
+    Outcome,
+    QuorateError,
+    Reason,
+    UnknownOutcomeError,
+)
 from ._proto.mvcc_pb2 import Event, KeyValue
-from ._transaction import Committed, Share
-from ._watch import Watch
+from ._results import RangeResult, Replication, Status, WriteResult
+from ._transaction import Committed, Share, uuid7
 
 __all__ = [
+    "AbortCause",
+    "AbortKind",
     "AppliedError",
+    "Cache",
     "Client",
     "Committed",
     "Event",
@@ -26,9 +39,16 @@ __all__ = [
     "RangeResult",
     "Reason",
     "Replication",
+    "Scan",
     "Share",
+    "Snapshot",
+    "Status",
     "UnknownOutcomeError",
+    "Update",
+    "UpdateAcross",
     "Watch",
     "WriteResult",
+    "aio",
     "op",
+    "uuid7",
 ]

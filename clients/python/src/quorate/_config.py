@@ -3,7 +3,7 @@
 import codecs
 import os
 import ssl
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -64,6 +64,34 @@ class Config:
     server_name: str | None
     username: str | None
     password: str | None = field(repr=False)
+    prefers_tls: bool = False
+    fence: str = ""
+
+    def with_environment(self) -> "Config":
+        """Complete a configuration without endpoints or a Secret. `quoratectl lock` exports the ETCDCTL variables."""
+        if self.endpoints or self.secret_dir:
+            return self
+        env = os.environ.get
+        fence, endpoints, secret_dir = env("QUORATE_FENCE", ""), env("QUORATE_ENDPOINTS", ""), env("QUORATE_SECRET_DIR")
+        # `quoratectl lock` does not export its default endpoint.
+        inherited = env("ETCDCTL_ENDPOINTS") or ("127.0.0.1:2379" if fence and not secret_dir else "")
+        if endpoints or (secret_dir and not fence) or not inherited:
+            return replace(self, endpoints=endpoints, secret_dir=secret_dir, fence=fence)
+        username, password = env("ETCDCTL_USER", ""), env("ETCDCTL_PASSWORD")
+        if not password:
+            username, _, password = username.partition(":")
+        return Config(
+            endpoints=inherited,
+            secret_dir=None,
+            ca_file=self.ca_file or env("ETCDCTL_CACERT"),
+            cert_file=self.cert_file or env("ETCDCTL_CERT"),
+            key_file=self.key_file or env("ETCDCTL_KEY"),
+            server_name=self.server_name or env("QUORATE_TLS_SERVER_NAME"),
+            username=self.username or username,
+            password=self.password or password,
+            prefers_tls=env("ETCDCTL_INSECURE_TRANSPORT") == "false",
+            fence=fence,
+        )
 
     def load(self, current: Settings | None = None) -> Settings:
         """Read the files. Return `current` if they have not changed."""
@@ -84,8 +112,9 @@ class Config:
             raise ValueError(f"secret_dir {self.secret_dir} is not a directory")
         ca, cert = _pem(self._text("ca.crt", self.ca_file)), _pem(self._text("tls.crt", self.cert_file))
         endpoints = (self.endpoints or self._text("endpoints")).replace(",", " ").split()
+        secure = bool(ca or cert or self.server_name or self.prefers_tls)
         return Settings(
-            endpoints=tuple(_endpoint(text, secure=bool(ca or cert or self.server_name)) for text in endpoints),
+            endpoints=tuple(_endpoint(text, secure=secure) for text in endpoints),
             server_name=self.server_name,
             ca=ca,
             cert=cert,

@@ -1,19 +1,20 @@
 """Keeps a link to a responsive member, and a login, with the current credentials."""
 
-import os
 import threading
 import time
-from concurrent import futures
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import NamedTuple
 
 import grpc
 
+from ._classify import classify
 from ._config import Config, Settings
-from ._errors import NEEDS_ANOTHER_MEMBER, NotAppliedError, Outcome, QuorateError, Reason, classify, with_outcome
+from ._dial import dial
+from ._errors import NEEDS_ANOTHER_MEMBER, Outcome, QuorateError, Reason, RpcFailure, closed_error, with_outcome
 from ._isolation import PROBE_INTERVAL, replacement
-from ._link import Headers, Link, dial
+from ._link import Link
 from ._proto.auth_pb2 import AuthenticateRequest, AuthenticateResponse
+from ._runtime import Headers, Runtime, SingleFlight, log
 
 PING_INTERVAL = 1.0
 PING_TIMEOUT = 3.0
@@ -30,44 +31,39 @@ class Login(NamedTuple):
 
 
 class Route(NamedTuple):
-    """What one attempt is sent with."""
+    """The link and the login for one attempt."""
 
     link: Link
     login: Login
 
 
 class Connection:
-    def __init__(self, config: Config, timeout: float) -> None:
+    def __init__(self, runtime: Runtime, config: Config, timeout: float) -> None:
+        self.runtime = runtime
         self.timeout = timeout
-        self.closed = threading.Event()
+        self.closed = runtime.signal()
         self.has_connected = False
-        self.pid = os.getpid()
         self._config = config
         self._settings = config.load()
         self._mutex = threading.Lock()
         self._link: Link | None = None
         self._login: Login | None = None
-        self._repair: futures.Future[Route] | None = None
+        self._repair: SingleFlight[Route] = SingleFlight(runtime, "quorate-dial", "no member has responded yet")
         self._next = 0
 
-    def route(self, timeout: float | None) -> Route:
+    async def pause(self, seconds: float) -> bool:
+        """Sleep. Return true, early, if the connection is closed."""
+        return await self.runtime.wait(self.closed, seconds)
+
+    async def route(self, timeout: float | None) -> Route:
         if self.closed.is_set():
-            raise NotAppliedError(Reason.CONFIGURATION, "the client is closed")
-        if self.pid != os.getpid():  # Both processes would use the same request IDs.
-            raise NotAppliedError(Reason.CONFIGURATION, "a client cannot be used after fork: create one per process")
+            raise closed_error()
+        self.runtime.check()
         with self._mutex:
             link, login = self._usable_link(), self._login
-            if link and login and login.settings is link.settings:
-                return Route(link, login)
-            if self._repair is None or self._repair.done():
-                # The repair is shared, and continues if its callers give up.
-                self._repair = futures.Future()
-                threading.Thread(target=self._run_repair, args=[self._repair], name="quorate-dial", daemon=True).start()
-            repair = self._repair
-        try:
-            return repair.result(timeout)
-        except futures.TimeoutError:
-            raise NotAppliedError(Reason.UNAVAILABLE, "no member has responded yet") from None
+        if link and login and login.settings is link.settings:
+            return Route(link, login)
+        return await self._repair.join(self._run_repair, timeout)
 
     def report(self, route: Route, error: QuorateError) -> bool:
         """React to a failed attempt. Return whether the next attempt will have different credentials."""
@@ -90,68 +86,73 @@ class Connection:
     def _leave_if_needed(self, link: Link, error: QuorateError) -> None:
         if error.reason in NEEDS_ANOTHER_MEMBER and time.monotonic() - link.opened >= MIN_LINK_AGE:
             with self._mutex:
-                if self._link is link:
+                if is_current := self._link is link:
                     self._link = None
+            if is_current:
+                log.info("leaving %s after %s", link.address, error.reason.name)
 
     def _reload(self) -> None:
         # The files are invalid halfway through a manual update.
         with self._mutex, suppress(QuorateError):
             self._settings = self._config.load(self._settings)
 
-    def _run_repair(self, repair: futures.Future[Route]) -> None:
-        try:
-            self._reload()
-            link, login = self._usable_link(), self._login
-            if link is None:
-                link = self._link = dial(self._settings, self._next)
-                self._adopt(link)
-            if login is None or login.settings is not link.settings:
-                login = self._login = Login(link.settings, self._authenticate(link))
-            repair.set_result(Route(link, login))
-        except Exception as error:
-            repair.set_exception(error)
+    async def _run_repair(self) -> Route:
+        self._reload()
+        link, login = self._usable_link(), self._login
+        if link is None:
+            link = self._link = await dial(self.runtime, self._settings, self._next, self.closed)
+            self._adopt(link)
+        if login is None or login.settings is not link.settings:
+            login = self._login = Login(link.settings, await self._authenticate(link))
+        return Route(link, login)
 
     def _adopt(self, link: Link) -> None:
         """Start to monitor a link that has become the current one."""
+        log.info("connected to %s", link.address)
         self._next, self.has_connected = link.index + 1, True
-        threading.Thread(target=self._monitor, args=[link], name="quorate-ping", daemon=True).start()
-        threading.Thread(target=self._watch_quorum, args=[link], name="quorate-probe", daemon=True).start()
+        self.runtime.spawn("quorate-ping", lambda: self._monitor(link))
+        self.runtime.spawn("quorate-probe", lambda: self._watch_quorum(link))
 
-    def _authenticate(self, link: Link) -> Headers:
+    async def _authenticate(self, link: Link) -> Headers:
         if not link.settings.username:
             return ()
         request = AuthenticateRequest(name=link.settings.username, password=link.settings.password)
         try:
-            response, _ = link.call("/etcdserverpb.Auth/Authenticate", request, (), LOGIN_TIMEOUT)
-        except grpc.RpcError as failure:
+            reply = await link.call("/etcdserverpb.Auth/Authenticate", request, (), LOGIN_TIMEOUT)
+        except RpcFailure as failure:
             error = classify(failure)
-            if "authentication is not enabled" in error.message:
-                return ()
+            if failure.code is grpc.StatusCode.FAILED_PRECONDITION and error.reason is Reason.OTHER:
+                return ()  # Authentication is not enabled.
             self._leave_if_needed(link, error)
             raise with_outcome(error, Outcome.NOT_APPLIED) from None
-        return [("token", AuthenticateResponse.FromString(response).token)]
+        return [("token", AuthenticateResponse.FromString(reply.data).token)]
 
-    def _monitor(self, link: Link) -> None:
+    async def _monitor(self, link: Link) -> None:
         """Close the link once it is silent or replaced. That makes its calls and streams move to the next link."""
-        with closing(link), suppress(QuorateError):  # _watch_quorum may have closed it.
-            while not self.closed.wait(PING_INTERVAL):
+        try:
+            while not await self.pause(PING_INTERVAL):
                 self._reload()
                 if self._usable_link() is not link:
-                    self.closed.wait(DRAIN_TIME)
+                    await self.pause(DRAIN_TIME)
                     return
-                if link.failure(link.ping(PING_TIMEOUT)):
+                if cause := await link.ping(PING_TIMEOUT):
+                    if not link.is_closed:
+                        log.info("leaving %s", cause)
                     return
+        finally:
+            await link.close()
 
-    def _watch_quorum(self, link: Link) -> None:
+    async def _watch_quorum(self, link: Link) -> None:
         """Close the link if its member is isolated. That makes its calls and streams move to the replacement."""
-        while not self.closed.wait(PROBE_INTERVAL) and not link.is_closed:
-            login = self._login
-            if link.needs_probe() and (other := replacement(link, self._settings, login.headers if login else ())):
+        while not await self.pause(PROBE_INTERVAL) and not link.is_closed:
+            headers = self._login.headers if self._login else ()
+            if link.needs_probe() and (other := await replacement(link, self._settings, headers, self.closed)):
+                log.info("leaving %s, which cannot reach a quorum", link.address)
                 with self._mutex:
                     if is_needed := self._link in (link, None):
                         self._link = other
                 if is_needed:
                     self._adopt(other)
                 else:
-                    other.close()
-                link.close()
+                    await other.close()
+                await link.close()

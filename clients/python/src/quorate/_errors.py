@@ -1,10 +1,11 @@
 """Errors, typed by whether the call took effect."""
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import Enum
 from typing import Any, ClassVar
+from urllib.parse import unquote_to_bytes
 
-import grpc
 from grpc import StatusCode as Code
 
 
@@ -20,12 +21,15 @@ class Reason(Enum):
     """Why a call failed. The manual's error reference describes each reason."""
 
     ABORTED = "ABORTED"
+    ALREADY_APPLIED = "ALREADY_APPLIED"
     COMMITTING = "COMMITTING"
     COMPACTED = "COMPACTED"
     CONFIGURATION = "CONFIGURATION"
+    CONFLICT = "CONFLICT"
     INVALID_ARGUMENT = "INVALID_ARGUMENT"
     KEY_LOCKED = "KEY_LOCKED"
     LEASE_NOT_FOUND = "LEASE_NOT_FOUND"
+    LOCK_BUSY = "LOCK_BUSY"
     LOCK_LOST = "LOCK_LOST"
     NOT_REPLICATED = "NOT_REPLICATED"
     NOT_SERVING = "NOT_SERVING"
@@ -40,6 +44,8 @@ class Reason(Enum):
     ROLLED_BACK = "ROLLED_BACK"
     SESSION_EXPIRED = "SESSION_EXPIRED"
     TOO_MANY_SESSIONS = "TOO_MANY_SESSIONS"
+    TRANSACTION_FINISHED = "TRANSACTION_FINISHED"
+    TRANSACTION_UNKNOWN = "TRANSACTION_UNKNOWN"
     UNAUTHENTICATED = "UNAUTHENTICATED"
     UNAVAILABLE = "UNAVAILABLE"
     UNSUPPORTED = "UNSUPPORTED"
@@ -47,6 +53,36 @@ class Reason(Enum):
 
 NEEDS_ANOTHER_MEMBER = {Reason.NO_LEADER, Reason.NOT_SERVING, Reason.NO_QUORUM, Reason.UNAVAILABLE}
 TRANSIENT = NEEDS_ANOTHER_MEMBER | {Reason.KEY_LOCKED, Reason.OVERLOADED}
+
+
+class AbortKind(Enum):
+    """Why a transaction across clusters was aborted. The manual's error reference describes each kind."""
+
+    UNSPECIFIED = "UNSPECIFIED"
+    CONFLICT = "CONFLICT"
+    COMPARE_FAILED = "COMPARE_FAILED"
+    ROW_COUNT_MISMATCH = "ROW_COUNT_MISMATCH"
+    STATEMENT_FAILED = "STATEMENT_FAILED"
+    INVALID_SHARE = "INVALID_SHARE"
+    PERMISSION_DENIED = "PERMISSION_DENIED"
+    UNAVAILABLE = "UNAVAILABLE"
+    LOCK_LOST = "LOCK_LOST"
+    NO_SPACE = "NO_SPACE"
+    ADMINISTRATIVE = "ADMINISTRATIVE"
+
+
+@dataclass(frozen=True)
+class AbortCause:
+    """The cause of an error with reason ABORTED. Fields that do not apply are empty."""
+
+    kind: AbortKind
+    participant: str
+    retryable: bool
+    """Whether the same shares may commit if they are executed again."""
+    statement: str
+    sqlstate: str
+    key: bytes
+    """The key that was locked or that failed its compare."""
 
 
 class QuorateError(Exception):
@@ -64,6 +100,30 @@ class QuorateError(Exception):
     def succeeded(self) -> bool | None:
         """Whether the compares of a txn held, if it was executed and the member said so."""
         return {"true": True, "false": False}.get(self.details.get("succeeded", ""))
+
+    @property
+    def revision(self) -> int | None:
+        """The revision of the write for an AppliedError, or of the compaction for a watch, if it is known."""
+        return int(self.details["revision"]) if "revision" in self.details else None
+
+    @property
+    def blocking_key(self) -> bytes | None:
+        """With reason LOCK_BUSY, the oldest key in the lock's queue."""
+        return unquote_to_bytes(self.details["blocking-key"]) if "blocking-key" in self.details else None
+
+    @property
+    def abort_cause(self) -> AbortCause | None:
+        """With reason ABORTED, the cause. Clusters below version 0.4 report none."""
+        if "cause" not in self.details:
+            return None
+        return AbortCause(
+            AbortKind[self.details["cause"]],
+            self.details.get("participant", ""),
+            self.details.get("retryable") == "true",
+            self.details.get("statement", ""),
+            self.details.get("sqlstate", ""),
+            self.details.get("key", "").encode(errors="surrogateescape"),
+        )
 
     def __str__(self) -> str:
         return f"{self.message} ({self.reason.name}, outcome {self.outcome.name})"
@@ -90,73 +150,24 @@ class UnknownOutcomeError(QuorateError):
     outcome = Outcome.UNKNOWN
 
 
-_CLASSES = {cls.outcome: cls for cls in (NotAppliedError, AppliedError, UnknownOutcomeError)}
+ERROR_CLASSES = {cls.outcome: cls for cls in (NotAppliedError, AppliedError, UnknownOutcomeError)}
 
-# For errors without details, such as those of release 0.1. The first match counts.
-_FALLBACKS = [
-    (Code.UNAVAILABLE, "etcdserver: no leader", Reason.NO_LEADER, Outcome.NOT_APPLIED),
-    (Code.UNAVAILABLE, "waiting for index", Reason.NOT_SERVING, Outcome.NOT_APPLIED),
-    (Code.UNAVAILABLE, "key is locked by", Reason.KEY_LOCKED, Outcome.NOT_APPLIED),
-    (Code.UNAVAILABLE, "nothing was written", Reason.NO_QUORUM, Outcome.NOT_APPLIED),
-    (Code.UNAVAILABLE, "no registers yet", Reason.NO_QUORUM, Outcome.NOT_APPLIED),
-    (Code.UNAVAILABLE, "", Reason.UNAVAILABLE, Outcome.UNKNOWN),
-    (Code.DEADLINE_EXCEEDED, "", Reason.UNAVAILABLE, Outcome.UNKNOWN),
-    (Code.CANCELLED, "", Reason.UNAVAILABLE, Outcome.UNKNOWN),
-    # A proxy reset the stream, for example because it was idle.
-    (Code.INTERNAL, "RST_STREAM", Reason.UNAVAILABLE, Outcome.UNKNOWN),
-    (Code.UNKNOWN, "Stream removed", Reason.UNAVAILABLE, Outcome.UNKNOWN),
-    (Code.RESOURCE_EXHAUSTED, "larger than max", Reason.INVALID_ARGUMENT, Outcome.NOT_APPLIED),
-    (Code.RESOURCE_EXHAUSTED, "too many requests", Reason.OVERLOADED, Outcome.NOT_APPLIED),
-    (Code.RESOURCE_EXHAUSTED, "database space exceeded", Reason.NO_SPACE, Outcome.NOT_APPLIED),
-    (Code.RESOURCE_EXHAUSTED, "too many sessions", Reason.TOO_MANY_SESSIONS, Outcome.NOT_APPLIED),
-    (Code.RESOURCE_EXHAUSTED, "too many leases", Reason.TOO_MANY_SESSIONS, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "not supported for learner", Reason.NOT_SERVING, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "history before restore", Reason.RESTORED, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "the token is of cluster", Reason.RESTORED, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "fence: ", Reason.LOCK_LOST, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "request id: ", Reason.SESSION_EXPIRED, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "needs cluster version", Reason.UNSUPPORTED, Outcome.NOT_APPLIED),
-    (Code.FAILED_PRECONDITION, "", Reason.OTHER, Outcome.NOT_APPLIED),
-    (Code.NOT_FOUND, "lease not found", Reason.LEASE_NOT_FOUND, Outcome.NOT_APPLIED),
-    (Code.NOT_FOUND, "", Reason.OTHER, Outcome.NOT_APPLIED),
-    (Code.OUT_OF_RANGE, "has been compacted", Reason.COMPACTED, Outcome.NOT_APPLIED),
-    (Code.ABORTED, "rolled back", Reason.ROLLED_BACK, Outcome.NOT_APPLIED),
-    (Code.ALREADY_EXISTS, "request id: ", Reason.RESPONSE_LOST, Outcome.APPLIED),
-    (Code.UNKNOWN, "session is expired", Reason.LEASE_NOT_FOUND, Outcome.NOT_APPLIED),
-    (Code.UNKNOWN, "the write is committed", Reason.NOT_REPLICATED, Outcome.APPLIED),
-    (Code.UNKNOWN, "the write was applied", Reason.RESPONSE_LOST, Outcome.APPLIED),
-    (Code.UNKNOWN, "the request was executed", Reason.RESPONSE_LOST, Outcome.APPLIED),
-    (Code.UNAUTHENTICATED, "", Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED),
-    (Code.PERMISSION_DENIED, "", Reason.PERMISSION_DENIED, Outcome.NOT_APPLIED),
-    (Code.UNIMPLEMENTED, "", Reason.UNSUPPORTED, Outcome.NOT_APPLIED),
-    (Code.INVALID_ARGUMENT, "user name is empty", Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED),
-    (Code.INVALID_ARGUMENT, "revision of auth store is old", Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED),
-    (Code.INVALID_ARGUMENT, "authentication failed", Reason.UNAUTHENTICATED, Outcome.NOT_APPLIED),
-    (Code.INVALID_ARGUMENT, "", Reason.INVALID_ARGUMENT, Outcome.NOT_APPLIED),
-]
+
+class RpcFailure(Exception):
+    """The gRPC status of one failed attempt. Applications never see this class."""
+
+    def __init__(self, code: Code, message: str, trailers: Mapping[str, Any]) -> None:
+        super().__init__(code, message)
+        self.code, self.message, self.trailers = code, message, trailers
 
 
 def with_outcome(error: QuorateError, outcome: Outcome) -> QuorateError:
-    return _CLASSES[outcome](error.reason, error.message, error.details)
+    return ERROR_CLASSES[outcome](error.reason, error.message, error.details)
 
 
-def trailers_of(call: Any) -> dict[str, Any]:
-    return dict(call.trailing_metadata() or ())
+def closed_error(what: str = "client") -> QuorateError:
+    return NotAppliedError(Reason.CONFIGURATION, f"the {what} is closed")
 
 
-def classify(error: grpc.RpcError | QuorateError) -> QuorateError:
-    """Describe the failure of one attempt."""
-    if isinstance(error, QuorateError):
-        return error
-    message = error.details() or ""
-    trailers = trailers_of(error).items()
-    details = {name.removeprefix("quorate-"): value for name, value in trailers if name.startswith("quorate-")}
-    if "reason" in details:
-        outcome = Outcome.__members__.get(details.pop("outcome", ""), Outcome.UNKNOWN)
-        return _CLASSES[outcome](Reason.__members__.get(details.pop("reason"), Reason.OTHER), message, details)
-    if error.code() is Code.UNAVAILABLE and message.startswith("failed to connect to all addresses"):
-        return NotAppliedError(Reason.UNAVAILABLE, message)  # gRPC did not send it.
-    for code, text, reason, outcome in _FALLBACKS:
-        if error.code() is code and text in message:
-            return _CLASSES[outcome](reason, message, details)
-    return UnknownOutcomeError(Reason.OTHER, message)
+def disconnected_error() -> QuorateError:
+    return NotAppliedError(Reason.UNAVAILABLE, "the connection was closed")

@@ -5,14 +5,11 @@ while calls are open, and leaves it only for a member that passes the same probe
 interrupts no call.
 """
 
-import time
-from contextlib import suppress
-
-import grpc
-
 from ._config import Settings
+from ._dial import dial
 from ._errors import QuorateError
-from ._link import Headers, Link, dial, has_quorum
+from ._link import Link
+from ._runtime import Headers, Job, Signal
 
 PROBE_INTERVAL = 0.3
 # How long a probe may take before other members are tried.
@@ -24,39 +21,29 @@ SEARCH_TIMEOUT = 3.0
 REPROBE_DELAY = 0.05
 
 
-class _Probing:
-    """Probes one member, and does so again after each failure."""
-
-    def __init__(self, link: Link, headers: Headers) -> None:
-        self._link, self._headers = link, headers
-        self._probe = link.probe(headers, SEARCH_TIMEOUT)
-
-    def passes_within(self, seconds: float) -> bool:
-        end = time.monotonic() + seconds
-        with suppress(grpc.FutureTimeoutError, grpc.FutureCancelledError, QuorateError):
-            while True:
-                self._probe.exception(max(0, end - time.monotonic()))
-                if has_quorum(self._probe):
-                    return True
-                time.sleep(REPROBE_DELAY)
-                self._probe = self._link.probe(self._headers, SEARCH_TIMEOUT)
-        return False
-
-
-def replacement(link: Link, settings: Settings, headers: Headers) -> Link | None:
+async def replacement(link: Link, settings: Settings, headers: Headers, closed: Signal) -> Link | None:
     """Probe `link`. If it is isolated, return a link to a member that is not."""
+    runtime, is_searching = link.runtime, True
+
+    async def probe_until_passed() -> None:
+        while is_searching and await link.probe(headers, SEARCH_TIMEOUT):
+            if await runtime.wait(closed, REPROBE_DELAY):
+                return
+
+    passed = Job(runtime, "quorate-probe", probe_until_passed)
     try:
-        current = _Probing(link, headers)
-        if current.passes_within(PROBE_TIMEOUT):
+        if await passed.wait(PROBE_TIMEOUT):
             return None
         # The probe may be queued behind a large transfer, which a failover would only restart. A later ping cannot
         # overtake it.
-        if link.failure(link.ping(SEARCH_TIMEOUT)) or current.passes_within(0):
+        if await link.ping(SEARCH_TIMEOUT) or passed.is_done:
             return None
-        other = dial(settings, link.index + 1, lambda candidate: candidate.probe(headers, SEARCH_TIMEOUT))
+        other = await dial(runtime, settings, link.index + 1, closed, lambda one: one.probe(headers, SEARCH_TIMEOUT))
+        if await passed.wait(GRACE):
+            await other.close()
+            return None
+        return other
     except QuorateError:
         return None
-    if current.passes_within(GRACE):
-        other.close()
-        return None
-    return other
+    finally:
+        is_searching = False

@@ -1,86 +1,25 @@
 """Reads, writes and transactions, which clients and locks both offer."""
 
+import copy
 import math
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Literal
-
-from google.protobuf.message import Message
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+from typing import TypeVar
 
 from . import op
 from ._encoding import Data, to_bytes
-from ._errors import AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
-from ._lease import Lease
-from ._link import Headers
+from ._idempotency import Marker
 from ._proto import kv_pb2 as pb
 from ._proto.mvcc_pb2 import KeyValue
-from ._proto.transactions_pb2 import THREE_PHASE, TWO_PHASE, ExecuteRequest, Transaction
-from ._retry import REQUIRE_LEADER, Call, Reply, Safety
-from ._session import Session
-from ._transaction import Committed, Share, committed, uuid7, wait_applied
+from ._proto.transactions_pb2 import THREE_PHASE, TWO_PHASE, ExecuteRequest
+from ._results import RangeResult, Replication, WriteResult
+from ._runtime import T
+from ._scan import Scan
+from ._store import Store
+from ._transaction import Committed, Share, wait_applied
+from ._update import Update, UpdateAcross, run_update
 
-
-@dataclass(frozen=True)
-class Replication:
-    """Overrides the cluster's settings for one write, as in `Replication("ALL", 2, "rollback")`."""
-
-    policy: str | None = None
-    timeout: float | None = None
-    on_timeout: Literal["report", "rollback"] | None = None
-
-    def headers(self) -> Headers:
-        timeout = None if self.timeout is None else f"{math.ceil(self.timeout * 1000)}ms"
-        values = {"quorate-ack": self.policy, "quorate-ack-timeout": timeout, "quorate-on-timeout": self.on_timeout}
-        return [(name, value) for name, value in values.items() if value is not None]
-
-
-@dataclass(frozen=True)
-class RangeResult:
-    """Keys in order, and the store's revision. `more` is true if the limit omitted some."""
-
-    kvs: Sequence[KeyValue]
-    revision: int
-    more: bool
-
-
-@dataclass(frozen=True)
-class WriteResult:
-    """The result of a put, delete or txn. It is false if a compare failed."""
-
-    revision: int
-    acked: str
-    """The failure domains that acknowledged the write, under a replication policy."""
-    degraded: str
-    """The failure domains that the leader did not wait for."""
-    succeeded: bool = True
-    deleted: int = 0
-    kvs: Sequence[KeyValue] = ()
-    """What the gets of a txn found."""
-
-    def __bool__(self) -> bool:
-        return self.succeeded
-
-
-def _receipt(reply: Reply) -> tuple[str, str]:
-    return reply.trailers.get("quorate-acked", ""), reply.trailers.get("quorate-degraded", "")
-
-
-def _writes(operations: Iterable[op.RequestOp]) -> bool:
-    return any(
-        _writes((*one.request_txn.success, *one.request_txn.failure))
-        if one.HasField("request_txn")
-        else not one.HasField("request_range")
-        for one in operations
-    )
-
-
-def _by_branch(request: pb.TxnRequest, error: AppliedError) -> QuorateError:
-    """Members before 0.4 report every executed txn as applied, even if it wrote nothing, and may omit the branch."""
-    if error.succeeded is None and request.compare:
-        return with_outcome(error, Outcome.UNKNOWN)
-    branch = request.failure if error.succeeded is False else request.success
-    return error if _writes(branch) else with_outcome(error, Outcome.NOT_APPLIED)
+AnyKeys = TypeVar("AnyKeys", bound="Keys")
 
 
 class Keys:
@@ -88,57 +27,154 @@ class Keys:
 
     `consistency` is "linearizable", "lease", "sequential", "causal", "bounded=5s" or "eventual". At every level, a
     client reads its own writes.
+
+    `namespace`, `with_fence`, `without_fence` and `with_idempotency_key` return views. A view shares the connection of
+    its origin, so closing either closes both.
     """
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, store: Store, marker: Marker | None = None) -> None:
+        self._store, self._marker, self._session = store, marker, store.session
 
-    def get(
+    def _view(self: AnyKeys, store: Store, marker: Marker | None) -> AnyKeys:
+        view = copy.copy(self)
+        view._store, view._marker = store, marker
+        return view
+
+    def namespace(self: AnyKeys, prefix: Data) -> AnyKeys:
+        """Return a view that adds `prefix` to all keys and lock names, and removes it from results."""
+        return self._view(replace(self._store, prefix=self._store.prefix + to_bytes(prefix, "prefix")), self._marker)
+
+    def with_fence(self: AnyKeys, fence: str) -> AnyKeys:
+        """Return a view whose writes succeed only while the lock with this `Lock.fence` is held, in any process."""
+        if not fence.strip():
+            raise ValueError("fence is empty: pass the fence of a lock, or call without_fence()")
+        return self._view(replace(self._store.unfenced(), fence=fence.strip()), self._marker)
+
+    def without_fence(self: AnyKeys) -> AnyKeys:
+        """Return a view whose writes do not depend on a lock."""
+        return self._view(self._store.unfenced(), self._marker)
+
+    def with_idempotency_key(
+        self: AnyKeys, key: Data, *, retention: float = 24 * 3600, prefix: Data = "_idempotency/"
+    ) -> AnyKeys:
+        """Return a view that applies at most one write under `key`, such as an order number, across all processes.
+
+        For at least `retention` seconds, a repeat raises AppliedError with reason ALREADY_APPLIED, whatever it writes.
+        A false condition or an abort does not use the key up. The record is stored at `prefix + key`.
+        """
+        if not key:
+            raise ValueError("the idempotency key is empty: pass a value that identifies the operation")
+        if not 1 <= retention < math.inf:
+            raise ValueError(f"retention is {retention}: pass at least one second")
+        return self._view(self._store, Marker(to_bytes(prefix, "prefix") + to_bytes(key), retention))
+
+    async def get(
         self, key: Data, *, consistency: str = "linearizable", revision: int = 0, timeout: float | None = None
     ) -> KeyValue | None:
         """Read one key. Return None if it does not exist."""
-        found = self._range(pb.RangeRequest(key=to_bytes(key), revision=revision), consistency, timeout)
+        request = pb.RangeRequest(key=to_bytes(key), revision=revision)
+        found = await self._store.range(request, self._session.deadline(timeout), consistency)
         return found.kvs[0] if found.kvs else None
 
-    def get_prefix(
+    async def get_prefix(
         self,
         prefix: Data,
         *,
         after: Data | None = None,
         limit: int = 0,
+        keys_only: bool = False,
         consistency: str = "linearizable",
         revision: int = 0,
         timeout: float | None = None,
     ) -> RangeResult:
-        """Read the keys with a prefix. For the next page, pass the last key as `after`."""
-        request = op.get(prefix, prefix=True).request_range
+        """Read the keys with a prefix, or only those greater than `after`. To read in pages, use `scan`."""
+        request = op.get(prefix, prefix=True, keys_only=keys_only).request_range
         request.limit, request.revision = limit, revision
         if after is not None:
             request.key = max(request.key, to_bytes(after, "after") + b"\0")
-        return self._range(request, consistency, timeout)
+        return await self._store.range(request, self._session.deadline(timeout), consistency)
 
-    def put(
+    async def get_range(
+        self,
+        start: Data,
+        end: Data | None = None,
+        *,
+        limit: int = 0,
+        descending: bool = False,
+        keys_only: bool = False,
+        consistency: str = "linearizable",
+        revision: int = 0,
+        timeout: float | None = None,
+    ) -> RangeResult:
+        """Read the keys from `start` up to but excluding `end`, or up to the last key if `end` is None."""
+        request = op.get(start, end=b"\0" if end is None else end, keys_only=keys_only).request_range
+        request.limit, request.revision = limit, revision
+        if descending:
+            request.sort_order = request.DESCEND
+        return await self._store.range(request, self._session.deadline(timeout), consistency)
+
+    async def count(
+        self,
+        prefix: Data,
+        *,
+        end: Data | None = None,
+        consistency: str = "linearizable",
+        revision: int = 0,
+        timeout: float | None = None,
+    ) -> int:
+        """Count the keys with a prefix. With `end`, count the keys from `prefix` up to but excluding `end`."""
+        request = op.get(prefix, prefix=end is None, end=end).request_range
+        request.count_only, request.revision = True, revision
+        return (await self._store.range(request, self._session.deadline(timeout), consistency)).count
+
+    def scan(
+        self,
+        prefix: Data,
+        *,
+        end: Data | None = None,
+        page_size: int = 1000,
+        keys_only: bool = False,
+        revision: int = 0,
+        timeout: float | None = None,
+    ) -> Scan:
+        """Iterate over the keys that `count` would count, all at one revision. `timeout` applies to each page."""
+        if page_size < 1:
+            raise ValueError(f"page_size is {page_size}: pass at least 1")
+        request = op.get(prefix, prefix=end is None, end=end, keys_only=keys_only).request_range
+        request.limit, request.revision = page_size, revision
+        return Scan(self._store, request, timeout)
+
+    async def put(
         self,
         key: Data,
         value: Data,
         *,
-        lease: Lease | None = None,
+        lease: op.AnyLease | None = None,
         replication: Replication | None = None,
         timeout: float | None = None,
     ) -> WriteResult:
         """Write one key."""
-        reply = self._write("Put", op.put(key, value, lease=lease).request_put, replication, timeout)
-        return WriteResult(pb.PutResponse.FromString(reply.data).header.revision, *_receipt(reply))
+        operation = op.put(key, value, lease=lease)
+        if self._marker:
+            return await self.txn(operation, replication=replication, timeout=timeout)
+        return await self._store.put(operation.request_put, replication, self._session.deadline(timeout))
 
-    def delete(
-        self, key: Data, *, prefix: bool = False, replication: Replication | None = None, timeout: float | None = None
+    async def delete(
+        self,
+        key: Data,
+        *,
+        prefix: bool = False,
+        end: Data | None = None,
+        replication: Replication | None = None,
+        timeout: float | None = None,
     ) -> WriteResult:
-        """Delete a key, or all keys that begin with it."""
-        reply = self._write("DeleteRange", op.delete(key, prefix=prefix).request_delete_range, replication, timeout)
-        response = pb.DeleteRangeResponse.FromString(reply.data)
-        return WriteResult(response.header.revision, *_receipt(reply), deleted=response.deleted)
+        """Delete a key, all keys that begin with it, or the keys from it up to but excluding `end`."""
+        operation = op.delete(key, prefix=prefix, end=end)
+        if self._marker:
+            return await self.txn(operation, replication=replication, timeout=timeout)
+        return await self._store.delete(operation.request_delete_range, replication, self._session.deadline(timeout))
 
-    def txn(
+    async def txn(
         self,
         *operations: op.RequestOp,
         when: Iterable[op.Compare] = (),
@@ -148,22 +184,31 @@ class Keys:
     ) -> WriteResult:
         """Atomically run `operations` if all compares in `when` hold, and `otherwise` if not."""
         request = pb.TxnRequest(compare=when, success=operations, failure=otherwise)
-        only_reads = all(one.HasField("request_range") for one in (*request.success, *request.failure))
-        with self._fenced() as fence:
-            if only_reads and not fence and not replication:
-                call = Call("/etcdserverpb.KV/Txn", request, self._session.deadline(timeout))
-                reply = self._session.send(Safety.READ_ONLY, call)
-            else:
-                try:
-                    reply = self._write("Txn", request, replication, timeout)
-                except AppliedError as error:
-                    raise _by_branch(request, error) from None
-        response = pb.TxnResponse.FromString(reply.data)
-        deleted = sum(one.response_delete_range.deleted for one in response.responses)
-        kvs = [kv for one in response.responses for kv in one.response_range.kvs]
-        return WriteResult(response.header.revision, *_receipt(reply), response.succeeded, deleted, kvs)
+        if self._marker:
+            return await self._marker.txn(self._store, request, replication, self._session.deadline(timeout))
+        return await self._store.txn(request, replication, self._session.deadline(timeout))
 
-    def execute(
+    async def update(
+        self,
+        function: Callable[[Update], Awaitable[T]],
+        *,
+        replication: Replication | None = None,
+        timeout: float | None = None,
+    ) -> T:
+        """Call `function`, commit its writes atomically, and return its result.
+
+        If a key that it read has changed, the function runs again, so it should have no other effects. If it raises an
+        exception, nothing is written. No attempt starts after the timeout; the error then has reason CONFLICT.
+        """
+        return await run_update(lambda: Update(self._store, self._marker, timeout, replication), function)
+
+    async def update_across(
+        self, function: Callable[[UpdateAcross], Awaitable[T]], *, timeout: float | None = None
+    ) -> T:
+        """Like `update`, for keys in several clusters and for statements of PostgreSQL participants."""
+        return await run_update(lambda: UpdateAcross(self._store, self._marker, timeout), function)
+
+    async def execute(
         self,
         *shares: Share,
         three_phase: bool = False,
@@ -171,10 +216,10 @@ class Keys:
         client_id: str | None = None,
         timeout: float | None = None,
     ) -> Committed:
-        """Change several clusters or databases atomically. An abort raises NotAppliedError with reason ABORTED.
+        """Change several clusters or databases atomically.
 
-        After UnknownOutcomeError, call again with `client_id=error.details["client_id"]` to learn the outcome without
-        executing the transaction twice.
+        An abort raises NotAppliedError with reason ABORTED and an `abort_cause`. After UnknownOutcomeError, call again
+        with `client_id=error.details["client_id"]` to learn the outcome without executing the transaction twice.
 
         This returns when all participants have applied the commit, or else after about 15 seconds or shortly before the
         timeout. See `Committed.all_applied` and `wait_applied`.
@@ -182,41 +227,18 @@ class Keys:
         if lock_wait < 0:
             raise ValueError(f"lock_wait is {lock_wait}: pass zero or more seconds")
         request = ExecuteRequest(
-            client_id=client_id or uuid7(),
+            client_id=client_id,
             shares=[share.message for share in shares],
             protocol=THREE_PHASE if three_phase else TWO_PHASE,
             lock_wait_ms=math.ceil(lock_wait * 1000),
         )
-        call = Call("/quorate.v1.Transactions/Execute", request, self._session.deadline(timeout))
-        try:
-            with self._fenced() as fence:
-                headers = [REQUIRE_LEADER, ("allow-committing", "true"), *fence]
-                reply = self._session.send(Safety.REPEATABLE, call._replace(headers=headers))
-        except QuorateError as error:
-            error.details["client_id"] = request.client_id
-            if client_id and isinstance(error, NotAppliedError) and error.reason is not Reason.INVALID_ARGUMENT:
-                raise with_outcome(error, Outcome.UNKNOWN) from None  # An earlier call may have used the ID.
-            raise
-        return committed(Transaction.FromString(reply.data))
+        if self._marker:
+            return await self._marker.execute(self._store, request, self._session.deadline(timeout))
+        return await self._store.execute(request, self._session.deadline(timeout))
 
-    def wait_applied(self, transaction: Committed, *, timeout: float | None = None) -> Committed:
+    async def wait_applied(self, transaction: Committed, *, timeout: float | None = None) -> Committed:
         """Wait until all participants have applied a result of `execute`, and return it with their revisions.
 
         At the timeout, this raises AppliedError with reason COMMITTING.
         """
-        return wait_applied(self._session.connection, transaction, self._session.deadline(timeout))
-
-    @contextmanager
-    def _fenced(self) -> Iterator[Headers]:
-        yield ()
-
-    def _range(self, request: pb.RangeRequest, consistency: str, timeout: float | None) -> RangeResult:
-        call = Call("/etcdserverpb.KV/Range", request, self._session.deadline(timeout))
-        response = pb.RangeResponse.FromString(self._session.read(call, consistency).data)
-        return RangeResult(list(response.kvs), response.header.revision, response.more)
-
-    def _write(self, name: str, request: Message, replication: Replication | None, timeout: float | None) -> Reply:
-        deadline = self._session.deadline(timeout)
-        with self._fenced() as fence:
-            headers = [REQUIRE_LEADER, *fence, *(replication.headers() if replication else ())]
-            return self._session.write(Call(f"/etcdserverpb.KV/{name}", request, deadline, headers))
+        return await wait_applied(self._session.connection, transaction, self._session.deadline(timeout))

@@ -1,103 +1,187 @@
-"""Fenced locks and elections."""
+"""Fenced locks, shared locks, semaphores and elections. The member keeps the queue and does the waiting."""
 
+import asyncio
 import math
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import TypeVar
+import os
+import warnings
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TypeVar, cast
 
-from ._encoding import Data
-from ._errors import NotAppliedError, QuorateError, Reason
+from ._encoding import Data, to_bytes
+from ._errors import TRANSIENT, NotAppliedError, QuorateError, Reason
+from ._idempotency import Marker
 from ._keys import Keys
-from ._lease import Lease
-from ._link import Headers
-from ._proto.election_pb2 import CampaignRequest
-from ._proto.lock_pb2 import LockRequest
-from ._retry import Call, Deadline, Safety, deadline_for
+from ._lease import Keeper
+from ._proto.election_pb2 import CampaignRequest, CampaignResponse
+from ._proto.kv_pb2 import PutRequest, RangeRequest
+from ._proto.lock_pb2 import LockRequest, LockResponse
+from ._retry import REQUIRE_LEADER, Call, Deadline, Safety, deadline_for
+from ._runtime import Headers, Reply, log, on_drop
 from ._session import Session
+from ._store import Store
 
 AnyLock = TypeVar("AnyLock", bound="Lock")
 
-# How long a waiter that gives up tries to revoke its lease.
+# How long a waiter that gives up waits for the revocation of its lease.
 ABANDON_TIMEOUT = 1.0
+# How long after the end of a timed wait the member's LOCK_BUSY may arrive. Silence beyond that is an outage.
+BUSY_GRACE = 1.0
+MAX_PERMITS = 1000
+
+
+@dataclass
+class Grant:
+    """Shared by a lock and its views. The lock is released when the last of them is dropped."""
+
+    lease: Keeper
+    key: bytes
+    fence: str
+
+
+async def _monitor_key(store: Store, lease: Keeper, key: bytes) -> None:
+    """Notice a lock that was broken by deleting its key, which leaves the lease alive."""
+    while not await lease.runtime.wait(lease.lost, lease.ttl / 3):
+        with suppress(QuorateError):
+            found = await store.range(RangeRequest(key=key), Deadline(lease.ttl / 3))
+            if not found.kvs and not lease.lost.is_set():
+                log.warning("lost the lock %r: its key was deleted", key)
+                lease.lost.set()
+
+
+def _release_dropped(lease: Keeper, key: bytes) -> None:
+    if lease.lost.is_set() or lease.runtime.pid != os.getpid():
+        return
+    message = f"the lock {key!r} was dropped without release(), and is being released"
+
+    async def release() -> None:
+        log.warning("%s", message)
+        await lease.revoke()
+
+    lease.runtime.defer("quorate-revoke", release)
+    warnings.warn(message, ResourceWarning, stacklevel=1)
 
 
 class Lock(Keys):
-    """A held lock. Leaving a `with` block releases it.
+    """A held lock or permit. Leaving a `with` block releases it, and so does dropping the last reference to it.
 
     Its writes and transactions are fenced: once the lock is lost, they change nothing and fail with reason LOCK_LOST.
-    The event `lost` is set when the lock was released or may have expired. `fence` is the fencing token.
+    The event `lost` is set when the lock was released or may have expired. Another process can pass the string `fence`
+    to `with_fence`. The number `token` increases with each holder, for systems that check fencing tokens themselves.
     """
 
-    def __init__(self, session: Session, lease: Lease, key: bytes, fence: str) -> None:
-        super().__init__(session)
-        self.fence = fence
-        self.lost: threading.Event = lease.lost
-        self._lease = lease
-        self._key = key
-        threading.Thread(target=self._monitor_key, name="quorate-lock", daemon=True).start()
+    def __init__(self, store: Store, marker: Marker | None, grant: Grant) -> None:
+        super().__init__(replace(store, fence=grant.fence, lost=grant.lease.lost), marker)
+        self.key = grant.key.removeprefix(store.prefix)
+        self.fence = grant.fence
+        self.token = int(grant.fence.rpartition(".")[2])
+        self.lost = cast(asyncio.Event, grant.lease.lost)
+        self._grant = grant
+        on_drop(grant, partial(_release_dropped, grant.lease, grant.key))
+        grant.lease.runtime.spawn("quorate-lock", partial(_monitor_key, Store(store.session), grant.lease, grant.key))
 
-    def release(self) -> None:
+    async def release(self) -> None:
         """Give up the lock. If the cluster is unreachable, the lock expires instead."""
-        self._lease.revoke()
+        await self._grant.lease.revoke()
 
-    def __enter__(self: AnyLock) -> AnyLock:
+    async def __aenter__(self: AnyLock) -> AnyLock:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.release()
-
-    def _monitor_key(self) -> None:
-        """Notice a lock that was broken by deleting its key, which leaves the lease alive."""
-        while not self.lost.wait(self._lease.ttl / 3):
-            with suppress(QuorateError):
-                if self.get(self._key) is None:
-                    self.lost.set()
-
-    @contextmanager
-    def _fenced(self) -> Iterator[Headers]:
-        try:
-            yield [("quorate-fence", self.fence)]
-        except QuorateError as error:
-            if error.reason in (Reason.LOCK_LOST, Reason.RESTORED):
-                self.lost.set()
-            raise
+    async def __aexit__(self, *_: object) -> None:
+        await self.release()
 
 
 class Leadership(Lock):
     """A won election: a lock whose holder publishes a value. Releasing it resigns."""
 
-    def proclaim(self, value: Data, *, timeout: float | None = None) -> None:
+    async def proclaim(self, value: Data, *, timeout: float | None = None) -> None:
         """Change the published value."""
         # Unlike the Proclaim RPC, a put has a request ID, so a delayed retry cannot undo a later value.
-        self.put(self._key, value, lease=self._lease, timeout=timeout)
+        grant = self._grant
+        request = PutRequest(key=grant.key, value=to_bytes(value, "value"), lease=grant.lease.id)
+        store = Store(self._session, fence=grant.fence, lost=grant.lease.lost)
+        await store.put(request, None, self._session.deadline(timeout))
 
 
-def acquire(
-    session: Session, method: str, request: LockRequest | CampaignRequest, ttl: float, timeout: float | None
-) -> tuple[Lease, bytes, str]:
-    """Wait in the queue, and join it again if the lease expires meanwhile. Return lease, key and fence."""
+def limit_header(*, shared: bool, permits: int) -> Headers:
+    if isinstance(permits, bool) or not isinstance(permits, int) or not 1 <= permits <= MAX_PERMITS:
+        raise ValueError(f"permits is {permits!r}: pass an integer from 1 to {MAX_PERMITS}")
+    if shared and permits != 1:
+        raise ValueError(f"permits is {permits}: a shared lock has no limit, so pass either shared or permits")
+    return [("quorate-lock-limit", "shared" if shared else str(permits))] if shared or permits > 1 else []
+
+
+@dataclass(frozen=True)
+class Wait:
+    """`queued` limits the time in the member's queue, and `overall` the whole call."""
+
+    queued: Deadline | None
+    overall: Deadline
+    is_try: bool = False
+
+    @staticmethod
+    def up_to(timeout: float | None) -> "Wait":
+        queued = deadline_for(timeout, math.inf)
+        return Wait(None if queued.timeout is None else queued, Deadline(queued.left + BUSY_GRACE))
+
+    @staticmethod
+    def none(overall: Deadline) -> "Wait":
+        return Wait(Deadline(0), overall, is_try=True)
+
+    def header(self) -> Headers:
+        return [("quorate-lock-wait", f"{math.ceil(self.queued.left * 1000)}ms")] if self.queued else []
+
+
+async def _send(session: Session, request: LockRequest | CampaignRequest, limit: Headers, wait: Wait) -> Reply:
+    method = "/v3lockpb.Lock/Lock" if isinstance(request, LockRequest) else "/v3electionpb.Election/Campaign"
+    call = Call(method, request, wait.overall, [REQUIRE_LEADER, *limit], wait.header)
+    try:
+        # A failed wait has no effect, because its lease is revoked.
+        return await session.send(Safety.READ_ONLY, call)
+    except QuorateError as error:
+        if error.reason is not Reason.INVALID_ARGUMENT or not (limit or wait.queued):
+            raise
+        # Members before 0.4 refuse both headers.
+        if limit or wait.is_try or not wait.queued:
+            message = f"try_lock, shared locks and semaphores need members of release 0.4: {error.message}"
+            raise NotAppliedError(Reason.UNSUPPORTED, message) from None
+        return await session.send(Safety.READ_ONLY, Call(method, request, wait.queued))
+
+
+async def acquire(
+    store: Store, request: LockRequest | CampaignRequest, ttl: float, wait: Wait, limit: Headers = ()
+) -> Grant:
+    """Wait in the queue, and join it again if the lease expires meanwhile."""
     if not request.name:
         raise ValueError("name is empty: locks and elections need one")
-    deadline = deadline_for(timeout, math.inf)
+    session, request.name = store.session, store.prefix + request.name
     while True:
-        lease = session.grant(ttl, Deadline(min(deadline.left, session.connection.timeout)))
-        request.lease, is_held = lease.id, False
+        lease = await session.leases.grant(ttl, Deadline(min(wait.overall.left, session.connection.timeout)))
+        request.lease = lease.id
         try:
-            # A failed wait has no effect, because its lease is revoked.
-            reply = session.send(Safety.READ_ONLY, Call(method, request, deadline))
-            if "quorate-fence" not in reply.trailers:
-                message = "no fencing token: the server is not Quorate, or the name is too long"
-                raise NotAppliedError(Reason.UNSUPPORTED, message)
-            if is_held := not lease.lost.is_set():
-                return lease, b"%s/%x" % (request.name, lease.id), reply.trailers["quorate-fence"]
+            grant = _grant_of(request, lease, await _send(session, request, limit, wait))
+            if not lease.lost.is_set():
+                return grant
+            lease.revoke_soon()
         except QuorateError as error:
-            if deadline.left == 0:
+            await lease.revoke(ABANDON_TIMEOUT)
+            if error.reason is Reason.LEASE_NOT_FOUND and wait.overall.left > 0:
+                continue
+            if error.reason in TRANSIENT:
                 raise NotAppliedError(
                     error.reason, f"timed out waiting for {request.name!r}: {error.message}"
                 ) from None
-            if error.reason is not Reason.LEASE_NOT_FOUND:
-                raise
-        finally:
-            if not is_held:
-                lease.revoke(ABANDON_TIMEOUT)
+            raise
+        except BaseException:
+            lease.revoke_soon()  # The member may have granted the lock just before the cancellation.
+            raise
+
+
+def _grant_of(request: LockRequest | CampaignRequest, lease: Keeper, reply: Reply) -> Grant:
+    if "quorate-fence" not in reply.trailers:
+        message = "no fencing token: the server is not Quorate, or the name is too long"
+        raise NotAppliedError(Reason.UNSUPPORTED, message)
+    if isinstance(request, LockRequest):
+        return Grant(lease, LockResponse.FromString(reply.data).key, reply.trailers["quorate-fence"])
+    return Grant(lease, CampaignResponse.FromString(reply.data).leader.key, reply.trailers["quorate-fence"])

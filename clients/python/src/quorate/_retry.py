@@ -3,18 +3,16 @@
 import math
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import Enum, auto
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple
 
-import grpc
 from google.protobuf.message import Message
 
+from ._classify import classify
 from ._connection import Connection, Route
-from ._errors import TRANSIENT, Outcome, QuorateError, Reason, classify, trailers_of, with_outcome
-from ._link import Headers
-
-T = TypeVar("T")
+from ._errors import TRANSIENT, Outcome, QuorateError, Reason, RpcFailure, with_outcome
+from ._runtime import Headers, Reply, Signal, SingleFlight, T, Work, log
 
 MIN_BACKOFF = 0.02
 MAX_BACKOFF = 1.0
@@ -62,15 +60,21 @@ class Safety(Enum):
         return error.outcome
 
 
-def retry(connection: Connection, safety: Safety, deadline: Deadline, attempt: Callable[[Route], T]) -> T:
-    """Call `attempt` until it succeeds, fails permanently, or the deadline passes."""
+async def retry(
+    connection: Connection,
+    safety: Safety,
+    deadline: Deadline,
+    attempt: Callable[[Route], Awaitable[T]],
+    stop: Signal | None = None,
+) -> T:
+    """Call `attempt` until it succeeds, it fails permanently, the deadline passes, or `stop` is set."""
     backoff, logins, outcome = MIN_BACKOFF, 0, Outcome.NOT_APPLIED
     while True:
         route = None
         try:
-            route = connection.route(deadline.timeout)
-            return attempt(route)
-        except (grpc.RpcError, QuorateError) as failure:
+            route = await connection.route(deadline.timeout)
+            return await attempt(route)
+        except (RpcFailure, QuorateError) as failure:
             error = classify(failure)
         has_new_login = route is not None and deadline.left > 0 and connection.report(route, error)
         logins += has_new_login
@@ -79,8 +83,9 @@ def retry(connection: Connection, safety: Safety, deadline: Deadline, attempt: C
         is_useful = error.reason in TRANSIENT or (has_new_login and logins <= MAX_LOGINS)
         if not (is_safe and is_useful):
             raise with_outcome(error, outcome)
-        connection.closed.wait(min(deadline.left, random.uniform(backoff / 2, backoff)))
-        if deadline.left == 0:
+        log.debug("retrying after %s with outcome %s", error.reason.name, outcome.name)
+        await connection.pause(min(deadline.left, random.uniform(backoff / 2, backoff)))
+        if deadline.left == 0 or (stop and stop.is_set()):
             raise with_outcome(error, outcome)
         backoff = min(2 * backoff, MAX_BACKOFF)
 
@@ -90,22 +95,30 @@ class Call(NamedTuple):
     request: Message
     deadline: Deadline
     headers: Headers = (REQUIRE_LEADER,)
+    attempt_headers: Callable[[], Headers] = tuple
+    """Returns the headers that differ between attempts."""
 
 
-class Reply(NamedTuple):
-    data: bytes
-    trailers: dict[str, Any]
-
-
-def send(connection: Connection, safety: Safety, call: Call) -> Reply:
+async def send(connection: Connection, safety: Safety, call: Call, stop: Signal | None = None) -> Reply:
     for name, value in call.headers:
         # gRPC's own error would print all headers, including the login token.
         if not (value.isascii() and value.isprintable()):
             raise ValueError(f"{name} is {value!r}: use printable ASCII characters")
 
-    def attempt(route: Route) -> Reply:
-        headers = [*route.login.headers, *call.headers]
-        data, finished = route.link.call(call.method, call.request, headers, call.deadline.timeout)
-        return Reply(data, trailers_of(finished))
+    async def attempt(route: Route) -> Reply:
+        headers = [*route.login.headers, *call.headers, *call.attempt_headers()]
+        return await route.link.call(call.method, call.request, headers, call.deadline.timeout)
 
-    return retry(connection, safety, call.deadline, attempt)
+    return await retry(connection, safety, call.deadline, attempt, stop)
+
+
+async def obtain(take: Callable[[], T | None], flight: SingleFlight[None], refill: Work[None], deadline: Deadline) -> T:
+    """Call `take` until it returns a value. Concurrent callers share each `refill` in between."""
+    while (taken := take()) is None:
+        try:
+            # The margin lets a refill with the same deadline report its own, more specific error.
+            await flight.join(refill, None if deadline.timeout is None else deadline.left + MIN_BACKOFF)
+        except QuorateError as error:
+            if error.reason not in TRANSIENT or deadline.left == 0:
+                raise
+    return taken

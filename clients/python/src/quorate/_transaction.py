@@ -12,7 +12,7 @@ from typing import Any
 
 from . import op
 from ._connection import Connection
-from ._errors import TRANSIENT, AppliedError, NotAppliedError, QuorateError, Reason
+from ._errors import TRANSIENT, AbortKind, AppliedError, NotAppliedError, QuorateError, Reason
 from ._proto import transactions_pb2 as pb
 from ._retry import MAX_BACKOFF, MIN_BACKOFF, Call, Deadline, Safety, send
 
@@ -61,27 +61,42 @@ class Committed:
         return [row for result in results for row in json.loads(result, parse_float=Decimal)]
 
 
+def _abort_details(cause: pb.AbortCause) -> dict[str, str]:
+    is_known = cause.kind in pb.AbortCause.Kind.values()
+    kind = pb.AbortCause.Kind.Name(cause.kind) if is_known else AbortKind.UNSPECIFIED.name
+    details = {
+        "cause": kind,
+        "participant": cause.participant,
+        "retryable": "true" if cause.retryable else "false",
+        "statement": cause.statement,
+        "sqlstate": cause.sqlstate,
+        "key": cause.key.decode(errors="surrogateescape"),
+    }
+    return {name: value for name, value in details.items() if value}
+
+
 def committed(result: pb.Transaction) -> Committed:
     if result.state in (pb.ABORTING, pb.ABORTED):
         message = f"transaction {result.id} was aborted: {result.message}"
-        raise NotAppliedError(Reason.ABORTED, message, {"transaction": result.id})
+        cause = _abort_details(result.abort_cause) if result.HasField("abort_cause") else {}
+        raise NotAppliedError(Reason.ABORTED, message, {"transaction": result.id, **cause})
     participants = {one.participant: one for one in result.participants}
     return Committed(result.id, participants, pb.TransactionState.Name(result.state))
 
 
-def wait_applied(connection: Connection, transaction: Committed, deadline: Deadline) -> Committed:
+async def wait_applied(connection: Connection, transaction: Committed, deadline: Deadline) -> Committed:
     call = Call("/quorate.v1.Transactions/Get", pb.GetTransactionRequest(id=transaction.id), deadline)
     latest, backoff, details = transaction, MIN_BACKOFF, {"transaction": transaction.id}
     while latest.state != "COMMITTED":
-        connection.closed.wait(min(backoff, deadline.left))
+        await connection.pause(min(backoff, deadline.left))
         backoff = min(2 * backoff, MAX_BACKOFF)
         if deadline.left == 0:
             message = f"transaction {transaction.id} is committed, but a participant has not applied it yet"
             raise AppliedError(Reason.COMMITTING, message, details)
         try:
-            latest = committed(pb.Transaction.FromString(send(connection, Safety.READ_ONLY, call).data))
+            latest = committed(pb.Transaction.FromString((await send(connection, Safety.READ_ONLY, call)).data))
         except QuorateError as error:
-            if "every participant has ended" in error.message:  # Only finished transactions are forgotten.
+            if error.reason is Reason.TRANSACTION_FINISHED:
                 latest = replace(latest, state="COMMITTED")
             elif error.reason not in TRANSIENT:
                 raise AppliedError(error.reason, error.message, details) from None
@@ -95,7 +110,7 @@ def wait_applied(connection: Connection, transaction: Committed, deadline: Deadl
 
 
 def uuid7() -> str:
-    """The standard library has this only from Python 3.14."""
+    """Return a version 7 UUID, as the `client_id` of a transaction must be."""
     data = bytearray((time.time_ns() // 1_000_000).to_bytes(6, "big") + os.urandom(10))
     data[6], data[8] = 0x70 | data[6] & 0x0F, 0x80 | data[8] & 0x3F
     return str(uuid.UUID(bytes=bytes(data)))

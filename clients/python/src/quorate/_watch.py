@@ -1,107 +1,166 @@
 """Watches that survive failovers."""
 
-import threading
+import math
 from collections import deque
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import AsyncIterator
 
-import grpc
-
+from ._classify import classify, watch_cancellation
 from ._connection import Connection, Route
-from ._errors import TRANSIENT, NotAppliedError, Outcome, QuorateError, Reason, classify, with_outcome
+from ._errors import TRANSIENT, NotAppliedError, Outcome, QuorateError, Reason, RpcFailure, closed_error, with_outcome
+from ._link import Stream
+from ._namespace import qualified, relative
 from ._proto.mvcc_pb2 import Event
-from ._proto.watch_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
-from ._retry import MAX_BACKOFF, MIN_BACKOFF, REQUIRE_LEADER, Deadline, Safety, retry
-
-_CANCEL_REASONS = {
-    "invalid auth token": Reason.UNAUTHENTICATED,
-    "user name is empty": Reason.UNAUTHENTICATED,
-    "permission denied": Reason.PERMISSION_DENIED,
-    "ResourceExhausted": Reason.OVERLOADED,
-}
+from ._proto.watch_pb2 import WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse
+from ._retry import MAX_BACKOFF, MAX_LOGINS, MIN_BACKOFF, REQUIRE_LEADER, Deadline, deadline_for
+from ._runtime import log, on_drop
+from ._store import Store
 
 
-class Watch(Iterator[Event]):
-    """An iterator of events that continues across failovers and new logins without gaps or repeats.
+class Feed:
+    """The responses of one watch, across any number of streams. A cancelled `receive` loses none of them."""
 
-    It raises an error with reason COMPACTED or RESTORED if events were lost.
-    """
+    def __init__(self, store: Store, request: WatchCreateRequest, *, duplex: bool = False) -> None:
+        self.error: QuorateError | None = None
+        """The last failure, until a member has accepted the watch again."""
+        self._connection: Connection = store.session.connection
+        self._prefix, self._is_duplex = store.prefix, duplex
+        self._request = qualified(store.prefix, request)  # start_revision is where to resume.
+        self._request.progress_notify = True  # Keeps the resume point of a quiet watch ahead of compaction.
+        self._closed = self._connection.runtime.signal()
+        self._open: tuple[Route, Stream] | None = None
+        self._cluster, self._logins, self._backoff = 0, 0, MIN_BACKOFF
 
-    def __init__(self, connection: Connection, request: WatchCreateRequest, deadline: Deadline) -> None:
-        self._connection = connection
-        self._request = request  # start_revision is where to resume.
-        self._events: deque[Event] = deque()
-        self._closed = threading.Event()
-        self._cluster = 0
-        self._stream: Any = None
-        self._route: Route | None = retry(connection, Safety.READ_ONLY, deadline, self._open)
-
-    def close(self) -> None:
-        """End the iteration. Any thread may call this."""
-        self._closed.set()
-        self._stream.cancel()
-
-    def __enter__(self) -> "Watch":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def __next__(self) -> Event:
-        while not self._is_closed():
-            if self._events:
-                return self._events.popleft()
-            try:
-                if self._route:
-                    self._receive()
-                else:
-                    # The short deadline lets the loop notice close().
-                    self._route = retry(self._connection, Safety.READ_ONLY, Deadline(2 * MAX_BACKOFF), self._open)
-            except (grpc.RpcError, QuorateError) as failure:
-                if not self._is_closed():
-                    self._recover(classify(failure))
-        self._stream.cancel()
-        raise StopIteration
-
-    def _is_closed(self) -> bool:
+    @property
+    def is_closed(self) -> bool:
         return self._closed.is_set() or self._connection.closed.is_set()
 
-    def _recover(self, error: QuorateError) -> None:
-        self._stream.cancel()
-        route, self._route = self._route, None
-        has_new_login = route is not None and self._connection.report(route, error)
-        if not has_new_login and error.reason not in TRANSIENT:
+    async def close(self) -> None:
+        self._closed.set()
+        self._cancel_stream()
+
+    def request_progress(self) -> None:
+        if current := self._open:
+            current[1].send(WatchRequest(progress_request=WatchProgressRequest()))
+
+    async def receive(self, deadline: Deadline) -> WatchResponse | None:
+        """Return None at the deadline, or if the feed is closed."""
+        self._connection.runtime.check()
+        while not self.is_closed:
+            current = self._open
+            try:
+                if current is None:
+                    await self._connect(deadline)
+                elif (data := await current[1].read(deadline.timeout)) is not None:
+                    return self._accept(WatchResponse.FromString(data))
+            except (RpcFailure, QuorateError) as failure:
+                if not self.is_closed and self._open is current:
+                    await self._recover(classify(failure), deadline)
+            if deadline.left == 0:
+                return None
+        self._cancel_stream()
+        return None
+
+    def _cancel_stream(self) -> None:
+        current, self._open = self._open, None
+        if current:
+            current[1].cancel()
+
+    async def _connect(self, deadline: Deadline) -> None:
+        route = await self._connection.route(min(deadline.left, MAX_BACKOFF))  # The limit lets the loop notice close().
+        if self._open is None:
+            request, headers = WatchRequest(create_request=self._request), [*route.login.headers, REQUIRE_LEADER]
+            self._open = route, route.link.stream("/etcdserverpb.Watch/Watch", request, headers, duplex=self._is_duplex)
+
+    async def _recover(self, error: QuorateError, deadline: Deadline) -> None:
+        current, self.error = self._open, with_outcome(error, Outcome.NOT_APPLIED)
+        self._cancel_stream()
+        has_new_login = current is not None and self._connection.report(current[0], error)
+        self._logins += has_new_login
+        if error.reason not in TRANSIENT and not (has_new_login and self._logins <= MAX_LOGINS):
             raise with_outcome(error, Outcome.NOT_APPLIED) from None
-        self._closed.wait(MIN_BACKOFF)
+        log.debug("resuming a watch after %s", error.reason.name)
+        backoff, self._backoff = self._backoff, min(2 * self._backoff, MAX_BACKOFF)
+        await self._connection.pause(min(backoff, deadline.left))
 
-    def _open(self, route: Route) -> Route:
-        request, headers = WatchRequest(create_request=self._request), [*route.login.headers, REQUIRE_LEADER]
-        self._stream = route.link.stream("/etcdserverpb.Watch/Watch", request, headers)
-        self._receive()
-        return route
-
-    def _receive(self) -> None:
-        data = next(self._stream, None)
-        if data is None:
-            raise NotAppliedError(Reason.UNAVAILABLE, "the member closed the stream")
-        response = WatchResponse.FromString(data)
+    def _accept(self, response: WatchResponse) -> WatchResponse:
         if response.canceled:
-            self._stream.cancel()
             raise _cancellation(response)
         if response.created:
             if self._cluster not in (0, response.header.cluster_id):
                 raise NotAppliedError(Reason.RESTORED, "the cluster was replaced: read the keys and watch again")
-            self._cluster = response.header.cluster_id
+            self._cluster, self._logins, self._backoff = response.header.cluster_id, 0, MIN_BACKOFF
+            self.error = None
         if response.events:
             self._request.start_revision = response.events[-1].kv.mod_revision + 1
         elif not response.created or self._request.start_revision == 0:
             self._request.start_revision = max(self._request.start_revision, response.header.revision + 1)
-        self._events.extend(response.events)
+        if self._prefix:
+            relative(self._prefix, (event.kv for event in response.events))
+            relative(self._prefix, (event.prev_kv for event in response.events if event.HasField("prev_kv")))
+        return response
 
 
 def _cancellation(response: WatchResponse) -> QuorateError:
     if revision := response.compact_revision:
         message = f"events before revision {revision} have been compacted: read the keys and watch again"
         return NotAppliedError(Reason.COMPACTED, message, {"revision": str(revision)})
-    reason = next((reason for text, reason in _CANCEL_REASONS.items() if text in response.cancel_reason), Reason.OTHER)
-    return NotAppliedError(reason, f"the watch was cancelled: {response.cancel_reason}")
+    message = f"the watch was cancelled: {response.cancel_reason}"
+    return NotAppliedError(watch_cancellation(response.cancel_reason), message)
+
+
+class Watch(AsyncIterator[Event]):
+    """An iterator of events that continues across failovers and new logins without gaps or repeats.
+
+    It raises an error with reason COMPACTED or RESTORED if events were lost.
+    """
+
+    def __init__(self, store: Store, request: WatchCreateRequest) -> None:
+        self._session = store.session
+        self._feed = feed = Feed(store, request)
+        self._events: deque[Event] = deque()
+        runtime = store.session.connection.runtime
+        on_drop(self, lambda: None if feed.is_closed else runtime.defer("quorate-unwatch", feed.close))
+
+    async def next(self, timeout: float | None = None) -> Event | None:
+        """Return the next event, or None if none arrives within `timeout` seconds. The watch stays open."""
+        event = await self._next(deadline_for(timeout, math.inf))
+        if event is None and self._feed.is_closed:
+            raise closed_error("watch")
+        return event
+
+    async def close(self) -> None:
+        """End the iteration, even while another thread or task waits for an event."""
+        await self._feed.close()
+
+    async def __aenter__(self) -> "Watch":
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def __anext__(self) -> Event:
+        if (event := await self._next(Deadline(math.inf))) is None:
+            raise StopAsyncIteration
+        return event
+
+    async def _next(self, deadline: Deadline) -> Event | None:
+        while not self._feed.is_closed:
+            if self._events:
+                return self._events.popleft()
+            if (response := await self._feed.receive(deadline)) is None:
+                break
+            self._events.extend(response.events)
+        return None
+
+
+async def open_watch(store: Store, request: WatchCreateRequest, deadline: Deadline) -> Watch:
+    watch = Watch(store, request)
+    try:
+        if (created := await watch._feed.receive(deadline)) is None:
+            timed_out = watch._feed.error or NotAppliedError(Reason.UNAVAILABLE, "timed out creating the watch")
+            raise closed_error() if watch._feed.is_closed else timed_out
+    except BaseException:
+        await watch.close()
+        raise
+    watch._events.extend(created.events)
+    return watch

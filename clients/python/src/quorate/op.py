@@ -1,9 +1,8 @@
 """Operations and compares for `Keys.txn` and `Share`. Strings are encoded as UTF-8."""
 
-from typing import Literal
+from typing import Literal, Protocol
 
 from ._encoding import Data, key_range, to_bytes
-from ._lease import Lease
 from ._proto.kv_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp
 
 __all__ = [
@@ -22,22 +21,29 @@ __all__ = [
 Relation = Literal["==", "!=", "<", ">"]
 
 
-def get(key: Data, *, prefix: bool = False) -> RequestOp:
-    """Read a key, or all keys that begin with it."""
-    start, end = key_range(key, prefix=prefix)
-    return RequestOp(request_range=RangeRequest(key=start, range_end=end))
+class AnyLease(Protocol):
+    """A lease of the blocking client or of the asyncio client."""
+
+    @property
+    def id(self) -> int: ...
 
 
-def put(key: Data, value: Data, *, lease: Lease | None = None) -> RequestOp:
+def get(key: Data, *, prefix: bool = False, end: Data | None = None, keys_only: bool = False) -> RequestOp:
+    """Read a key, all keys that begin with it, or the keys from it up to but excluding `end`."""
+    start, range_end = key_range(key, prefix=prefix, end=end)
+    return RequestOp(request_range=RangeRequest(key=start, range_end=range_end, keys_only=keys_only))
+
+
+def put(key: Data, value: Data, *, lease: AnyLease | None = None) -> RequestOp:
     """Write a key. With a lease, the key is deleted when the lease ends."""
     request = PutRequest(key=to_bytes(key), value=to_bytes(value, "value"), lease=lease.id if lease else 0)
     return RequestOp(request_put=request)
 
 
-def delete(key: Data, *, prefix: bool = False) -> RequestOp:
-    """Delete a key, or all keys that begin with it."""
-    start, end = key_range(key, prefix=prefix)
-    return RequestOp(request_delete_range=DeleteRangeRequest(key=start, range_end=end))
+def delete(key: Data, *, prefix: bool = False, end: Data | None = None) -> RequestOp:
+    """Delete a key, all keys that begin with it, or the keys from it up to but excluding `end`."""
+    start, range_end = key_range(key, prefix=prefix, end=end)
+    return RequestOp(request_delete_range=DeleteRangeRequest(key=start, range_end=range_end))
 
 
 def value(key: Data, relation: Relation, other: Data) -> Compare:
@@ -61,7 +67,7 @@ def create_revision(key: Data, relation: Relation, other: int) -> Compare:
 
 
 def absent(key: Data) -> Compare:
-    """Hold if the key does not exist."""
+    """A compare that is true if the key does not exist."""
     return version(key, "==", 0)
 
 

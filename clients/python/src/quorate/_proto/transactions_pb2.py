@@ -6,17 +6,8 @@
 """Generated protocol buffer code."""
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import descriptor_pool as _descriptor_pool
-from google.protobuf import runtime_version as _runtime_version
 from google.protobuf import symbol_database as _symbol_database
 from google.protobuf.internal import builder as _builder
-_runtime_version.ValidateProtobufRuntimeVersion(
-    _runtime_version.Domain.PUBLIC,
-    7,
-    35,
-    1,
-    '',
-    'quorate/_proto/transactions.proto'
-)
 # @@protoc_insertion_point(imports)
 
 _sym_db = _symbol_database.Default()
@@ -26,81 +17,85 @@ from quorate._proto import mvcc_pb2 as quorate_dot___proto_dot_mvcc__pb2
 from quorate._proto import kv_pb2 as quorate_dot___proto_dot_kv__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!quorate/_proto/transactions.proto\x12\x19quorate.client.quorate.v1\x1a\x19quorate/_proto/mvcc.proto\x1a\x17quorate/_proto/kv.proto\"\x95\x01\n\x05Share\x12\x13\n\x0bparticipant\x18\x01 \x01(\t\x12\x35\n\x07\x63ompare\x18\x02 \x03(\x0b\x32$.quorate.client.etcdserverpb.Compare\x12:\n\noperations\x18\x03 \x03(\x0b\x32&.quorate.client.etcdserverpb.RequestOpJ\x04\x08\x0f\x10\x10\"\xa2\x01\n\x0e\x45xecuteRequest\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\x30\n\x06shares\x18\x02 \x03(\x0b\x32 .quorate.client.quorate.v1.Share\x12\x35\n\x08protocol\x18\x03 \x01(\x0e\x32#.quorate.client.quorate.v1.Protocol\x12\x14\n\x0clock_wait_ms\x18\x04 \x01(\x04\"\xba\x01\n\x0bTransaction\x12\n\n\x02id\x18\x01 \x01(\t\x12:\n\x05state\x18\x02 \x01(\x0e\x32+.quorate.client.quorate.v1.TransactionState\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\x04 \x01(\x04\x12\x42\n\x0cparticipants\x18\x05 \x03(\x0b\x32,.quorate.client.quorate.v1.ParticipantResult\"\xbd\x01\n\x11ParticipantResult\x12\x13\n\x0bparticipant\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12,\n\x03kvs\x18\x03 \x03(\x0b\x32\x1f.quorate.client.mvccpb.KeyValue\x12\x0f\n\x07session\x18\x04 \x01(\t\x12/\n\x05share\x18\x05 \x01(\x0b\x32 .quorate.client.quorate.v1.Share\x12\x11\n\tabandoned\x18\x06 \x01(\x08\"#\n\x15GetTransactionRequest\x12\n\n\x02id\x18\x01 \x01(\t\"6\n\x17ListTransactionsRequest\x12\x0c\n\x04over\x18\x01 \x01(\x08\x12\r\n\x05limit\x18\x02 \x01(\r\"\x8d\x01\n\x18ListTransactionsResponse\x12;\n\x0b\x63oordinated\x18\x01 \x03(\x0b\x32&.quorate.client.quorate.v1.Transaction\x12\x34\n\x08in_doubt\x18\x02 \x03(\x0b\x32\".quorate.client.quorate.v1.InDoubt\"3\n\x07InDoubt\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\x02 \x01(\x04\x12\x0c\n\x04keys\x18\x03 \x03(\x0c\"&\n\x18WatchTransactionsRequest\x12\n\n\x02id\x18\x01 \x01(\t\"\xc0\x01\n\x0eResolveRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x44\n\x08\x64\x65\x63ision\x18\x02 \x01(\x0e\x32\x32.quorate.client.quorate.v1.ResolveRequest.Decision\x12\x1b\n\x13\x63oordinator_is_gone\x18\x03 \x01(\x08\x12\x0c\n\x04gone\x18\x04 \x03(\t\"1\n\x08\x44\x65\x63ision\x12\x0e\n\nAS_DECIDED\x10\x00\x12\n\n\x06\x43OMMIT\x10\x01\x12\t\n\x05\x41\x42ORT\x10\x02\"\x11\n\x0fIdentifyRequest\"9\n\x0e\x43lusterHistory\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\"\xf9\x01\n\x0ePrepareRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x35\n\x02to\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12/\n\x05share\x18\x03 \x01(\x0b\x32 .quorate.client.quorate.v1.Share\x12<\n\tacceptors\x18\x04 \x03(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x10\n\x08\x62\x65gan_ms\x18\x05 \x01(\x04\x12\r\n\x05waits\x18\x06 \x01(\x08\x12\x14\n\x0c\x63\x61ller_roles\x18\x07 \x03(\x0c\"\x98\x01\n\x0fPrepareResponse\x12\x0b\n\x03yes\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12/\n\x05reads\x18\x03 \x01(\x0b\x32 .quorate.client.quorate.v1.Reads\x12\x37\n\x0bwaiting_for\x18\x04 \x01(\x0b\x32\".quorate.client.quorate.v1.Waiting\"\'\n\x07Waiting\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08\x62\x65gan_ms\x18\x02 \x01(\x04\"F\n\x05Reads\x12,\n\x03kvs\x18\x01 \x03(\x0b\x32\x1f.quorate.client.mvccpb.KeyValue\x12\x0f\n\x07session\x18\x02 \x01(\t\"b\n\rDecideRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x35\n\x02to\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x08\"\"\n\x0e\x44\x65\x63ideResponse\x12\x10\n\x08revision\x18\x01 \x01(\x03\")\n\x06\x42\x61llot\x12\r\n\x05round\x18\x01 \x01(\x04\x12\x10\n\x08proposer\x18\x02 \x01(\x04\"\xa4\x01\n\x0c\x41greeRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x35\n\x02to\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x31\n\x06\x62\x61llot\x18\x03 \x01(\x0b\x32!.quorate.client.quorate.v1.Ballot\x12\x13\n\x06\x63ommit\x18\x04 \x01(\x08H\x00\x88\x01\x01\x42\t\n\x07_commit\"\xdf\x01\n\rAgreeResponse\x12?\n\x06\x61nswer\x18\x01 \x01(\x0e\x32/.quorate.client.quorate.v1.AgreeResponse.Answer\x12\x31\n\x06\x62\x61llot\x18\x02 \x01(\x0b\x32!.quorate.client.quorate.v1.Ballot\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x08\"J\n\x06\x41nswer\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x0c\n\x08PROMISED\x10\x01\x12\x0c\n\x08\x41\x43\x43\x45PTED\x10\x02\x12\n\n\x06OUTBID\x10\x03\x12\x0b\n\x07\x44\x45\x43IDED\x10\x04\",\n\x0eGiveWayRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x11\n\x0fGiveWayResponse\"Y\n\x0b\x46\x61teRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12>\n\x0bparticipant\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\"\x88\x01\n\x0c\x46\x61teResponse\x12:\n\x04\x66\x61te\x18\x01 \x01(\x0e\x32,.quorate.client.quorate.v1.FateResponse.Fate\"<\n\x04\x46\x61te\x12\r\n\tUNDECIDED\x10\x00\x12\n\n\x06\x43OMMIT\x10\x01\x12\t\n\x05\x41\x42ORT\x10\x02\x12\x0e\n\nUNKNOWABLE\x10\x03\"\x1c\n\x0eInspectRequest\x12\n\n\x02id\x18\x01 \x01(\t\"\x85\x03\n\x0fInspectResponse\x12:\n\x07history\x18\x01 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12?\n\x0cpredecessors\x18\x02 \x03(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x13\n\x06\x63ommit\x18\x03 \x01(\x08H\x00\x88\x01\x01\x12\x44\n\x05share\x18\x04 \x01(\x0e\x32\x35.quorate.client.quorate.v1.InspectResponse.ShareState\x12\x33\n\x08\x61\x63\x63\x65pted\x18\x05 \x01(\x0b\x32!.quorate.client.quorate.v1.Ballot\x12\x17\n\x0f\x61\x63\x63\x65pted_commit\x18\x06 \x01(\x08\"A\n\nShareState\x12\x0e\n\nUNREPORTED\x10\x00\x12\n\n\x06\x41\x42SENT\x10\x01\x12\x0c\n\x08PREPARED\x10\x02\x12\t\n\x05\x45NDED\x10\x03\x42\t\n\x07_commit**\n\x08Protocol\x12\r\n\tTWO_PHASE\x10\x00\x12\x0f\n\x0bTHREE_PHASE\x10\x01*\xac\x01\n\x10TransactionState\x12\x0b\n\x07UNKNOWN\x10\x00\x12\r\n\tINITIATED\x10\x01\x12\r\n\tPREPARING\x10\x02\x12\x0c\n\x08PREPARED\x10\x03\x12\x0e\n\nCOMMITTING\x10\x04\x12\r\n\tCOMMITTED\x10\x05\x12\x0c\n\x08\x41\x42ORTING\x10\x06\x12\x0b\n\x07\x41\x42ORTED\x10\x07\x12\x12\n\x0ePRE_COMMITTING\x10\x08\x12\x11\n\rPRE_COMMITTED\x10\t2\x84\x04\n\x0cTransactions\x12\\\n\x07\x45xecute\x12).quorate.client.quorate.v1.ExecuteRequest\x1a&.quorate.client.quorate.v1.Transaction\x12_\n\x03Get\x12\x30.quorate.client.quorate.v1.GetTransactionRequest\x1a&.quorate.client.quorate.v1.Transaction\x12o\n\x04List\x12\x32.quorate.client.quorate.v1.ListTransactionsRequest\x1a\x33.quorate.client.quorate.v1.ListTransactionsResponse\x12\x66\n\x05Watch\x12\x33.quorate.client.quorate.v1.WatchTransactionsRequest\x1a&.quorate.client.quorate.v1.Transaction0\x01\x12\\\n\x07Resolve\x12).quorate.client.quorate.v1.ResolveRequest\x1a&.quorate.client.quorate.v1.Transaction2\xaa\x05\n\x0bParticipant\x12\x61\n\x08Identify\x12*.quorate.client.quorate.v1.IdentifyRequest\x1a).quorate.client.quorate.v1.ClusterHistory\x12`\n\x07Prepare\x12).quorate.client.quorate.v1.PrepareRequest\x1a*.quorate.client.quorate.v1.PrepareResponse\x12]\n\x06\x44\x65\x63ide\x12(.quorate.client.quorate.v1.DecideRequest\x1a).quorate.client.quorate.v1.DecideResponse\x12Z\n\x05\x41gree\x12\'.quorate.client.quorate.v1.AgreeRequest\x1a(.quorate.client.quorate.v1.AgreeResponse\x12`\n\x07GiveWay\x12).quorate.client.quorate.v1.GiveWayRequest\x1a*.quorate.client.quorate.v1.GiveWayResponse\x12W\n\x04\x46\x61te\x12&.quorate.client.quorate.v1.FateRequest\x1a\'.quorate.client.quorate.v1.FateResponse\x12`\n\x07Inspect\x12).quorate.client.quorate.v1.InspectRequest\x1a*.quorate.client.quorate.v1.InspectResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!quorate/_proto/transactions.proto\x12\x19quorate.client.quorate.v1\x1a\x19quorate/_proto/mvcc.proto\x1a\x17quorate/_proto/kv.proto\"\x95\x01\n\x05Share\x12\x13\n\x0bparticipant\x18\x01 \x01(\t\x12\x35\n\x07\x63ompare\x18\x02 \x03(\x0b\x32$.quorate.client.etcdserverpb.Compare\x12:\n\noperations\x18\x03 \x03(\x0b\x32&.quorate.client.etcdserverpb.RequestOpJ\x04\x08\x0f\x10\x10\"\xa2\x01\n\x0e\x45xecuteRequest\x12\x11\n\tclient_id\x18\x01 \x01(\t\x12\x30\n\x06shares\x18\x02 \x03(\x0b\x32 .quorate.client.quorate.v1.Share\x12\x35\n\x08protocol\x18\x03 \x01(\x0e\x32#.quorate.client.quorate.v1.Protocol\x12\x14\n\x0clock_wait_ms\x18\x04 \x01(\x04\"\x8e\x02\n\x0bTransaction\x12\n\n\x02id\x18\x01 \x01(\t\x12:\n\x05state\x18\x02 \x01(\x0e\x32+.quorate.client.quorate.v1.TransactionState\x12\x0f\n\x07message\x18\x03 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\x04 \x01(\x04\x12\x42\n\x0cparticipants\x18\x05 \x03(\x0b\x32,.quorate.client.quorate.v1.ParticipantResult\x12:\n\x0b\x61\x62ort_cause\x18\x06 \x01(\x0b\x32%.quorate.client.quorate.v1.AbortCause\x12\x16\n\x0e\x63ommit_decided\x18\x07 \x01(\x08\"\xf6\x02\n\nAbortCause\x12\x38\n\x04kind\x18\x01 \x01(\x0e\x32*.quorate.client.quorate.v1.AbortCause.Kind\x12\x13\n\x0bparticipant\x18\x02 \x01(\t\x12\x11\n\tretryable\x18\x03 \x01(\x08\x12\x11\n\tstatement\x18\x04 \x01(\t\x12\x10\n\x08sqlstate\x18\x05 \x01(\t\x12\x0b\n\x03key\x18\x06 \x01(\x0c\"\xd3\x01\n\x04Kind\x12\x0f\n\x0bUNSPECIFIED\x10\x00\x12\x0c\n\x08\x43ONFLICT\x10\x01\x12\x12\n\x0e\x43OMPARE_FAILED\x10\x02\x12\x16\n\x12ROW_COUNT_MISMATCH\x10\x03\x12\x14\n\x10STATEMENT_FAILED\x10\x04\x12\x11\n\rINVALID_SHARE\x10\x05\x12\x15\n\x11PERMISSION_DENIED\x10\x06\x12\x0f\n\x0bUNAVAILABLE\x10\x07\x12\r\n\tLOCK_LOST\x10\x08\x12\x0c\n\x08NO_SPACE\x10\t\x12\x12\n\x0e\x41\x44MINISTRATIVE\x10\n\"\xbd\x01\n\x11ParticipantResult\x12\x13\n\x0bparticipant\x18\x01 \x01(\t\x12\x10\n\x08revision\x18\x02 \x01(\x03\x12,\n\x03kvs\x18\x03 \x03(\x0b\x32\x1f.quorate.client.mvccpb.KeyValue\x12\x0f\n\x07session\x18\x04 \x01(\t\x12/\n\x05share\x18\x05 \x01(\x0b\x32 .quorate.client.quorate.v1.Share\x12\x11\n\tabandoned\x18\x06 \x01(\x08\"#\n\x15GetTransactionRequest\x12\n\n\x02id\x18\x01 \x01(\t\"6\n\x17ListTransactionsRequest\x12\x0c\n\x04over\x18\x01 \x01(\x08\x12\r\n\x05limit\x18\x02 \x01(\r\"\x8d\x01\n\x18ListTransactionsResponse\x12;\n\x0b\x63oordinated\x18\x01 \x03(\x0b\x32&.quorate.client.quorate.v1.Transaction\x12\x34\n\x08in_doubt\x18\x02 \x03(\x0b\x32\".quorate.client.quorate.v1.InDoubt\"3\n\x07InDoubt\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06\x61ge_ms\x18\x02 \x01(\x04\x12\x0c\n\x04keys\x18\x03 \x03(\x0c\"&\n\x18WatchTransactionsRequest\x12\n\n\x02id\x18\x01 \x01(\t\"\xc0\x01\n\x0eResolveRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x44\n\x08\x64\x65\x63ision\x18\x02 \x01(\x0e\x32\x32.quorate.client.quorate.v1.ResolveRequest.Decision\x12\x1b\n\x13\x63oordinator_is_gone\x18\x03 \x01(\x08\x12\x0c\n\x04gone\x18\x04 \x03(\t\"1\n\x08\x44\x65\x63ision\x12\x0e\n\nAS_DECIDED\x10\x00\x12\n\n\x06\x43OMMIT\x10\x01\x12\t\n\x05\x41\x42ORT\x10\x02\"\x11\n\x0fIdentifyRequest\"9\n\x0e\x43lusterHistory\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x13\n\x0bincarnation\x18\x02 \x01(\x04\"\x8c\x02\n\x0ePrepareRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x35\n\x02to\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12/\n\x05share\x18\x03 \x01(\x0b\x32 .quorate.client.quorate.v1.Share\x12<\n\tacceptors\x18\x04 \x03(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x10\n\x08\x62\x65gan_ms\x18\x05 \x01(\x04\x12\r\n\x05waits\x18\x06 \x01(\x08\x12\x14\n\x0c\x63\x61ller_roles\x18\x07 \x03(\x0c\x12\x11\n\tmay_defer\x18\x08 \x01(\x08\"\xe6\x01\n\x0fPrepareResponse\x12\x0b\n\x03yes\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12/\n\x05reads\x18\x03 \x01(\x0b\x32 .quorate.client.quorate.v1.Reads\x12\x37\n\x0bwaiting_for\x18\x04 \x01(\x0b\x32\".quorate.client.quorate.v1.Waiting\x12:\n\x0b\x61\x62ort_cause\x18\x05 \x01(\x0b\x32%.quorate.client.quorate.v1.AbortCause\x12\x10\n\x08\x64\x65\x66\x65rred\x18\x06 \x01(\x08\"\'\n\x07Waiting\x12\n\n\x02id\x18\x01 \x01(\t\x12\x10\n\x08\x62\x65gan_ms\x18\x02 \x01(\x04\"F\n\x05Reads\x12,\n\x03kvs\x18\x01 \x03(\x0b\x32\x1f.quorate.client.mvccpb.KeyValue\x12\x0f\n\x07session\x18\x02 \x01(\t\"b\n\rDecideRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x35\n\x02to\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x08\"\"\n\x0e\x44\x65\x63ideResponse\x12\x10\n\x08revision\x18\x01 \x01(\x03\")\n\x06\x42\x61llot\x12\r\n\x05round\x18\x01 \x01(\x04\x12\x10\n\x08proposer\x18\x02 \x01(\x04\"\xa4\x01\n\x0c\x41greeRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x35\n\x02to\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x31\n\x06\x62\x61llot\x18\x03 \x01(\x0b\x32!.quorate.client.quorate.v1.Ballot\x12\x13\n\x06\x63ommit\x18\x04 \x01(\x08H\x00\x88\x01\x01\x42\t\n\x07_commit\"\xdf\x01\n\rAgreeResponse\x12?\n\x06\x61nswer\x18\x01 \x01(\x0e\x32/.quorate.client.quorate.v1.AgreeResponse.Answer\x12\x31\n\x06\x62\x61llot\x18\x02 \x01(\x0b\x32!.quorate.client.quorate.v1.Ballot\x12\x0e\n\x06\x63ommit\x18\x03 \x01(\x08\"J\n\x06\x41nswer\x12\x0b\n\x07UNKNOWN\x10\x00\x12\x0c\n\x08PROMISED\x10\x01\x12\x0c\n\x08\x41\x43\x43\x45PTED\x10\x02\x12\n\n\x06OUTBID\x10\x03\x12\x0b\n\x07\x44\x45\x43IDED\x10\x04\",\n\x0eGiveWayRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\"\x11\n\x0fGiveWayResponse\"Y\n\x0b\x46\x61teRequest\x12\n\n\x02id\x18\x01 \x01(\t\x12>\n\x0bparticipant\x18\x02 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\"\x88\x01\n\x0c\x46\x61teResponse\x12:\n\x04\x66\x61te\x18\x01 \x01(\x0e\x32,.quorate.client.quorate.v1.FateResponse.Fate\"<\n\x04\x46\x61te\x12\r\n\tUNDECIDED\x10\x00\x12\n\n\x06\x43OMMIT\x10\x01\x12\t\n\x05\x41\x42ORT\x10\x02\x12\x0e\n\nUNKNOWABLE\x10\x03\"\x1c\n\x0eInspectRequest\x12\n\n\x02id\x18\x01 \x01(\t\"\x85\x03\n\x0fInspectResponse\x12:\n\x07history\x18\x01 \x01(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12?\n\x0cpredecessors\x18\x02 \x03(\x0b\x32).quorate.client.quorate.v1.ClusterHistory\x12\x13\n\x06\x63ommit\x18\x03 \x01(\x08H\x00\x88\x01\x01\x12\x44\n\x05share\x18\x04 \x01(\x0e\x32\x35.quorate.client.quorate.v1.InspectResponse.ShareState\x12\x33\n\x08\x61\x63\x63\x65pted\x18\x05 \x01(\x0b\x32!.quorate.client.quorate.v1.Ballot\x12\x17\n\x0f\x61\x63\x63\x65pted_commit\x18\x06 \x01(\x08\"A\n\nShareState\x12\x0e\n\nUNREPORTED\x10\x00\x12\n\n\x06\x41\x42SENT\x10\x01\x12\x0c\n\x08PREPARED\x10\x02\x12\t\n\x05\x45NDED\x10\x03\x42\t\n\x07_commit**\n\x08Protocol\x12\r\n\tTWO_PHASE\x10\x00\x12\x0f\n\x0bTHREE_PHASE\x10\x01*\xac\x01\n\x10TransactionState\x12\x0b\n\x07UNKNOWN\x10\x00\x12\r\n\tINITIATED\x10\x01\x12\r\n\tPREPARING\x10\x02\x12\x0c\n\x08PREPARED\x10\x03\x12\x0e\n\nCOMMITTING\x10\x04\x12\r\n\tCOMMITTED\x10\x05\x12\x0c\n\x08\x41\x42ORTING\x10\x06\x12\x0b\n\x07\x41\x42ORTED\x10\x07\x12\x12\n\x0ePRE_COMMITTING\x10\x08\x12\x11\n\rPRE_COMMITTED\x10\t2\x84\x04\n\x0cTransactions\x12\\\n\x07\x45xecute\x12).quorate.client.quorate.v1.ExecuteRequest\x1a&.quorate.client.quorate.v1.Transaction\x12_\n\x03Get\x12\x30.quorate.client.quorate.v1.GetTransactionRequest\x1a&.quorate.client.quorate.v1.Transaction\x12o\n\x04List\x12\x32.quorate.client.quorate.v1.ListTransactionsRequest\x1a\x33.quorate.client.quorate.v1.ListTransactionsResponse\x12\x66\n\x05Watch\x12\x33.quorate.client.quorate.v1.WatchTransactionsRequest\x1a&.quorate.client.quorate.v1.Transaction0\x01\x12\\\n\x07Resolve\x12).quorate.client.quorate.v1.ResolveRequest\x1a&.quorate.client.quorate.v1.Transaction2\xaa\x05\n\x0bParticipant\x12\x61\n\x08Identify\x12*.quorate.client.quorate.v1.IdentifyRequest\x1a).quorate.client.quorate.v1.ClusterHistory\x12`\n\x07Prepare\x12).quorate.client.quorate.v1.PrepareRequest\x1a*.quorate.client.quorate.v1.PrepareResponse\x12]\n\x06\x44\x65\x63ide\x12(.quorate.client.quorate.v1.DecideRequest\x1a).quorate.client.quorate.v1.DecideResponse\x12Z\n\x05\x41gree\x12\'.quorate.client.quorate.v1.AgreeRequest\x1a(.quorate.client.quorate.v1.AgreeResponse\x12`\n\x07GiveWay\x12).quorate.client.quorate.v1.GiveWayRequest\x1a*.quorate.client.quorate.v1.GiveWayResponse\x12W\n\x04\x46\x61te\x12&.quorate.client.quorate.v1.FateRequest\x1a\'.quorate.client.quorate.v1.FateResponse\x12`\n\x07Inspect\x12).quorate.client.quorate.v1.InspectRequest\x1a*.quorate.client.quorate.v1.InspectResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'quorate._proto.transactions_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PROTOCOL']._serialized_start=3226
-  _globals['_PROTOCOL']._serialized_end=3268
-  _globals['_TRANSACTIONSTATE']._serialized_start=3271
-  _globals['_TRANSACTIONSTATE']._serialized_end=3443
+  _globals['_PROTOCOL']._serialized_start=3784
+  _globals['_PROTOCOL']._serialized_end=3826
+  _globals['_TRANSACTIONSTATE']._serialized_start=3829
+  _globals['_TRANSACTIONSTATE']._serialized_end=4001
   _globals['_SHARE']._serialized_start=117
   _globals['_SHARE']._serialized_end=266
   _globals['_EXECUTEREQUEST']._serialized_start=269
   _globals['_EXECUTEREQUEST']._serialized_end=431
   _globals['_TRANSACTION']._serialized_start=434
-  _globals['_TRANSACTION']._serialized_end=620
-  _globals['_PARTICIPANTRESULT']._serialized_start=623
-  _globals['_PARTICIPANTRESULT']._serialized_end=812
-  _globals['_GETTRANSACTIONREQUEST']._serialized_start=814
-  _globals['_GETTRANSACTIONREQUEST']._serialized_end=849
-  _globals['_LISTTRANSACTIONSREQUEST']._serialized_start=851
-  _globals['_LISTTRANSACTIONSREQUEST']._serialized_end=905
-  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_start=908
-  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_end=1049
-  _globals['_INDOUBT']._serialized_start=1051
-  _globals['_INDOUBT']._serialized_end=1102
-  _globals['_WATCHTRANSACTIONSREQUEST']._serialized_start=1104
-  _globals['_WATCHTRANSACTIONSREQUEST']._serialized_end=1142
-  _globals['_RESOLVEREQUEST']._serialized_start=1145
-  _globals['_RESOLVEREQUEST']._serialized_end=1337
-  _globals['_RESOLVEREQUEST_DECISION']._serialized_start=1288
-  _globals['_RESOLVEREQUEST_DECISION']._serialized_end=1337
-  _globals['_IDENTIFYREQUEST']._serialized_start=1339
-  _globals['_IDENTIFYREQUEST']._serialized_end=1356
-  _globals['_CLUSTERHISTORY']._serialized_start=1358
-  _globals['_CLUSTERHISTORY']._serialized_end=1415
-  _globals['_PREPAREREQUEST']._serialized_start=1418
-  _globals['_PREPAREREQUEST']._serialized_end=1667
-  _globals['_PREPARERESPONSE']._serialized_start=1670
-  _globals['_PREPARERESPONSE']._serialized_end=1822
-  _globals['_WAITING']._serialized_start=1824
-  _globals['_WAITING']._serialized_end=1863
-  _globals['_READS']._serialized_start=1865
-  _globals['_READS']._serialized_end=1935
-  _globals['_DECIDEREQUEST']._serialized_start=1937
-  _globals['_DECIDEREQUEST']._serialized_end=2035
-  _globals['_DECIDERESPONSE']._serialized_start=2037
-  _globals['_DECIDERESPONSE']._serialized_end=2071
-  _globals['_BALLOT']._serialized_start=2073
-  _globals['_BALLOT']._serialized_end=2114
-  _globals['_AGREEREQUEST']._serialized_start=2117
-  _globals['_AGREEREQUEST']._serialized_end=2281
-  _globals['_AGREERESPONSE']._serialized_start=2284
-  _globals['_AGREERESPONSE']._serialized_end=2507
-  _globals['_AGREERESPONSE_ANSWER']._serialized_start=2433
-  _globals['_AGREERESPONSE_ANSWER']._serialized_end=2507
-  _globals['_GIVEWAYREQUEST']._serialized_start=2509
-  _globals['_GIVEWAYREQUEST']._serialized_end=2553
-  _globals['_GIVEWAYRESPONSE']._serialized_start=2555
-  _globals['_GIVEWAYRESPONSE']._serialized_end=2572
-  _globals['_FATEREQUEST']._serialized_start=2574
-  _globals['_FATEREQUEST']._serialized_end=2663
-  _globals['_FATERESPONSE']._serialized_start=2666
-  _globals['_FATERESPONSE']._serialized_end=2802
-  _globals['_FATERESPONSE_FATE']._serialized_start=2742
-  _globals['_FATERESPONSE_FATE']._serialized_end=2802
-  _globals['_INSPECTREQUEST']._serialized_start=2804
-  _globals['_INSPECTREQUEST']._serialized_end=2832
-  _globals['_INSPECTRESPONSE']._serialized_start=2835
-  _globals['_INSPECTRESPONSE']._serialized_end=3224
-  _globals['_INSPECTRESPONSE_SHARESTATE']._serialized_start=3148
-  _globals['_INSPECTRESPONSE_SHARESTATE']._serialized_end=3213
-  _globals['_TRANSACTIONS']._serialized_start=3446
-  _globals['_TRANSACTIONS']._serialized_end=3962
-  _globals['_PARTICIPANT']._serialized_start=3965
-  _globals['_PARTICIPANT']._serialized_end=4647
+  _globals['_TRANSACTION']._serialized_end=704
+  _globals['_ABORTCAUSE']._serialized_start=707
+  _globals['_ABORTCAUSE']._serialized_end=1081
+  _globals['_ABORTCAUSE_KIND']._serialized_start=870
+  _globals['_ABORTCAUSE_KIND']._serialized_end=1081
+  _globals['_PARTICIPANTRESULT']._serialized_start=1084
+  _globals['_PARTICIPANTRESULT']._serialized_end=1273
+  _globals['_GETTRANSACTIONREQUEST']._serialized_start=1275
+  _globals['_GETTRANSACTIONREQUEST']._serialized_end=1310
+  _globals['_LISTTRANSACTIONSREQUEST']._serialized_start=1312
+  _globals['_LISTTRANSACTIONSREQUEST']._serialized_end=1366
+  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_start=1369
+  _globals['_LISTTRANSACTIONSRESPONSE']._serialized_end=1510
+  _globals['_INDOUBT']._serialized_start=1512
+  _globals['_INDOUBT']._serialized_end=1563
+  _globals['_WATCHTRANSACTIONSREQUEST']._serialized_start=1565
+  _globals['_WATCHTRANSACTIONSREQUEST']._serialized_end=1603
+  _globals['_RESOLVEREQUEST']._serialized_start=1606
+  _globals['_RESOLVEREQUEST']._serialized_end=1798
+  _globals['_RESOLVEREQUEST_DECISION']._serialized_start=1749
+  _globals['_RESOLVEREQUEST_DECISION']._serialized_end=1798
+  _globals['_IDENTIFYREQUEST']._serialized_start=1800
+  _globals['_IDENTIFYREQUEST']._serialized_end=1817
+  _globals['_CLUSTERHISTORY']._serialized_start=1819
+  _globals['_CLUSTERHISTORY']._serialized_end=1876
+  _globals['_PREPAREREQUEST']._serialized_start=1879
+  _globals['_PREPAREREQUEST']._serialized_end=2147
+  _globals['_PREPARERESPONSE']._serialized_start=2150
+  _globals['_PREPARERESPONSE']._serialized_end=2380
+  _globals['_WAITING']._serialized_start=2382
+  _globals['_WAITING']._serialized_end=2421
+  _globals['_READS']._serialized_start=2423
+  _globals['_READS']._serialized_end=2493
+  _globals['_DECIDEREQUEST']._serialized_start=2495
+  _globals['_DECIDEREQUEST']._serialized_end=2593
+  _globals['_DECIDERESPONSE']._serialized_start=2595
+  _globals['_DECIDERESPONSE']._serialized_end=2629
+  _globals['_BALLOT']._serialized_start=2631
+  _globals['_BALLOT']._serialized_end=2672
+  _globals['_AGREEREQUEST']._serialized_start=2675
+  _globals['_AGREEREQUEST']._serialized_end=2839
+  _globals['_AGREERESPONSE']._serialized_start=2842
+  _globals['_AGREERESPONSE']._serialized_end=3065
+  _globals['_AGREERESPONSE_ANSWER']._serialized_start=2991
+  _globals['_AGREERESPONSE_ANSWER']._serialized_end=3065
+  _globals['_GIVEWAYREQUEST']._serialized_start=3067
+  _globals['_GIVEWAYREQUEST']._serialized_end=3111
+  _globals['_GIVEWAYRESPONSE']._serialized_start=3113
+  _globals['_GIVEWAYRESPONSE']._serialized_end=3130
+  _globals['_FATEREQUEST']._serialized_start=3132
+  _globals['_FATEREQUEST']._serialized_end=3221
+  _globals['_FATERESPONSE']._serialized_start=3224
+  _globals['_FATERESPONSE']._serialized_end=3360
+  _globals['_FATERESPONSE_FATE']._serialized_start=3300
+  _globals['_FATERESPONSE_FATE']._serialized_end=3360
+  _globals['_INSPECTREQUEST']._serialized_start=3362
+  _globals['_INSPECTREQUEST']._serialized_end=3390
+  _globals['_INSPECTRESPONSE']._serialized_start=3393
+  _globals['_INSPECTRESPONSE']._serialized_end=3782
+  _globals['_INSPECTRESPONSE_SHARESTATE']._serialized_start=3706
+  _globals['_INSPECTRESPONSE_SHARESTATE']._serialized_end=3771
+  _globals['_TRANSACTIONS']._serialized_start=4004
+  _globals['_TRANSACTIONS']._serialized_end=4520
+  _globals['_PARTICIPANT']._serialized_start=4523
+  _globals['_PARTICIPANT']._serialized_end=5205
 # @@protoc_insertion_point(module_scope)

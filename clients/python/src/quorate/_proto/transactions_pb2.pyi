@@ -62,18 +62,62 @@ class ExecuteRequest(_message.Message):
     def __init__(self, client_id: _Optional[str] = ..., shares: _Optional[_Iterable[_Union[Share, _Mapping]]] = ..., protocol: _Optional[_Union[Protocol, str]] = ..., lock_wait_ms: _Optional[int] = ...) -> None: ...
 
 class Transaction(_message.Message):
-    __slots__ = ("id", "state", "message", "age_ms", "participants")
+    __slots__ = ("id", "state", "message", "age_ms", "participants", "abort_cause", "commit_decided")
     ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
     PARTICIPANTS_FIELD_NUMBER: _ClassVar[int]
+    ABORT_CAUSE_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_DECIDED_FIELD_NUMBER: _ClassVar[int]
     id: str
     state: TransactionState
     message: str
     age_ms: int
     participants: _containers.RepeatedCompositeFieldContainer[ParticipantResult]
-    def __init__(self, id: _Optional[str] = ..., state: _Optional[_Union[TransactionState, str]] = ..., message: _Optional[str] = ..., age_ms: _Optional[int] = ..., participants: _Optional[_Iterable[_Union[ParticipantResult, _Mapping]]] = ...) -> None: ...
+    abort_cause: AbortCause
+    commit_decided: bool
+    def __init__(self, id: _Optional[str] = ..., state: _Optional[_Union[TransactionState, str]] = ..., message: _Optional[str] = ..., age_ms: _Optional[int] = ..., participants: _Optional[_Iterable[_Union[ParticipantResult, _Mapping]]] = ..., abort_cause: _Optional[_Union[AbortCause, _Mapping]] = ..., commit_decided: _Optional[bool] = ...) -> None: ...
+
+class AbortCause(_message.Message):
+    __slots__ = ("kind", "participant", "retryable", "statement", "sqlstate", "key")
+    class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        UNSPECIFIED: _ClassVar[AbortCause.Kind]
+        CONFLICT: _ClassVar[AbortCause.Kind]
+        COMPARE_FAILED: _ClassVar[AbortCause.Kind]
+        ROW_COUNT_MISMATCH: _ClassVar[AbortCause.Kind]
+        STATEMENT_FAILED: _ClassVar[AbortCause.Kind]
+        INVALID_SHARE: _ClassVar[AbortCause.Kind]
+        PERMISSION_DENIED: _ClassVar[AbortCause.Kind]
+        UNAVAILABLE: _ClassVar[AbortCause.Kind]
+        LOCK_LOST: _ClassVar[AbortCause.Kind]
+        NO_SPACE: _ClassVar[AbortCause.Kind]
+        ADMINISTRATIVE: _ClassVar[AbortCause.Kind]
+    UNSPECIFIED: AbortCause.Kind
+    CONFLICT: AbortCause.Kind
+    COMPARE_FAILED: AbortCause.Kind
+    ROW_COUNT_MISMATCH: AbortCause.Kind
+    STATEMENT_FAILED: AbortCause.Kind
+    INVALID_SHARE: AbortCause.Kind
+    PERMISSION_DENIED: AbortCause.Kind
+    UNAVAILABLE: AbortCause.Kind
+    LOCK_LOST: AbortCause.Kind
+    NO_SPACE: AbortCause.Kind
+    ADMINISTRATIVE: AbortCause.Kind
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    PARTICIPANT_FIELD_NUMBER: _ClassVar[int]
+    RETRYABLE_FIELD_NUMBER: _ClassVar[int]
+    STATEMENT_FIELD_NUMBER: _ClassVar[int]
+    SQLSTATE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    kind: AbortCause.Kind
+    participant: str
+    retryable: bool
+    statement: str
+    sqlstate: str
+    key: bytes
+    def __init__(self, kind: _Optional[_Union[AbortCause.Kind, str]] = ..., participant: _Optional[str] = ..., retryable: _Optional[bool] = ..., statement: _Optional[str] = ..., sqlstate: _Optional[str] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class ParticipantResult(_message.Message):
     __slots__ = ("participant", "revision", "kvs", "session", "share", "abandoned")
@@ -162,7 +206,7 @@ class ClusterHistory(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ..., incarnation: _Optional[int] = ...) -> None: ...
 
 class PrepareRequest(_message.Message):
-    __slots__ = ("id", "to", "share", "acceptors", "began_ms", "waits", "caller_roles")
+    __slots__ = ("id", "to", "share", "acceptors", "began_ms", "waits", "caller_roles", "may_defer")
     ID_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
     SHARE_FIELD_NUMBER: _ClassVar[int]
@@ -170,6 +214,7 @@ class PrepareRequest(_message.Message):
     BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
     WAITS_FIELD_NUMBER: _ClassVar[int]
     CALLER_ROLES_FIELD_NUMBER: _ClassVar[int]
+    MAY_DEFER_FIELD_NUMBER: _ClassVar[int]
     id: str
     to: ClusterHistory
     share: Share
@@ -177,19 +222,24 @@ class PrepareRequest(_message.Message):
     began_ms: int
     waits: bool
     caller_roles: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, id: _Optional[str] = ..., to: _Optional[_Union[ClusterHistory, _Mapping]] = ..., share: _Optional[_Union[Share, _Mapping]] = ..., acceptors: _Optional[_Iterable[_Union[ClusterHistory, _Mapping]]] = ..., began_ms: _Optional[int] = ..., waits: _Optional[bool] = ..., caller_roles: _Optional[_Iterable[bytes]] = ...) -> None: ...
+    may_defer: bool
+    def __init__(self, id: _Optional[str] = ..., to: _Optional[_Union[ClusterHistory, _Mapping]] = ..., share: _Optional[_Union[Share, _Mapping]] = ..., acceptors: _Optional[_Iterable[_Union[ClusterHistory, _Mapping]]] = ..., began_ms: _Optional[int] = ..., waits: _Optional[bool] = ..., caller_roles: _Optional[_Iterable[bytes]] = ..., may_defer: _Optional[bool] = ...) -> None: ...
 
 class PrepareResponse(_message.Message):
-    __slots__ = ("yes", "reason", "reads", "waiting_for")
+    __slots__ = ("yes", "reason", "reads", "waiting_for", "abort_cause", "deferred")
     YES_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     READS_FIELD_NUMBER: _ClassVar[int]
     WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    ABORT_CAUSE_FIELD_NUMBER: _ClassVar[int]
+    DEFERRED_FIELD_NUMBER: _ClassVar[int]
     yes: bool
     reason: str
     reads: Reads
     waiting_for: Waiting
-    def __init__(self, yes: _Optional[bool] = ..., reason: _Optional[str] = ..., reads: _Optional[_Union[Reads, _Mapping]] = ..., waiting_for: _Optional[_Union[Waiting, _Mapping]] = ...) -> None: ...
+    abort_cause: AbortCause
+    deferred: bool
+    def __init__(self, yes: _Optional[bool] = ..., reason: _Optional[str] = ..., reads: _Optional[_Union[Reads, _Mapping]] = ..., waiting_for: _Optional[_Union[Waiting, _Mapping]] = ..., abort_cause: _Optional[_Union[AbortCause, _Mapping]] = ..., deferred: _Optional[bool] = ...) -> None: ...
 
 class Waiting(_message.Message):
     __slots__ = ("id", "began_ms")

@@ -1,0 +1,83 @@
+"""Finds a member that responds."""
+
+import ipaddress
+import random
+import time
+from collections import deque
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from ._config import Settings
+from ._errors import NotAppliedError, Reason, closed_error
+from ._link import Link
+from ._runtime import Job, Runtime, Signal
+
+DIAL_TIMEOUT = 5.0
+# How long one endpoint or address may be silent before the next is tried as well.
+DIAL_STAGGER = 0.25
+
+Check = Callable[[Link], Coroutine[Any, Any, str | None]]
+
+
+async def _targets(runtime: Runtime, address: str) -> list[str]:
+    """List every address, because a headless Service resolves to all members, including frozen ones."""
+    host, _, port = address.rpartition(":")
+    ips = None
+    with suppress(ValueError):
+        ips = {str(ipaddress.ip_address(host.strip("[]")))}
+    ips = ips or await runtime.resolve(host.strip("[]"), port)
+    targets = [f"ipv6:[{ip}]:{port}" if ":" in ip else f"ipv4:{ip}:{port}" for ip in ips]
+    return random.sample(targets, len(targets))
+
+
+async def dial(
+    runtime: Runtime,
+    settings: Settings,
+    first: int,
+    closed: Signal,
+    check: Check = lambda link: link.ping(DIAL_TIMEOUT),
+) -> Link:
+    """Connect to the first member for which `check` reports no problem, beginning with the endpoint at `first`."""
+    count = len(settings.endpoints)
+    # An empty target stands for a name that is not resolved yet.
+    untried = deque(((first + offset) % count, "") for offset in range(count))
+    resolving: dict[Job[list[str]], int] = {}
+    checking: dict[Job[str | None], Link] = {}
+    causes: list[str] = []
+    progress, last_start = runtime.signal(), time.monotonic()
+
+    def notify() -> None:
+        progress.set()
+
+    try:
+        while untried or checking or (resolving and time.monotonic() - last_start < DIAL_TIMEOUT):
+            if untried:
+                (index, target), last_start = untried.popleft(), time.monotonic()
+                if target:
+                    link = Link(runtime, settings, index, target)
+                    checking[Job(runtime, "quorate-dial", partial(check, link), notify)] = link
+                else:
+                    lookup = partial(_targets, runtime, settings.endpoints[index].address)
+                    resolving[Job(runtime, "quorate-dns", lookup, notify)] = index
+            await runtime.wait(progress, DIAL_STAGGER)
+            progress = runtime.signal()
+            if closed.is_set():
+                raise closed_error()
+            for resolved in [job for job in resolving if job.is_done]:
+                index = resolving.pop(resolved)
+                try:
+                    untried.extendleft((index, target) for target in resolved.result())
+                except (OSError, UnicodeError) as error:
+                    causes.append(f"{settings.endpoints[index].address}: cannot resolve the name: {error}")
+            for checked in [job for job in checking if job.is_done]:
+                if (cause := checked.result()) is None:
+                    return checking.pop(checked)
+                causes.append(cause)
+                await checking.pop(checked).close()
+    finally:
+        for link in checking.values():
+            await link.close()
+    causes += (f"{settings.endpoints[index].address}: no response from DNS" for index in resolving.values())
+    raise NotAppliedError(Reason.UNAVAILABLE, f"cannot connect: {'; '.join(dict.fromkeys(causes))}")

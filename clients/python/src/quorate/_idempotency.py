@@ -1,0 +1,133 @@
+"""Idempotency keys: a marker key is created atomically with the write, and its existence refuses a repeat.
+
+The marker's name and rules are the same in all client libraries.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import NoReturn
+
+from . import op
+from ._errors import TRANSIENT, AppliedError, NotAppliedError, Outcome, QuorateError, Reason, with_outcome
+from ._proto.kv_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from ._proto.mvcc_pb2 import KeyValue
+from ._proto.transactions_pb2 import ExecuteRequest
+from ._results import Replication, WriteResult
+from ._retry import Deadline
+from ._runtime import log
+from ._store import Store, writes
+from ._transaction import Committed
+
+ATTACH_TIMEOUT = 2.0
+# After these errors, the caller does not know whether an earlier call with the same key was applied.
+_INCONCLUSIVE = TRANSIENT | {
+    Reason.UNAUTHENTICATED,
+    Reason.PERMISSION_DENIED,
+    Reason.SESSION_EXPIRED,
+    Reason.RESTORED,
+    Reason.NO_SPACE,
+}
+
+
+@contextmanager
+def _in_doubt() -> Iterator[None]:
+    try:
+        yield
+    except NotAppliedError as error:
+        if error.reason in _INCONCLUSIVE:
+            raise with_outcome(error, Outcome.UNKNOWN) from None
+        raise
+
+
+@dataclass(frozen=True)
+class Marker:
+    key: bytes
+    retention: float
+
+    async def check(self, store: Store, deadline: Deadline) -> None:
+        """Raise ALREADY_APPLIED if the marker exists."""
+        with _in_doubt():
+            found = await store.range(RangeRequest(key=self.key), deadline)
+        if found.kvs:
+            await self._refuse(store, found.kvs[0])
+
+    async def txn(
+        self, store: Store, request: TxnRequest, replication: Replication | None, deadline: Deadline
+    ) -> WriteResult:
+        if writes(request.failure):
+            raise ValueError("otherwise contains a write: with an idempotency key, it may only read")
+        if not writes(request.success):
+            return await store.txn(request, replication, deadline)
+
+        def send(lease: int) -> Awaitable[WriteResult]:
+            guarded = TxnRequest(
+                compare=[*request.compare, op.create_revision(self.key, "==", 0)],
+                success=[*request.success, RequestOp(request_put=PutRequest(key=self.key, lease=lease))],
+                failure=[*request.failure, op.get(self.key)],
+            )
+            return store.txn(guarded, replication, deadline)
+
+        try:
+            with _in_doubt():
+                result = await self._with_lease(store, send, deadline)
+        except QuorateError as error:
+            if error.succeeded is False:
+                await self.check(store, deadline)
+            raise
+        if result.succeeded:
+            return result
+        *reads, markers = result.reads
+        if markers:
+            await self._refuse(store, markers[0])
+        return replace(result, reads=reads)
+
+    async def execute(self, store: Store, request: ExecuteRequest, deadline: Deadline) -> Committed:
+        if not any(writes(share.operations) for share in request.shares):
+            return await store.execute(request, deadline)
+        # The empty name means the coordinating cluster. Shares cannot use leases, so the marker gets its lease later.
+        request.shares.add(compare=[op.create_revision(self.key, "==", 0)], operations=[op.put(self.key, b"")])
+        try:
+            with _in_doubt():
+                result = await store.execute(request, deadline)
+        except NotAppliedError as error:
+            if error.reason is Reason.ABORTED:
+                try:
+                    await self.check(store, deadline)
+                except QuorateError as unchecked:
+                    if unchecked.reason is not Reason.ALREADY_APPLIED:
+                        raise with_outcome(error, Outcome.UNKNOWN) from None
+                    raise unchecked from None
+            raise
+        await self._attach_lease(store)
+        return result
+
+    async def _refuse(self, store: Store, marker: KeyValue) -> NoReturn:
+        if not marker.lease:
+            await self._attach_lease(store)
+        message = f"the idempotency key {self.key!r} was already used at revision {marker.create_revision}"
+        raise AppliedError(Reason.ALREADY_APPLIED, message, {"revision": str(marker.create_revision)})
+
+    async def _attach_lease(self, store: Store) -> None:
+        deadline = Deadline(ATTACH_TIMEOUT)
+
+        def send(lease: int) -> Awaitable[WriteResult]:
+            return store.unfenced().put(PutRequest(key=self.key, ignore_value=True, lease=lease), None, deadline)
+
+        try:
+            await store.session.connection.runtime.shield(partial(self._with_lease, store, send, deadline))
+        except QuorateError as error:
+            log.warning("the idempotency marker %r may never expire: %s", self.key, error)
+
+    async def _with_lease(
+        self, store: Store, send: Callable[[int], Awaitable[WriteResult]], deadline: Deadline
+    ) -> WriteResult:
+        leases = store.session.marker_leases
+        try:
+            return await send(await leases.get(self.retention, deadline))
+        except NotAppliedError as error:
+            if error.reason is not Reason.LEASE_NOT_FOUND:
+                raise
+        leases.forget(self.retention)
+        return await send(await leases.get(self.retention, deadline))
