@@ -63,7 +63,7 @@ fn supersedes(newer: &BackupOrigin, older: &BackupOrigin) -> bool {
     history(newer) == history(older) && newer.revision >= older.revision
 }
 
-/// `path` if it is a file, or the newest backup in it.
+/// Returns `path` if it is a file, or the newest backup in it if it is a directory.
 ///
 /// # Errors
 /// The directory has no backups, or has backups of unrelated clusters.
@@ -88,7 +88,7 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     Ok(newest.clone())
 }
 
-/// Reserves a name for a new backup. If another save has the current second, it waits for the next.
+/// Reserves a name for a new backup. If another save has taken the name of the current second, this waits for the next second.
 ///
 /// # Errors
 /// The directory is not writable.

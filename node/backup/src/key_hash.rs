@@ -16,7 +16,7 @@ impl KeyHash {
     /// Older members refuse unknown headers that begin with `quorate-`.
     pub const HEADER: &str = "snapshot-key-hash";
 
-    /// Calls `hashed` with the size of each key and value.
+    /// Hashes the current keys of `view`, and calls `hashed` with the size of each key and value.
     pub fn of(view: &View, mut hashed: impl FnMut(usize)) -> KeyHash {
         let keys = view.image(0).keys;
         keys.iter().fold(KeyHash::default(), |hash, kv| {

@@ -14,13 +14,13 @@ use crate::records::Backup;
 
 /// A save fails if it waits longer than this for the next piece, so an older partial file is abandoned.
 pub const PIECE_WITHIN: Duration = Duration::from_secs(60);
-/// At the end of a file's name until it is whole.
+/// The suffix of a backup file that is still being written.
 pub(crate) const UNFINISHED: &str = ".part";
 const WRITE_BYTES: usize = 1 << 20;
 /// One large flush at the end would stall the log of a member on the same disk.
 const FLUSH_BYTES: usize = 2 << 20;
 
-/// Writes a backup that was made in this process. An existing file is replaced only by a complete one.
+/// Writes a backup that was made in this process. An existing file is replaced only after the new file is complete.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -38,7 +38,7 @@ fn partial(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Claims a name by creating its partial file. False if another save has or had it.
+/// Reserves a name by creating its partial file. Returns false if another save is using or has used the name.
 pub(crate) fn reserve(path: &Path) -> io::Result<bool> {
     match OpenOptions::new().write(true).create_new(true).mode(0o600).open(partial(path)) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),

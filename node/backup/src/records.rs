@@ -38,7 +38,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Takes time in proportion to the number of versions kept.
+    /// Prepares a backup of `view`. The time is proportional to the number of retained versions.
     pub fn of(view: &View, extension: BackupExtension) -> Backup {
         let keys = Versions(view.versions());
         let leases = view.leases().iter().map(|(id, lease)| {
@@ -168,7 +168,7 @@ impl BucketEntries for Few {
 #[derive(Debug)]
 struct Versions(Vec<Arc<KeyValue>>);
 
-/// A version as etcd stores it.
+/// Converts a key version to the message that etcd stores.
 pub fn stored(version: &KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: version.key.clone(),

@@ -62,7 +62,7 @@ pub fn permission_to_wire(KeyPermission { access, range }: KeyPermission) -> aut
     authpb::Permission { perm_type: access as i32, key: range.key, range_end: range.range_end }
 }
 
-/// `None` if the type is unknown.
+/// Converts etcd's permission message. Returns `None` if the permission type is unknown.
 pub fn permission_from_wire(permission: authpb::Permission) -> Option<KeyPermission> {
     let access = KeyAccess::from_number(permission.perm_type)?;
     Some(KeyPermission { access, range: KeyRange::new(permission.key, permission.range_end) })

@@ -9,7 +9,7 @@ use quorate_backup::{Backup, BackupExtension, BackupOrigin, directory};
 use quorate_state::{Command, Machine, Put};
 use tempfile::TempDir;
 
-/// The cluster ID, the incarnation and the dataset ID.
+/// The cluster ID, the incarnation and the dataset ID of a backup.
 type History = (u64, u64, u64);
 
 const OWN: History = (1, 1, 7);
@@ -36,7 +36,7 @@ fn path_of(dir: &TempDir, day: usize) -> PathBuf {
     dir.path().join(format!("quorate-202601{day:02}T000000Z.db"))
 }
 
-/// One backup per day, from day 1.
+/// Creates a directory with one backup per day, starting at day 1.
 fn daily(backups: &[(History, i64)]) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     for (day, (history, revision)) in (1..).zip(backups) {
@@ -143,7 +143,7 @@ fn the_newest_backup_is_restored_if_it_descends_from_all_others() {
 }
 
 #[test]
-fn only_partial_backups_that_no_save_writes_to_are_removed() {
+fn only_abandoned_partial_backups_are_removed() {
     let dir = tempfile::tempdir().unwrap();
     let files = [
         ("quorate-20260101T000000Z.db.part", 121, false),
@@ -163,7 +163,7 @@ fn only_partial_backups_that_no_save_writes_to_are_removed() {
 }
 
 #[tokio::test]
-async fn a_reserved_name_is_one_that_restores_and_retention_recognize() {
+async fn restore_and_retention_recognize_a_reserved_name() {
     let dir = tempfile::tempdir().unwrap();
     let path = directory::reserve_next(dir.path()).await.unwrap();
     assert_eq!(path.parent(), Some(dir.path()));

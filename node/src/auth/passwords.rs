@@ -20,11 +20,11 @@ use super::queue::{JobLane, PasswordQueue};
 use crate::system::threads;
 
 const THREADS_MAX: usize = 4;
-/// About a tenth of a contended core. At the lowest priority, logins would time out on a busy machine.
+/// This priority gives the pool about a tenth of a contended core. At the lowest priority, logins would time out on a busy machine.
 const NICENESS: i32 = 10;
-/// bcrypt ignores the bytes after these.
+/// bcrypt ignores all bytes of a password beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// About a second. A login with a costlier imported hash would block the pool.
+/// A check at this bcrypt cost takes about a second. A login with a costlier imported hash would block the pool.
 const IMPORTED_COST_MAX: u32 = 14;
 const REMEMBERED_MAX: usize = 4_096;
 /// Limits the rate of logins that skip bcrypt, because each also costs the service threads a linearizable read.
@@ -34,7 +34,7 @@ type PasswordJob = Box<dyn FnOnce(&mut PasswordChecker) + Send>;
 
 pub(crate) struct PasswordPool {
     queue: Arc<Mutex<PasswordQueue<PasswordJob>>>,
-    /// One message for each queued job. The threads end when it is dropped.
+    /// Carries one message for each queued job. The threads exit when this sender is dropped.
     wake: Sender<()>,
     names: RandomState,
     cost: u32,
@@ -44,8 +44,8 @@ pub(crate) struct PasswordPool {
 pub(crate) struct PasswordChecker {
     cost: u32,
     key: hmac::Key,
-    /// For each hash, a MAC of the password that last matched it. When all clients of an application reconnect, only the first
-    /// pays for bcrypt. A wrong password always does.
+    /// For each hash, a MAC of the password that last matched it. When all clients of an application reconnect, only the first login
+    /// runs bcrypt. A wrong password always runs bcrypt.
     matched: HashMap<Bytes, hmac::Tag>,
 }
 
@@ -109,7 +109,7 @@ impl PasswordPool {
     }
 }
 
-/// Drops what bcrypt ignores, so that queued logins hold little memory.
+/// Returns the part of a password that bcrypt uses, so that queued logins hold little memory.
 pub(crate) fn significant_part(password: &str) -> Vec<u8> {
     password.bytes().take(PASSWORD_BYTES_MAX).collect()
 }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// With this many logins waiting, only short lanes accept more, up to twice the number.
+/// Once this many logins are waiting, only short lanes accept more, until the total has doubled.
 pub(super) const QUEUE_MAX: usize = 1_024;
 const SHORT_LANE: usize = 16;
 /// Turns are measured in time, because a remembered password or an abandoned login costs much less than a failure.
@@ -15,13 +15,13 @@ const TURN: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(super) enum JobLane {
     NewPassword,
-    /// With a hash of the name that was presented, whether or not it is a user.
+    /// A login, identified by a hash of the presented name, whether or not a user has that name.
     Login(u64),
 }
 
 pub(super) struct PasswordQueue<T> {
     new_passwords: VecDeque<T>,
-    /// No lane is empty. The first one has the turn.
+    /// The lanes of waiting logins. No lane is empty, and the first lane is served next.
     logins: VecDeque<(u64, VecDeque<T>)>,
     login_count: usize,
     turn_ends: Option<Instant>,
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_under_many_names_are_bounded_and_leave_room_for_new_passwords() {
+    fn logins_under_many_names_are_bounded_and_do_not_block_new_passwords() {
         let mut queue = PasswordQueue::default();
         let accepted = (0..3 * QUEUE_MAX as u64).filter(|name| queue.push(JobLane::Login(*name), "login")).count();
         assert_eq!(accepted, 2 * QUEUE_MAX);

@@ -1,7 +1,7 @@
 //! Restore and recovery on disk, while no member runs on the data directory.
 //!
-//! [`seed`] writes the first member of a new incarnation, and [`quorate_datadir::swap`] puts that in place atomically.
-//! What is carried over is decided in [`quorate_member::salvage`] and [`quorate_state::restore`].
+//! [`seed`] writes the files of the first member of a new incarnation, and [`quorate_datadir::swap`] puts them in place atomically.
+//! [`quorate_member::salvage`] and [`quorate_state::restore`] decide which data is carried over.
 
 pub(crate) mod seed;
 

@@ -538,7 +538,7 @@ pub struct DecodedChunk {
     /// The sum of the versions' hashes.
     hash: u64,
     size_bytes: u64,
-    /// The number of records in the end mark.
+    /// The record count that the end mark of the run declares.
     promised: Option<u64>,
 }
 

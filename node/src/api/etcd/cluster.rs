@@ -21,7 +21,7 @@ const AGAIN_EVERY: Duration = Duration::from_millis(50);
 /// Interval at which a member that was added as a voter requests its promotion until it has caught up.
 const VOTE_ASKED_EVERY: Duration = Duration::from_millis(200);
 
-/// The random half of a member ID.
+/// The mask for the random half of a member ID.
 const DRAWN: u64 = !0 << 32;
 
 /// The ID for a member that is to be promoted automatically. Its lower half is a hash of the upper half, so every member,

@@ -25,9 +25,9 @@ use crate::replica::handle::CallError;
 
 /// The polling interval of a physical compaction.
 const FORGOTTEN_POLL: Duration = Duration::from_millis(5);
-/// Keys in the first chunk of a streamed range.
+/// The number of keys in the first chunk of a streamed range.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// The size of a result with more versions is computed on a scan thread.
+/// If a result has more versions than this, its size is computed on a scan thread.
 const BRIEF_VERSIONS_MAX: usize = 1_024;
 
 /// The placeholder for a [`StreamedResponse`].
@@ -53,7 +53,7 @@ impl Api {
         if request.encoded_len() > self.options().max_request_bytes { Err(status::too_large()) } else { Ok(()) }
     }
 
-    /// A large compaction takes long, so this times out only if it makes no progress. Every entry advances it.
+    /// A large compaction can take a long time, so the wait times out only if no entry is applied. Every entry advances the compaction.
     async fn await_forgotten(&self) -> Result<(), Status> {
         let mut progress = ApplyProgress { index: 0, since: Instant::now() };
         loop {
@@ -229,7 +229,7 @@ fn stream_messages(header: ResponseHeader, result: RangeResult, bytes_max: usize
     parts.into_iter().enumerate().map(message).collect()
 }
 
-/// Splits a result into parts that double in length, none above `bytes_max` unless a single key is. Only the last part has
+/// Splits a result into parts that double in length. A part exceeds `bytes_max` only if it has a single key. Only the last part has
 /// `more` and `count`.
 fn split(result: RangeResult, bytes_max: usize) -> Vec<RangeResult> {
     let RangeResult { revision, kvs, more, count } = result;
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_hold_every_key_once_and_only_the_last_tells_the_count() {
+    fn chunks_contain_every_key_once_and_only_the_last_has_the_count() {
         let all = chunks(1000, 10, 2000);
         let keys: Vec<_> = all.iter().flat_map(|c| c.kvs.iter().map(|kv| kv.key.clone())).collect();
         assert_eq!(keys, result(1000, 10).kvs.iter().map(|kv| kv.key.clone()).collect::<Vec<_>>());
@@ -296,12 +296,12 @@ mod tests {
     }
 
     #[test]
-    fn nothing_found_is_one_chunk() {
+    fn an_empty_result_is_one_chunk() {
         assert_eq!(chunks(0, 0, 100).len(), 1);
     }
 
     #[test]
-    fn no_chunk_is_larger_than_a_client_takes_unless_one_key_is() {
+    fn only_a_chunk_with_a_single_key_exceeds_the_size_limit() {
         assert!(chunks(40, 1000, 3500).iter().all(|c| c.kvs.len() <= 3));
         assert!(chunks(40, 1000, 900).iter().all(|c| c.kvs.len() == 1));
     }

@@ -27,7 +27,7 @@ const AGREED_POLL: Duration = Duration::from_millis(20);
 
 type KeptAlive = Pin<Box<dyn Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send>>;
 
-/// A lease as it was granted.
+/// The ID and TTL with which a lease was granted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Granted {
     pub id: i64,
@@ -36,8 +36,8 @@ pub(crate) struct Granted {
 }
 
 impl Api {
-    /// An ID of 0 lets this member choose one. A TTL shorter than an election is raised, or every leader change would
-    /// expire the lease.
+    /// Grants a lease. If `id` is 0, this member chooses the ID. A TTL shorter than an election is raised, because every leader change
+    /// would otherwise expire the lease.
     pub(crate) async fn grant(&self, id: i64, ttl: i64) -> Result<Granted, Status> {
         self.await_leases().await?;
         let ttl = ttl.max(shortest_ttl(self.options().election_timeout));
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_lease_is_shorter_than_an_election_takes() {
+    fn the_minimum_ttl_outlasts_an_election() {
         assert_eq!([150, 600, 1_000, 1_400].map(|ms| shortest_ttl(Duration::from_millis(ms))), [1, 1, 2, 3]);
     }
 }

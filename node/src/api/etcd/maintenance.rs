@@ -14,7 +14,7 @@ use crate::api::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, ForLearner, is_learner
 
 /// The reported size of an empty store: one page. It must be nonzero because etcdctl divides by it.
 const SIZE_BYTES_MIN: u64 = 4096;
-/// Any value but 0, which clients treat as a missing hash.
+/// The hash reported for an empty store. It must not be 0, which clients treat as a missing hash.
 const EMPTY_STORE_HASH: u32 = u32::MAX;
 
 impl Api {
@@ -83,7 +83,7 @@ impl Maintenance for Api {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Allowed)?;
-        // Like etcd: without a header.
+        // As in etcd, the response has no header.
         Ok(Response::new(pb::DefragmentResponse::default()))
     }
 
@@ -132,7 +132,7 @@ impl Maintenance for Api {
         if to != self.handle().identity().member_id {
             self.handle().transfer(to).await.map_err(status::of_call)?;
         }
-        // Like etcd: without a header.
+        // As in etcd, the response has no header.
         Ok(Response::new(pb::MoveLeaderResponse::default()))
     }
 

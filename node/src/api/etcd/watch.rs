@@ -38,9 +38,9 @@ use permissions::WatchPermissions;
 
 /// The watch ID of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
-/// Events read from history at a time, and events joined into one response.
+/// The maximum number of events that are read from history at a time, or joined into one response.
 const EVENTS_AT_ONCE: usize = 1_000;
-/// The size at which a response is complete. A revision is split only if the client allows fragments.
+/// A response takes no more events after it reaches this size. A revision is split only if the client allows fragments.
 const RESPONSE_BYTES: usize = 1 << 20;
 
 /// The size of the values read from history at a time. A slow client keeps them in memory.
@@ -74,7 +74,7 @@ impl pb::watch_server::Watch for Api {
     }
 }
 
-/// One watcher as its stream sees it.
+/// The state that a stream keeps for one watcher.
 #[derive(Debug)]
 struct StreamWatcher {
     id: i64,
@@ -82,7 +82,7 @@ struct StreamWatcher {
     filters: Filters,
     prev_kv: bool,
     fragment: bool,
-    /// When it last received a response, if it asked for progress notifications.
+    /// When the watcher last received a response. `None` unless it asked for progress notifications.
     told: Option<Instant>,
 }
 
@@ -118,18 +118,18 @@ struct Session {
     notified_watchers: usize,
     watcher_memory: Reservation,
     outbox: ChunkedBody,
-    /// Covers the events in `outbox` that are not encoded yet.
+    /// The memory reservation for the events in `outbox` that are not encoded yet.
     outbox_memory: Reservation,
     encoding: Option<MessageEncoding>,
-    /// Watchers that read history, and from where.
+    /// The watchers that are catching up from history, each with the next revision to read.
     behind: VecDeque<(WatcherKey, i64)>,
-    /// A popped item that could not be joined to the one before it.
+    /// An item that was taken from the queue but could not be joined to the previous response.
     held: Option<QueuedItem>,
-    /// The revision at which progress was asked for.
+    /// The store revision at the time of an unanswered progress request.
     progress_wanted: Option<i64>,
     moves: watch::Receiver<i64>,
     ticks: Interval,
-    /// A progress response for the whole stream is queued. Requests wait until it is sent: it does not hold for a new watcher.
+    /// A progress response for the whole stream is queued. Requests wait until it is sent, because it would be wrong for a new watcher.
     is_progress_queued: bool,
     permissions: WatchPermissions,
 }
@@ -142,7 +142,7 @@ impl Drop for Session {
     }
 }
 
-/// What woke a session that had nothing to send.
+/// The event that woke an idle watch stream.
 enum Woken {
     Request(Option<pb::WatchRequest>),
     Pushed,
@@ -201,7 +201,7 @@ impl Session {
                 continue;
             }
             if !self.has_requests && self.watchers.is_empty() {
-                // Nothing is watched and nothing more can be asked for.
+                // The stream has no watchers, and the client can send no more requests.
                 return Ok(None);
             }
             match self.wait().await? {
@@ -298,7 +298,7 @@ impl Session {
             return self.refuse(reason);
         }
         if let Err(exhausted) = self.watcher_memory.grow(watcher_bytes(&range)) {
-            // A status would end the stream and its other watchers. This is how etcd writes a code into a reason.
+            // An error status would end the stream and its other watchers, so the code goes into the cancel reason, in etcd's format.
             return self.refuse(&format!("rpc error: code = ResourceExhausted desc = {exhausted}"));
         }
         self.notified_watchers += usize::from(request.progress_notify);
@@ -442,7 +442,7 @@ impl Session {
         self.cancel_revoked();
         let Some(watcher) = self.watchers.get_mut(&key) else { return Ok(()) };
         if events.len() > 4 * EVENTS_AT_ONCE {
-            // Only a single revision with many changes is this long.
+            // Only a single revision with many changes can produce this many events.
             self.outbox_memory.grow(size_of_val(&events[..]))?;
         } else {
             self.outbox_memory.force(size_of_val(&events[..]));
@@ -451,7 +451,7 @@ impl Session {
             *told = Instant::now();
         }
         let (id, fragment, prev_kv) = (watcher.id, watcher.fragment, watcher.prev_kv);
-        // While a view is held, writes cost more; events that have just happened need none.
+        // Holding a view makes writes more expensive. Recent events already carry their previous values, so they need no view.
         let is_told = |event: &Event| event.replaced.is_some() || event.is_create();
         let view = (prev_kv && !events.iter().all(is_told)).then(|| self.api.handle().view());
         let bytes_max = if fragment { self.api.options().max_request_bytes } else { usize::MAX };

@@ -80,7 +80,8 @@ impl Api {
         rule.admit(&credentials, state, freshness, self.has_outdated_users())
     }
 
-    /// The services as the request's caller, if the local state suffices to admit it. Otherwise use [`Api::admit_caller`].
+    /// Returns the services acting for the request's caller, if the local state is enough to admit the call. Otherwise use
+    /// [`Api::admit_caller`].
     pub(super) fn admit_caller_now(&self, rule: AccessRule, request: &Parts) -> Option<Api> {
         if *self.caller() == Caller::System {
             return request.extensions.get::<PlainHttp>().is_none().then(|| self.clone());
@@ -100,7 +101,7 @@ impl Api {
         let mut freshness = Freshness::Local;
         loop {
             if freshness == Freshness::Recent {
-                // A removed member, for example, must say so instead of waiting for a leader.
+                // A member that cannot serve, such as a removed member, must report that instead of waiting for a leader.
                 self.admit(&MetadataMap::from_headers(request.headers.clone()), ForLearner::Allowed)?;
             }
             let state = self.overview_with(freshness).await?;

@@ -40,7 +40,7 @@ pub(crate) struct ClientContext {
     pub rights: CallRights,
     pub account: Arc<ClientAccount>,
     pub response_encoding: Option<MessageEncoding>,
-    /// The JSON gateway will take a [`StreamedResponse`] as it is.
+    /// Whether the call came through the JSON gateway, which consumes a [`StreamedResponse`] directly.
     pub wants_json: bool,
 }
 
@@ -50,7 +50,7 @@ impl ClientContext {
     }
 }
 
-/// Makes the connection's rights available to the gate.
+/// Makes the access rights of the connection available to the gate layer.
 pub(crate) fn expose_rights(mut request: Request<Body>) -> Request<Body> {
     if let Some(rights) = request.extensions().get::<ClientContext>().map(|client| client.rights.clone()) {
         request.extensions_mut().insert(rights);

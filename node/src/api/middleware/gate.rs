@@ -36,7 +36,7 @@ const ENCODINGS_TAKEN: &str = "grpc-accept-encoding";
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum GateVerdict {
     Call,
-    /// Plain HTTP, such as probes and metrics.
+    /// A plain HTTP request, such as a health probe or a metrics scrape.
     Plain,
     Refused(StatusCode, &'static str),
 }
@@ -46,14 +46,14 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     kind.strip_prefix(b"application/grpc").is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// The path of a CONNECT is empty.
+/// Returns the path without its leading slash. The path of a CONNECT request is empty.
 fn without_slash(uri: &Uri) -> &str {
     uri.path().strip_prefix('/').unwrap_or_default()
 }
 
 fn judge<B>(request: &Request<B>) -> GateVerdict {
     let is_grpc = is_grpc(request.headers());
-    // As in `/etcdserverpb.KV/Put`.
+    // A gRPC path names a service and a method, as in `/etcdserverpb.KV/Put`.
     let names_method = without_slash(request.uri()).split_once('/').is_some_and(|(service, _)| service.contains('.'));
     match (is_grpc, names_method) {
         (false, false) => GateVerdict::Plain,
@@ -73,7 +73,7 @@ fn judge<B>(request: &Request<B>) -> GateVerdict {
     }
 }
 
-/// Routes behind the gate.
+/// A router whose requests first pass the checks of this module.
 #[derive(Clone, Debug)]
 pub(crate) struct Gated {
     pub routes: Routes,

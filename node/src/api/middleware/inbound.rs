@@ -16,7 +16,7 @@ use crate::api::response::wire::{PREFIX_BYTES, prefix};
 
 pub(super) struct MessageReader {
     pub body: Body,
-    /// Received, but not yet part of a returned message.
+    /// Bytes that were received but are not yet part of a returned message.
     pub unread: Bytes,
     pub call: Arc<CallMemory>,
     pub encoding: Option<MessageEncoding>,

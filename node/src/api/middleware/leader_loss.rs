@@ -26,7 +26,7 @@ const READS: [&str; 6] = [
     "/etcdserverpb.Lease/LeaseLeases",
     "/v3electionpb.Election/Leader",
 ];
-/// Calls that leave their queue when they are cancelled.
+/// Calls that wait in a lock or election queue, and that leave the queue when they are cancelled.
 const QUEUED: [&str; 2] = ["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"];
 /// Streams that can be idle indefinitely. A key watch ends itself, because its frames can split a message.
 const IDLE_STREAMS: [&str; 4] = [
@@ -41,7 +41,8 @@ fn short_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3 / 4).max(Duration::from_millis(400))
 }
 
-/// How long streams and other calls wait. Ending them costs their clients more, so this outlasts several failed elections.
+/// How long streams and other calls wait for a new leader. Ending them is costly for clients, so this outlasts several failed
+/// elections.
 pub(crate) fn long_grace(election_timeout: Duration) -> Duration {
     (election_timeout * 3).max(Duration::from_secs(1))
 }
@@ -55,7 +56,7 @@ pub(super) struct LeaderLoss {
 }
 
 impl LeaderLoss {
-    /// `None` if the call keeps waiting.
+    /// Returns `None` if the call should keep waiting while there is no leader.
     pub(super) fn of(path: &str, metadata: &HeaderMap, election_timeout: Duration) -> Option<LeaderLoss> {
         let has_request_id = metadata.contains_key(headers::REQUEST_ID);
         if !has_request_id && metadata.get("hasleader").is_none_or(|value| value != "true") {

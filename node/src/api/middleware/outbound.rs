@@ -36,9 +36,9 @@ impl From<BudgetExhausted> for Status {
 /// How to treat a large frame that does not fit the response budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OverBudget {
-    /// The body bounds its own frames.
+    /// Send the frame anyway, because the body limits the size of its own frames.
     Send,
-    /// The call changes nothing.
+    /// Refuse the call, which is safe because it changes nothing.
     Refuse,
     /// The call may have changed the store, so the error must not look like a refusal.
     ReportExecuted,

@@ -14,7 +14,7 @@ use crate::replica::handle::Shared;
 
 pub(crate) const REASON: &str = "etcdserver: this member has a CORRUPT alarm, because its data differs from the majority's: use another member, and replace this one";
 
-/// What an administrator needs to inspect and replace the member.
+/// The methods that a quarantined member still serves, so that an administrator can inspect and replace it.
 const STILL_SERVED: [&str; 8] = [
     "/etcdserverpb.Cluster/",
     "/etcdserverpb.Auth/Authenticate",
@@ -33,7 +33,7 @@ pub(crate) fn applies(shared: &Shared) -> bool {
     shared.state.overview().catalog().is_quarantined(shared.identity.member_id.0)
 }
 
-/// The code is `UNAVAILABLE`, so that clients try another member.
+/// Returns the error for a call to a quarantined member. The code is `UNAVAILABLE`, so that clients try another member.
 pub(super) fn refusal(shared: &Shared, path: &str) -> Option<Status> {
     (applies(shared) && !STILL_SERVED.iter().any(|served| path.starts_with(served)))
         .then(|| Status::unavailable(REASON).not_applied("NOT_SERVING"))

@@ -25,19 +25,20 @@ use crate::api::request::headers;
 use crate::system::memory::budget::{BudgetKind, ClientAccount};
 use crate::tls::AcceptedConnections;
 
-/// Far above what clients open. Without a limit, memory stays allocated after a burst.
+/// The limit on concurrent streams of a connection, far above what clients open. Without a limit, memory stays allocated after a burst.
 const STREAMS_PER_CONNECTION_MAX: u32 = 100_000;
-/// All metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
+/// The maximum size of all metadata of one request. Tokens and proxy headers can exceed the usual 16 KiB.
 const METADATA_BYTES_MAX: u32 = 1 << 20;
 /// Flow control windows, large enough that a large value does not stall.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Calls that a client canceled before the member accepted them. After a pause of one second, the default of 20 would close a
-/// busy connection with all its watches and leases.
+/// The limit on calls that a client cancelled before the member accepted them. With the default of 20, a pause of one second would
+/// close a busy connection with all its watches and leases.
 const PENDING_RESETS_MAX: usize = 4_096;
 
-/// The listener's shutdown waits until every clone is dropped. HTTP/1 requests carry one for an upgraded connection to keep.
+/// The listener's shutdown waits until every clone of this value is dropped. Each HTTP/1 request carries a clone, so that an upgraded
+/// connection can keep it.
 #[derive(Clone, Debug)]
 pub(super) struct ShutdownGuard(watch::Receiver<()>);
 

@@ -21,7 +21,7 @@ use crate::system::clock;
 /// The driver publishes its status many times a second. If it has not for this long, it is considered hung.
 const DRIVER_SILENT_MAX_US: u64 = 10_000_000;
 const PROBE_EVERY_NOT_READY: Duration = Duration::from_millis(100);
-/// A member whose probe read takes longer is not ready, because clients would wait just as long.
+/// The member is not ready if its probe read takes longer than this, because clients would wait just as long.
 const PROBE_LIMIT: Duration = Duration::from_secs(1);
 
 /// The result of the last readiness probe: `None` if the member is ready, otherwise the reason.

@@ -1,6 +1,6 @@
 //! `quorate.v1.Archive`: the state, the committed log and the registers, for point-in-time restore.
 //!
-//! A reader never delays the truncation of the log. One that falls too far behind must take a new snapshot.
+//! A reader never delays the truncation of the log. A reader that falls too far behind must take a new snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl Archive for Api {
 }
 
 impl Api {
-    /// A linearizable view and its position. Assigns the dataset ID, which tells a cluster from its replacement.
+    /// Returns a linearizable view and its position. Also assigns the dataset ID, which distinguishes a cluster from its replacement.
     async fn archive_position(&self, metadata: &MetadataMap) -> Result<(LogHistory, LogMark, Arc<View>), Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         let (handle, complete_us) = (self.handle(), unix_us());
@@ -176,7 +176,7 @@ impl Api {
         Ok(ReadLogResponse { history: Some(history), entries, marks, is_leader: self.handle().term_led().is_some() })
     }
 
-    /// At least one entry, starting at `first`. `last` must be applied.
+    /// Returns at least one committed entry, starting at `first`. The entry `last` must already be applied.
     async fn committed_entries(&self, first: Index, last: Index) -> Result<Vec<Entry>, Status> {
         let mut entries = self.handle().shared.journal.lock().entries(first, last);
         if entries.is_empty() {

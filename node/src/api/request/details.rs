@@ -20,7 +20,7 @@ pub(crate) const TRANSACTION: &str = "quorate-transaction";
 pub(crate) trait ErrorDetails: Sized {
     fn with_details(self, reason: &'static str, outcome: &'static str) -> Status;
 
-    /// Clients may send the request again without a request ID, so this must be certain.
+    /// Marks the request as not applied. That must be certain, because clients may then send it again without a request ID.
     fn not_applied(self, reason: &'static str) -> Status {
         self.with_details(reason, "NOT_APPLIED")
     }

@@ -45,7 +45,7 @@ impl Api {
         self.handle().overview()
     }
 
-    /// Checks the caller's rights in `view`. A denial is confirmed on the latest state, because a grant may be on its way.
+    /// Checks the caller's rights in `view`. A denial is confirmed on the latest state, because `view` may lack a recent grant.
     pub(crate) async fn authorize<S>(
         &self,
         view: &View<S>,
@@ -62,7 +62,8 @@ impl Api {
         self.authorize(&*self.latest_overview().await?, |rights| rights.root()).await
     }
 
-    /// The command with its caller, or `None` if it needs none. Commands that would be denied are kept out of the log.
+    /// Returns the command wrapped with its caller, or `None` if it needs no caller. Commands that would be denied are kept out of the
+    /// log.
     pub(crate) async fn with_caller(&self, command: &Command) -> Result<Option<Command>, Status> {
         let (mut state, mut is_latest) = (self.handle().overview(), false);
         loop {

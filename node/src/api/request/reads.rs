@@ -21,7 +21,7 @@ fn level_of(metadata: &MetadataMap) -> Result<Option<Consistency>, Status> {
 }
 
 impl Api {
-    /// A view for a caller that reads all of it.
+    /// Returns a view for a caller that reads the whole state.
     pub(crate) async fn view_for(&self, metadata: &MetadataMap, is_serializable: bool) -> Result<Arc<View>, Status> {
         self.view_for_query(metadata, is_serializable, ReadQuery::Backup).await
     }
@@ -46,7 +46,7 @@ impl Api {
         Ok(view)
     }
 
-    /// A view that meets `level` and that the caller may read. Of `metadata`, only the deadline is used.
+    /// Returns a view that meets `level` and that the caller may read. Only the deadline in `metadata` is used.
     pub(crate) async fn view_at(
         &self,
         mut level: ReadLevel,
@@ -72,18 +72,18 @@ impl Api {
         metadata: &MetadataMap,
     ) -> Result<Arc<View>, Status> {
         let limit = self.handle().request_timeout();
-        // The client is told which transaction blocks it before its own deadline passes.
+        // Give up before the client's deadline, so that the error can name the blocking transaction.
         let deadline = headers::text(metadata, headers::GRPC_TIMEOUT)?.and_then(headers::grpc_timeout);
         let limit = deadline.map_or(limit, |deadline| limit.min(deadline * 9 / 10));
         self.transactions().validate_read(&mut validation, query, self.caller(), limit).await.map_err(status::of_state)
     }
 
-    /// A write is linearizable and so meets every level. An invalid level is refused all the same.
+    /// A write is linearizable and so meets every level. An invalid level is still refused.
     pub(crate) fn check_level(&self, metadata: &MetadataMap) -> Result<(), Status> {
         level_of(metadata).map(drop)
     }
 
-    /// The entry that the client's session token names, if it sent one.
+    /// Returns the log position in the client's session token, if the request has a token.
     pub(crate) fn seen_by(&self, metadata: &MetadataMap) -> Result<Option<Index>, Status> {
         let Some(text) = headers::text(metadata, SESSION)? else { return Ok(None) };
         let own = self.handle().identity();

@@ -103,7 +103,7 @@ impl Api {
     /// Commits a write and waits for the replicas that its headers or the settings require.
     pub(crate) async fn write(&self, command: Command, guard: Option<Guard>, own: OwnTerms) -> Result<Written, Status> {
         let (command, terms) = {
-            // Released before the write waits, because the last holder of a view pays for freeing it.
+            // Release the view before the write waits, because the last holder of a view pays for freeing it.
             let overview = self.current_overview().await?;
             let has_headers = own.policy.is_some() || own.timeout.is_some() || own.on_timeout.is_some();
             let terms = Api::write_terms(&overview, own)?;
@@ -160,7 +160,7 @@ impl Api {
         }
     }
 
-    /// Names the missing failure domains that have no member, which suggests a typo. Empty if there are none.
+    /// Describes the missing failure domains that have no member, which suggests a typo. Returns an empty string if there are none.
     fn hint_at_names(&self, report: &ReplicationReport) -> String {
         let (status, overview) = (self.handle().status(), self.handle().overview());
         let config = &status.raft.committed_config.config;
@@ -177,7 +177,7 @@ impl Api {
 }
 
 impl Api {
-    /// Whether the cluster's policy can be met now. Only the leader knows.
+    /// Reports whether the cluster's replication policy can be met now. Only the leader has this information.
     pub(crate) fn standing(&self) -> Option<pb::Replication> {
         let (status, overview) = (self.handle().status(), self.handle().overview());
         let raft = &status.raft;

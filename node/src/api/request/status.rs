@@ -182,7 +182,7 @@ pub(crate) fn replication_unknown(effect: WriteEffect) -> Status {
     .executed("NOT_REPLICATED", effect)
 }
 
-/// For clients that show only the message.
+/// Says which branch of a `Txn` ran, for clients that show only the error message.
 pub(crate) fn branch_note(effect: WriteEffect) -> &'static str {
     if effect.succeeded == Some(false) { " (the compares failed, so only the failure branch ran)" } else { "" }
 }

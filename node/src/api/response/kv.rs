@@ -64,7 +64,7 @@ pub(crate) fn version_count(result: &StoreResult) -> usize {
     }
 }
 
-/// What is left of `room` after encoding `result`, if it fits.
+/// Returns the number of bytes of `room` that remain after encoding `result`, or `None` if the result does not fit.
 fn fit(room: usize, result: &StoreResult) -> Option<usize> {
     let room = room.checked_sub(FRAMING_BYTES)?;
     match result {
@@ -95,7 +95,8 @@ impl KvResponder {
         Ok(self.memory.grow(bytes.saturating_sub(SMALL_BYTES))?)
     }
 
-    /// The largest response. The whole store is smaller than the member's memory, so only repeated reads reach that bound.
+    /// The size limit of a response. The whole store is smaller than the member's memory, so only a request that reads keys repeatedly
+    /// can reach it.
     pub(crate) fn bytes_max(&self) -> usize {
         self.client.account.budgets.memory_bytes().min(MESSAGE_BYTES_MAX)
     }

@@ -75,7 +75,7 @@ impl LazyMessage {
         message
     }
 
-    /// A message that has this one as its only field.
+    /// Wraps this message as the only field of an outer message.
     pub(crate) fn into_field(self, number: u32) -> LazyMessage {
         let mut body = ChunkedBody::default();
         begin_field(&mut body, number, self.length);

@@ -26,13 +26,13 @@ pub enum StateError {
     /// `ignore_value` or `ignore_lease` was set for a missing key. Also returned for an empty transaction operation.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// `ignore_value` together with a value.
+    /// A put has both `ignore_value` and a value.
     #[error("etcdserver: value is provided")]
     ValueProvided,
-    /// `ignore_lease` together with a lease.
+    /// A put has both `ignore_lease` and a lease.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// More compares or operations than the limit.
+    /// A transaction has more compares or operations than the limit allows.
     #[error("etcdserver: too many operations in txn request")]
     TooManyOps,
     /// One branch puts a key twice, or puts a key that it also deletes.
@@ -41,13 +41,13 @@ pub enum StateError {
     /// The lease of a put does not exist.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// A lease with this id exists.
+    /// A lease with this ID already exists.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// Above [`crate::lease::TTL_MAX`].
+    /// The TTL exceeds [`crate::lease::TTL_MAX`].
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// More leases than [`crate::lease::LEASES_MAX`].
+    /// The cluster already has [`crate::lease::LEASES_MAX`] leases.
     #[error("etcdserver: too many leases: revoke some first")]
     TooManyLeases,
     /// An expiry was decided in an earlier term than the one it was appended in: the lease may have been renewed since.
@@ -59,7 +59,7 @@ pub enum StateError {
     /// An administrator has raised the CORRUPT alarm.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// More alarms than `ALARMS_MAX`.
+    /// `ALARMS_MAX` alarms are already raised.
     #[error("etcdserver: too many alarms are raised: lower some first")]
     TooManyAlarms,
     /// A setting has no name, or [`crate::setting::SETTINGS_MAX`] or [`crate::setting::SETTING_BYTES_MAX`] is exceeded.
@@ -121,7 +121,7 @@ pub enum StateError {
     /// The request ID was already used for a different request.
     #[error("request id: another request had this number, so nothing was done: use each number for one request")]
     RequestDiffers,
-    /// More sessions than [`crate::sessions::SESSIONS_MAX`].
+    /// The cluster already has [`crate::sessions::SESSIONS_MAX`] sessions.
     #[error("request id: too many sessions are open: revoke leases that are not needed")]
     TooManySessions,
     /// Only key writes can have a guard. Indicates a server bug, not a client error.
@@ -197,7 +197,7 @@ impl StateError {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum AuthError {
-    /// Also the answer to a request without credentials.
+    /// As in etcd, this is also the error for a request without credentials.
     UserEmpty,
     UserExists,
     UserNotFound,

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::codec::{DecodeError, get_i64, get_len, get_u64, put_i64, put_u64};
 
-/// The most leases in one command, which then has a few tens of kilobytes.
+/// The maximum number of leases in one command, which keeps the command to a few tens of kilobytes.
 pub const REMAINDERS_MAX: usize = 1_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -65,7 +65,7 @@ pub struct DecidedWrite {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PutResult {
     pub revision: i64,
-    /// Only if asked for, and if the key existed.
+    /// The replaced version, if the request asked for it and the key existed.
     pub prev_kv: Option<Arc<KeyValue>>,
 }
 
@@ -73,7 +73,7 @@ pub struct PutResult {
 pub struct DeleteRangeResult {
     pub revision: i64,
     pub deleted: i64,
-    /// Only if asked for; ascending by key.
+    /// The deleted versions in key order, if the request asked for them.
     pub prev_kvs: Vec<Arc<KeyValue>>,
 }
 
@@ -92,7 +92,7 @@ pub struct RangeResult {
 pub struct TxnResult {
     pub revision: i64,
     pub succeeded: bool,
-    /// One per operation of the branch taken, in its order.
+    /// One response for each operation of the branch that ran, in order.
     pub responses: Vec<Response>,
 }
 

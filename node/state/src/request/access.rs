@@ -30,10 +30,10 @@ pub enum AccessRule {
     AdminPort,
 }
 
-/// How recent a state is.
+/// How recent the state is on which a call is admitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Freshness {
-    /// Whatever this member has applied.
+    /// The state that this member has applied, however old it is.
     Local,
     /// At most a few seconds old.
     Recent,
@@ -63,7 +63,7 @@ pub fn token_caller(state: &Overview, user: Bytes, revision: u64) -> Result<Call
     Ok(Caller::Token { user, revision })
 }
 
-/// What a request presents. Both methods are called only if the decision needs them, because they may use cryptography.
+/// The credentials of a request. Each method is called only if the decision needs it, because both may use cryptography.
 pub trait PresentedCredentials {
     /// # Errors
     /// The request has a token that `state` does not accept.
@@ -75,7 +75,7 @@ pub trait PresentedCredentials {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CallAdmission {
     Admit(Caller),
-    /// Decide again on such a state.
+    /// Decide again on a state of this freshness.
     Refresh(Freshness),
     Deny(AuthError),
     UnknownCluster,

@@ -22,13 +22,14 @@ pub fn exported_roles(caller: &Caller, state: &Overview) -> Vec<Bytes> {
     }
 }
 
-/// The local caller for one that has `roles` in `cluster`. Remote names with an `@` could pass for those of another cluster.
+/// Maps a caller with `roles` in `cluster` to local roles. Remote names that contain `@` are ignored, because they could impersonate
+/// the roles of another cluster.
 pub fn delegated_caller(cluster: &str, roles: &[Bytes]) -> Caller {
     let names = roles.iter().map(|role| &role[..]).filter(|role| !role.contains(&b'@')).chain([&b"*"[..]]);
     Caller::Delegated { roles: names.map(|role| [role, b"@", cluster.as_bytes()].concat().into()).collect() }
 }
 
-/// What to do with a decision from a cluster that this one does not recognize.
+/// How to treat a decision from a cluster that this cluster does not recognize.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DecisionAdmission {
     Propose,

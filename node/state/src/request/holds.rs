@@ -16,7 +16,7 @@ use crate::storage::catalog::Catalog;
 pub const HOLD_TTL_MS: u64 = 2_000;
 /// The longest delay of one vote. It is well below the time after which a coordinator aborts.
 pub const VOTE_DELAY_MAX_MS: u64 = 3_000;
-/// Holds that would exceed this are ignored.
+/// The memory limit of the table. A hold that would exceed it is ignored.
 const TABLE_BYTES_MAX: usize = 4 << 20;
 const RANGE_OVERHEAD_BYTES: usize = 256;
 
@@ -25,7 +25,7 @@ const RANGE_OVERHEAD_BYTES: usize = 256;
 pub struct HoldUpdate {
     /// Chosen at random by the member that serves the read.
     pub read: u64,
-    /// Empty to release.
+    /// The ranges to hold. An empty list releases the hold.
     pub ranges: Vec<KeyRange>,
 }
 
@@ -38,11 +38,11 @@ impl HoldUpdate {
 /// The holds that one member knows. All times are from one monotonic clock.
 #[derive(Default, Debug)]
 pub struct VoteHolds {
-    /// Each with its expiry.
+    /// The holds by read, each with its expiry time.
     by_read: BTreeMap<u64, (HoldUpdate, u64)>,
 }
 
-/// A vote, and the reads that came before it.
+/// A delayed vote, and the reads whose holds existed when the vote was requested.
 #[derive(Debug)]
 pub struct DelayedVote {
     reads: Vec<u64>,

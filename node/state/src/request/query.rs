@@ -1,4 +1,4 @@
-//! What a read observes.
+//! Describes which keys a read observes.
 
 use std::collections::BTreeSet;
 

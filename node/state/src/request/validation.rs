@@ -27,7 +27,7 @@ const RETRY_MS: u64 = 500;
 /// The local state is polled at an eighth of the round's age, within these bounds.
 const POLL_MS: (u64, u64) = (1, 50);
 
-/// What to do with the first view of a read.
+/// The result of checking the first view of a read.
 #[derive(Debug)]
 pub enum ReadStart {
     Answer(Arc<View>),
@@ -44,7 +44,7 @@ pub struct WriterTicket {
     round: u32,
 }
 
-/// Any of these may fail or be lost. The read repeats what it still needs.
+/// An action that a read needs. Any effect may fail or be lost, and the read then repeats those that it still needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReadEffect {
     /// Ask for the outcome of the transaction that `participant`, a history of this cluster, has prepared.
@@ -87,7 +87,7 @@ struct AwaitedWriter {
 /// One read that has found prepared writers. All times are from one monotonic clock.
 #[derive(Debug)]
 pub struct ReadValidation {
-    /// `None` once one of its writers may have committed.
+    /// The view under validation. `None` once one of its prepared writers may have committed.
     view: Option<Arc<View>>,
     writers: BTreeMap<TransactionId, AwaitedWriter>,
     round: u32,

@@ -14,7 +14,7 @@ use crate::storage::store::Store;
 
 type Executed = (Result<Response, StateError>, Vec<Event>);
 
-/// The command must have been authorized.
+/// Executes a command that has already been authorized.
 pub(crate) fn execute<S: Store>(state: &mut State<S>, command: &Command) -> (Result<Response, StateError>, Vec<Event>) {
     let command = command.without_caller();
     if let Command::Guarded { guard, write } = command {

@@ -1,4 +1,4 @@
-//! Evaluating a range on a store.
+//! Evaluates range requests on a store.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
-    /// Whether `revision` can be read, 0 and below meaning the current one.
+    /// Fails if `revision` cannot be read. 0 and negative numbers mean the current revision.
     pub(crate) fn check_revision(&self, revision: i64) -> Result<(), StateError> {
         if revision > self.revision {
             return Err(StateError::FutureRevision);

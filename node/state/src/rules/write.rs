@@ -103,7 +103,7 @@ fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Makes the changes of one main revision.
+/// Writes the changes that make up one main revision.
 ///
 /// # Invariants
 /// - Changes use the main revision `state.revision + 1`. [`RevisionWriter::finish`] advances the state to it if there are any.
@@ -149,7 +149,7 @@ impl<'a, S: Store> RevisionWriter<'a, S> {
         Ok(result)
     }
 
-    /// Second pass.
+    /// The second pass: executes the branches that the first pass chose.
     fn run(&mut self, txn: &Txn, branches: &mut std::vec::IntoIter<bool>) -> TxnResult {
         let succeeded = branches.next().expect("a branch is decided for every transaction executed");
         let ops = branch(txn, succeeded);

@@ -1,4 +1,4 @@
-//! The stores of a member as one value, with its running hash and size.
+//! The replicated state of a member as one value, with its running hash and size.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ pub const NEVER_COMPACTED: i64 = -1;
 /// The revision of a store that has never been written to.
 pub(crate) const FIRST_REVISION: i64 = 1;
 
-/// Leaves half of the revision range for later writes.
+/// The highest revision that a restore may choose. It leaves half of the revision range for later writes.
 pub const BUMPED_REVISION_MAX: i64 = i64::MAX / 2;
 
 /// Maximum number of raised alarms. It exceeds any cluster size and bounds the data that a view copies.
 pub const ALARMS_MAX: usize = 64;
 
-/// Everything a member holds, at one applied index.
+/// The whole replicated state at one applied index.
 ///
 /// # Invariants
 /// - `hash` and `size_bytes` are the sums over every version in `store`, every lease and every entry of `catalog`.

@@ -31,16 +31,16 @@ pub trait Store: Clone + Default + Send + Sync {
         self.scan(range, revision).count()
     }
 
-    /// Every version kept above `after`, ascending by (key, revision).
+    /// Every retained version after `after`, in ascending order of (key, revision).
     fn versions<'a>(&'a self, after: Option<(&'a [u8], i64)>) -> impl Iterator<Item = &'a Arc<KeyValue>>;
 
-    /// The changes kept that were made at or after `from`, in order.
+    /// The retained changes that were made at or after `from`, in order.
     fn changes(&self, from: i64) -> impl Iterator<Item = &Arc<KeyValue>>;
 
-    /// The oldest change kept.
+    /// The position of the oldest retained change.
     fn first_change(&self) -> Option<ChangePosition>;
 
-    /// How many changes are kept.
+    /// The number of retained changes.
     fn change_count(&self) -> usize;
 
     /// The number of oldest retained changes that are pruned, which means that the versions they replaced have been removed.
@@ -91,12 +91,12 @@ pub struct TreeStore {
 }
 
 impl TreeStore {
-    /// Whether `revision` is at or above every change, so that the newest versions are the ones it sees.
+    /// Whether `revision` is at or above every change, so that a read at `revision` sees the newest versions.
     fn is_current(&self, revision: i64) -> bool {
         self.log.back().is_none_or(|newest| newest.mod_revision <= revision)
     }
 
-    /// Where the changes made at or after `from` begin.
+    /// The position in the change log of the first change that was made at or after `from`.
     fn position(&self, from: i64) -> usize {
         let (mut low, mut high) = (0, self.log.len());
         while low < high {

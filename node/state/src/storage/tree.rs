@@ -32,7 +32,7 @@ const BRANCH_BUILT: usize = 56;
 /// time and memory than one node of a persistent vector.
 const RECENT_MAX: usize = 16;
 
-/// A key with every version kept.
+/// A key with all its retained versions.
 ///
 /// # Invariants
 /// - `older` ascends by revision, below `newest`; it is `None` rather than empty.
@@ -118,12 +118,12 @@ impl KeyVersions {
         older.get(low.checked_sub(1)?)
     }
 
-    /// The oldest version kept, if it is not the only one.
+    /// The oldest retained version, or `None` if the key has only one version.
     pub fn oldest_replaced(&self) -> Option<&Arc<KeyValue>> {
         self.older.as_ref()?.get(0)
     }
 
-    /// Oldest first.
+    /// All retained versions of the key, oldest first.
     pub fn versions(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
         self.older.iter().flat_map(|older| older.iter()).chain(std::iter::once(&self.newest))
     }
@@ -172,7 +172,7 @@ struct Branch {
     living: Vec<usize>,
 }
 
-/// The lower bounds of a branch, shared between its copies: most changes below do not move them.
+/// The lower bounds of a branch's children. Copies of the branch share them, because most changes do not move them.
 #[derive(Clone, Default, Debug)]
 struct Lowest {
     heads: Heads,
@@ -294,7 +294,7 @@ impl Branch {
         Branch { lowest: Arc::new(Lowest::of(keys)), children, living }
     }
 
-    /// The child where `key` is or belongs.
+    /// The index of the child that has `key` or would receive it.
     fn child_of(&self, key: &[u8]) -> usize {
         match self.lowest.heads.search(key, |at| &self.lowest.keys[at]) {
             Ok(at) => at,

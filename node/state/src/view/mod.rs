@@ -35,7 +35,7 @@ pub struct View<S = TreeStore> {
     state: State<S>,
 }
 
-/// Everything but the keys.
+/// A view of the state without the keys.
 pub type Overview = View<()>;
 
 /// A batch of historical events.
@@ -48,7 +48,7 @@ pub struct Events {
     pub next_revision: i64,
 }
 
-/// Hash of what clients can see, comparable between members at equal `hash_revision` and `compact_revision`.
+/// A hash of the data that clients can see. Members can compare it if `hash_revision` and `compact_revision` are equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashKv {
     pub hash: u32,
@@ -86,7 +86,7 @@ impl<S> View<S> {
         self.state.compact_revision
     }
 
-    /// Bytes that the versions kept occupy, an estimate that is equal on all members.
+    /// An estimate of the bytes that the retained versions occupy. It is equal on all members.
     pub fn size_bytes(&self) -> u64 {
         self.state.size_bytes
     }
@@ -130,7 +130,7 @@ impl<S: Store> View<S> {
         self.state.store.change_count()
     }
 
-    /// Every version kept, tombstones included, in the order in which they were made.
+    /// Every retained version, including tombstones, in the order in which they were written.
     pub fn versions(&self) -> Vec<Arc<KeyValue>> {
         let mut versions: Vec<_> = self.state.store.versions(None).cloned().collect();
         versions.sort_unstable_by_key(|version| version.at());
@@ -174,7 +174,7 @@ impl<S: Store> View<S> {
         Ok(self.state.store.at(key, revision).filter(|version| !version.is_tombstone()).cloned())
     }
 
-    /// What the event replaced or deleted. `None` on a create, and when that version has been compacted.
+    /// The version that the event replaced or deleted. `None` if the event created the key, or if that version has been compacted.
     pub fn prev_kv(&self, event: &Event) -> Option<Arc<KeyValue>> {
         if event.is_create() || event.kv.mod_revision <= 1 {
             return None;
@@ -263,7 +263,7 @@ impl<S: Store> View<S> {
         Ok(HashKv { hash, compact_revision, hash_revision })
     }
 
-    /// Hash of the whole state, O(1). Equal at equal applied index on all members, or one of them is corrupt.
+    /// The hash of the whole state, in O(1). If two members have different hashes at the same applied index, one of them is corrupt.
     pub fn state_hash(&self) -> u64 {
         self.state.whole_hash()
     }
@@ -276,7 +276,7 @@ impl<S> View<S> {
         self.state().rights(caller)
     }
 
-    /// The check that applying the command would make now.
+    /// Makes the permission check that applying the command to this state would make.
     pub fn authorize(&self, caller: &Caller, command: &Command) -> Result<(), AuthError> {
         self.state().authorize(caller, command)
     }

@@ -60,7 +60,7 @@ impl PresentedCredentials for Presented {
     }
 }
 
-/// The decision, and the states that it took, of a member that stays at `local` until it makes a linearizable read.
+/// Returns the admission decision, and the states that it needed, on a member that stays at `local` until it makes a linearizable read.
 fn admit(rule: AccessRule, caller: &Caller, local: &Machine, latest: &Machine) -> (CallAdmission, Vec<Freshness>) {
     let (credentials, mut taken) = (Presented { caller: caller.clone(), is_participant: false }, Vec::new());
     loop {

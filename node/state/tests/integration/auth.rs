@@ -10,7 +10,7 @@ use quorate_state::{
 const DENIED: Result<Response, StateError> = Err(StateError::Auth(AuthError::PermissionDenied));
 const INVALID: Result<Response, StateError> = Err(StateError::Auth(AuthError::InvalidToken));
 
-/// Also checks the encoding, and that a refusal changes nothing.
+/// Applies a command. Also checks its encoding, and that a refusal changes nothing.
 fn apply(machine: &mut Machine, command: Command) -> Result<Response, StateError> {
     let (mut bytes, before) = (BytesMut::new(), machine.state_hash());
     command.encode(&mut bytes);

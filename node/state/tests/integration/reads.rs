@@ -1,4 +1,4 @@
-//! Reads and fences beside prepared writes, on one machine whose coordinator is scripted.
+//! Tests reads and fences while writes are prepared, on one state machine with a scripted coordinator.
 
 use quorate_patterns::visibility::WriterReport;
 use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol, TransactionId};
@@ -49,7 +49,7 @@ struct Participant {
 }
 
 impl Participant {
-    /// With the keys `a`, `b` and `c`.
+    /// Creates a participant with the keys `a`, `b` and `c`.
     fn new(version: ClusterVersion) -> Participant {
         let mut participant = Participant { state: StateWriter::new(Machine::new()), now_ms: 0 };
         participant.apply(Command::ClusterVersion(version)).unwrap();
@@ -106,7 +106,7 @@ impl Participant {
 struct Read<'a> {
     query: ReadQuery<'a>,
     validation: ReadValidation,
-    /// Of the last poll.
+    /// The effects of the last poll.
     effects: Vec<ReadEffect>,
 }
 

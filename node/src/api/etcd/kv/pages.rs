@@ -23,7 +23,7 @@ struct CountedPage {
 pub(super) struct PageCounts(Mutex<VecDeque<CountedPage>>);
 
 impl PageCounts {
-    /// Equal to [`View::count`].
+    /// Returns the same result as [`View::count`], using the count of an earlier page if possible.
     pub(super) fn count(&self, view: &View, range: &KeyRange, revision: i64) -> Result<usize, StateError> {
         let is_history = (view.compact_revision().max(1)..view.revision()).contains(&revision);
         if !is_history || range.is_one() || range.is_empty() || range.key.len() + range.range_end.len() > KEY_BYTES_MAX

@@ -7,7 +7,7 @@ use crate::api::response::wire::event_bytes;
 #[derive(PartialEq, Debug)]
 pub(super) struct Part {
     pub events: Vec<Event>,
-    /// More of the same revision follows.
+    /// Whether the next response continues the same revision.
     pub is_fragment: bool,
 }
 

@@ -11,7 +11,7 @@ use crate::api::request::status;
 pub(super) struct WatchPermissions {
     /// The auth revision at which all watchers were last checked. `None` while authentication is disabled.
     pub checked_at: Option<u64>,
-    /// A request that the local state denies. Later requests wait until it is answered.
+    /// A create request that the local state denies. Later requests wait until the latest state has confirmed or lifted the denial.
     pub unconfirmed: Option<Box<pb::WatchCreateRequest>>,
 }
 
@@ -33,7 +33,7 @@ impl Session {
         }
     }
 
-    /// Answers a denied request from the latest state, because a grant may have been on its way.
+    /// Checks a denied request against the latest state, because this member may not have applied a recent grant.
     pub(super) async fn confirm_denial(&mut self) -> Result<(), Status> {
         let Some(request) = self.permissions.unconfirmed.take() else { return Ok(()) };
         let overview = self.api.latest_overview().await?;

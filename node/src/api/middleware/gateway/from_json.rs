@@ -135,7 +135,7 @@ impl JsonObjects {
         }
     }
 
-    /// Takes the scanned text if the budget has room to parse it. Parsing does not yield, so it holds no reservation.
+    /// Takes the scanned text if the memory budget allows parsing it. Parsing does not yield, so it needs no reservation.
     fn take(&mut self) -> Result<Bytes, Status> {
         self.memory.account().reserve(BudgetKind::Requests, std::mem::take(&mut self.place).parsed_bytes)?;
         Ok(self.read.split_to(std::mem::take(&mut self.looked_at)).freeze())

@@ -140,7 +140,7 @@ async fn post(gated: Gated, method: &str, request: Request<Body>) -> Result<Resp
     Ok(if is_stream { response.map(with_error_as_last_line) } else { response })
 }
 
-/// The HTTP status of a stream has been sent by the time it fails.
+/// Reports a stream's error as its last line, because the HTTP status has already been sent when the stream fails.
 fn with_error_as_last_line(lines: Body) -> Body {
     let lines = BodyStream::new(lines).map(|line| {
         Ok::<_, Status>(line.unwrap_or_else(|error| Frame::data(format!("{}\n", stream_error_json(&error)).into())))
@@ -183,7 +183,7 @@ impl GatewayCall {
     }
 }
 
-/// One line per message. An error before the first message is returned, and a later one ends the body.
+/// Builds a response with one line per message. An error before the first message is returned, and a later error ends the body.
 async fn streaming_response(
     body: Body,
     method: &MethodDescriptor,

@@ -5,7 +5,7 @@ use tonic::Status;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OriginTrust {
-    /// Not a web page, or one that `--cors` names.
+    /// The caller is not a web page, or is a page that `--cors` names.
     Full,
     /// A page that only `--cors=*` allows. It must not act with the visitor's cookie.
     WithoutCookies,

@@ -20,13 +20,13 @@ pub const ROOT: &[u8] = b"root";
 
 pub(crate) const FIRST_REVISION: u64 = 1;
 
-/// On whose behalf a request runs.
+/// The identity on whose behalf a request runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Caller {
     Anonymous,
-    /// Presented a token that is malformed, expired or not from this cluster.
+    /// The caller presented a token that is malformed, expired or not from this cluster.
     InvalidToken,
-    /// Logged in at this [auth revision](AuthStore::revision).
+    /// The caller logged in at this [auth revision](AuthStore::revision).
     Token {
         user: Bytes,
         revision: u64,
@@ -35,7 +35,7 @@ pub enum Caller {
     Certificate {
         user: Bytes,
     },
-    /// The initiator of a cross-cluster transaction, as local roles.
+    /// The initiator of a cross-cluster transaction, represented by roles of this cluster.
     Delegated {
         roles: BTreeSet<Bytes>,
     },
@@ -63,7 +63,7 @@ pub struct KeyPermission {
     pub range: KeyRange,
 }
 
-/// A bcrypt hash. An empty one matches no password.
+/// A bcrypt hash. An empty hash matches no password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PasswordHash(pub Bytes);
 

@@ -183,7 +183,7 @@ impl Command {
             41 => Command::Auth(AuthField::get(input)?),
             AS_CALLER => {
                 let caller = AuthField::get(input)?;
-                // These contain a caller themselves. Refusing them bounds the recursion.
+                // These commands contain a caller themselves. Refusing to nest them bounds the recursion.
                 if let Some(&got @ (AS_CALLER | 15)) = input.first() {
                     return Err(DecodeError::Tag { field: "command with a caller", got });
                 }

@@ -7,7 +7,7 @@ use crate::model::kv::validate::Limits;
 use crate::model::lease::TTL_MAX;
 use crate::model::setting;
 
-/// Enough for two configurations and a few quorums.
+/// The maximum size of an encoded register epoch, enough for two configurations and a few quorums.
 pub const REGISTER_EPOCH_BYTES_MAX: usize = 8 << 10;
 
 impl Command {

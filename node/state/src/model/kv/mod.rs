@@ -7,21 +7,21 @@ use bytes::Bytes;
 
 use super::version::VERSION_OVERHEAD_BYTES;
 
-/// `range_end` of "every key at or above `key`".
+/// The `range_end` that selects every key at or above `key`.
 pub const FROM_KEY: &[u8] = b"\0";
 
-/// Most compares and operations of a transaction that is brief.
+/// The maximum number of compares and operations in a transaction that counts as fast to apply.
 const BRIEF_MAX: usize = 16;
-/// Longest value that is copied in no time.
+/// The maximum size of a value in a write that counts as fast to apply.
 const BRIEF_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Put {
     pub key: Bytes,
     pub value: Bytes,
-    /// 0 is no lease.
+    /// The ID of the lease to attach the key to, or 0 for no lease.
     pub lease: i64,
-    /// Answer with the version that is replaced.
+    /// Return the version that the put replaces.
     pub prev_kv: bool,
     /// Keep the value of the existing key, which must exist.
     pub ignore_value: bool,
@@ -32,11 +32,11 @@ pub struct Put {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DeleteRange {
     pub range: KeyRange,
-    /// Answer with the versions that are deleted.
+    /// Return the versions that are deleted.
     pub prev_kv: bool,
 }
 
-/// Compares, then one of two lists of operations, atomically.
+/// An atomic transaction: it evaluates the compares, and then runs one of two lists of operations.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Txn {
     pub compares: Vec<Compare>,
@@ -44,8 +44,8 @@ pub struct Txn {
     pub failure: Vec<TxnOp>,
 }
 
-/// One operation of a transaction. A wire operation without a request has no form here: the API layer answers it with
-/// [`crate::StateError::KeyNotFound`], as etcd does.
+/// One operation of a transaction. The API layer rejects an operation without a request with [`crate::StateError::KeyNotFound`], as
+/// etcd does.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TxnOp {
     Range(Range),
@@ -54,7 +54,7 @@ pub enum TxnOp {
     Txn(Txn),
 }
 
-/// Holds if it holds for every key of `range` (of one key: for the key, absent counting as zeros).
+/// A condition that must hold for every key in `range`. For a single key that does not exist, all numbers count as 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Compare {
     pub range: KeyRange,
@@ -62,7 +62,7 @@ pub struct Compare {
     pub target: CompareTarget,
 }
 
-/// How what is stored must relate to what is given.
+/// The required relation of the stored field to the given operand.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CompareResult {
     Equal,
@@ -71,13 +71,13 @@ pub enum CompareResult {
     NotEqual,
 }
 
-/// What is compared, with what is given.
+/// The field to compare, with the operand.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CompareTarget {
     Version(i64),
     CreateRevision(i64),
     ModRevision(i64),
-    /// Never holds for a missing key.
+    /// A comparison of the value. It never holds for a missing key.
     Value(Bytes),
     Lease(i64),
 }
@@ -86,15 +86,15 @@ pub enum CompareTarget {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Range {
     pub range: KeyRange,
-    /// 0 (or below) reads the current revision.
+    /// The revision to read. 0 or a negative number reads the current revision.
     pub revision: i64,
-    /// Most keys to return; 0 is no limit.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: i64,
     pub sort_order: SortOrder,
     pub sort_target: SortTarget,
     pub keys_only: bool,
     pub count_only: bool,
-    /// Filters on revisions, inclusive; 0 is no filter.
+    /// The four revision filters are inclusive, and 0 disables a filter.
     pub min_mod_revision: i64,
     pub max_mod_revision: i64,
     pub min_create_revision: i64,
@@ -121,8 +121,8 @@ pub enum SortTarget {
 
 /// A set of keys in etcd's notation.
 ///
-/// `range_end` empty: just `key`. `range_end` = [`FROM_KEY`]: every key at or above `key`. Else `[key, range_end)`,
-/// empty when `range_end` ≤ `key`.
+/// If `range_end` is empty, the set is the single key `key`. If it is [`FROM_KEY`], the set is every key at or above `key`. Otherwise
+/// the set is `[key, range_end)`, which is empty when `range_end` ≤ `key`.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct KeyRange {
     pub key: Bytes,
@@ -130,7 +130,7 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
-    /// Just `key`.
+    /// The range that contains only `key`.
     pub fn one(key: impl Into<Bytes>) -> KeyRange {
         KeyRange { key: key.into(), range_end: Bytes::new() }
     }
@@ -140,7 +140,7 @@ impl KeyRange {
         KeyRange { key: key.into(), range_end: range_end.into() }
     }
 
-    /// Every key that begins with `prefix`; every key at all for the empty one.
+    /// The range of all keys that begin with `prefix`. An empty prefix selects every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> KeyRange {
         let prefix = prefix.into();
         let mut end = prefix.to_vec();
@@ -171,14 +171,14 @@ impl KeyRange {
         key >= &self.key[..] && (self.range_end == FROM_KEY || key < &self.range_end[..])
     }
 
-    /// Whether no key can be in it.
+    /// Whether the range cannot contain any key.
     pub fn is_empty(&self) -> bool {
         !self.is_one() && self.range_end != FROM_KEY && self.range_end <= self.key
     }
 }
 
 impl Range {
-    /// The keys whose current values it reads. `None` at a fixed revision, which no later write can change.
+    /// The keys whose current values this request reads. `None` for a read at a fixed revision, which no later write can change.
     pub(crate) fn current_keys(&self) -> Option<&KeyRange> {
         (self.revision <= 0).then_some(&self.range)
     }
@@ -196,7 +196,7 @@ impl Put {
 }
 
 impl Txn {
-    /// Visits the keys whose current values it compares or reads, in both branches and at every depth.
+    /// Visits the keys whose current values the transaction compares or reads, in both branches and at every depth.
     pub(crate) fn visit_current_keys(&self, visit: &mut impl FnMut(&KeyRange)) {
         self.compares.iter().for_each(|compare| visit(&compare.range));
         for op in self.success.iter().chain(&self.failure) {
@@ -208,7 +208,7 @@ impl Txn {
         }
     }
 
-    /// Of the branch that grows the state more.
+    /// An upper bound on the bytes that the transaction adds to the state, whichever branch runs.
     pub(crate) fn growth(&self, value_bytes: &dyn Fn(&[u8]) -> u64) -> u64 {
         let of = |ops: &[TxnOp]| -> u64 {
             let each = ops.iter().map(|op| match op {
@@ -240,8 +240,8 @@ impl Txn {
         })
     }
 
-    /// Whether it can be answered from a view without the log: both branches hold ranges only. A nested transaction
-    /// makes it a write, as in etcd, even one of ranges only.
+    /// Whether both branches have only ranges, so that a view can answer the transaction without the log. As in etcd, a nested
+    /// transaction makes it a write, even if the nested transaction only reads.
     pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             TxnOp::Range(_) => true,

@@ -15,7 +15,7 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 const NAME_BYTES_MAX: usize = 1_024;
-/// Limits users and roles instead of the storage quota, which must not keep an administrator from logging in to free space.
+/// Users and roles have this limit and are exempt from the storage quota, so that an administrator can log in to free space.
 const STORE_BYTES_MAX: u64 = 16 << 20;
 /// Each start of a member adds at most one key. Tokens of a dropped key need a new login.
 const TOKEN_KEYS_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! What a caller may do in one state.
+//! Checks a caller's permissions in one state.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::storage::state::State;
 pub struct Rights<'a> {
     store: &'a AuthStore,
     leases: &'a Leases,
-    /// `None` permits everything.
+    /// The caller's roles, or `None` if the caller may do everything.
     roles: Option<&'a BTreeSet<Bytes>>,
 }
 
@@ -45,8 +45,8 @@ impl<S> State<S> {
         Ok(Rights { store, leases: &self.leases, roles: roles.filter(|roles| !roles.contains(ROOT)) })
     }
 
-    /// A stored answer is found by a hash that a caller can make collide, so the keys in it need their own check. The answer
-    /// of a command that was just authorized and executed always passes.
+    /// Checks that the caller may read the keys in a response. A retry finds a stored response by a hash that a caller can make
+    /// collide, so the request's own check is not enough. The response of a newly executed command always passes.
     pub(crate) fn disclose(&self, command: &Command, response: Response) -> Result<Response, StateError> {
         if let Command::As { caller, command } = command
             && matches!(**command, Command::Guarded { .. })
@@ -80,8 +80,8 @@ impl<S> State<S> {
             Command::Transaction(TransactionCommand::BeginFenced { fence, .. }) => {
                 rights()?.key(KeyAccess::Read, &fence.lock_key)
             }
-            // Members propose these on their own, and no revocation may block them. The RPCs that also lead to some of them
-            // are authorized before they propose.
+            // Members propose these commands on their own, and no revocation may block them. Where an RPC also leads to such a command,
+            // its handler authorizes the caller before it proposes.
             Command::Auth(AuthCommand::AddTokenKey { .. })
             | Command::Restore(RestoreCommand::Identify { .. })
             | Command::Transaction(_)

@@ -83,7 +83,7 @@ impl AuthStore {
         index.first_chunk().copied().map(u64::from_be_bytes)
     }
 
-    /// Follows the change of one entry. `key` is without the table's prefix.
+    /// Updates the decoded form after one entry has changed. `key` does not include the table's prefix.
     pub(crate) fn update(&mut self, key: &Bytes, before: Option<&Bytes>, after: Option<&Bytes>) {
         fn decode<T: AuthField>(value: Option<&Bytes>) -> Option<T> {
             T::get(&mut value?.clone()).ok()

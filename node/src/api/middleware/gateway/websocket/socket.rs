@@ -23,7 +23,7 @@ use crate::system::memory::budget::{BudgetExhausted, Reservation};
 const READ_BYTES: usize = 2 << 10;
 /// Longer messages are fragmented, so that the library never holds a copy of a whole response.
 const FRAGMENT_BYTES: usize = 16 << 10;
-/// The charge for an idle socket.
+/// The memory that an idle socket is charged for.
 pub(super) const BUFFER_BYTES: usize = 2 * FRAGMENT_BYTES;
 /// The header and mask of a control frame.
 const CONTROL_OVERHEAD_BYTES: usize = 6;

@@ -13,7 +13,7 @@ use crate::model::codec::{DecodeError, get_u64, put_u64};
 use crate::model::transaction::codec::{get_history, get_list, put_history, put_list, read};
 use crate::storage::catalog::{Catalog, Table};
 
-/// A history that this cluster was restored from. It began the records above the previous one's `last_number`.
+/// A history that this cluster was restored from. That history began the records above the previous history's `last_number`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PastHistory {
     pub history: ClusterHistory,
@@ -39,7 +39,7 @@ pub(super) fn issuer(lineage: &[PastHistory], number: u64) -> Option<ClusterHist
 }
 
 impl Catalog {
-    /// Oldest first.
+    /// The histories that this cluster was restored from, oldest first.
     pub(super) fn lineage(&self) -> Vec<PastHistory> {
         self.get(Table::Transactions, &[LINEAGE]).map_or_else(Vec::new, |value| read(value, get_lineage))
     }

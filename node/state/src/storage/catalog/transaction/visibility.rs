@@ -18,7 +18,7 @@ use crate::storage::catalog::{Catalog, Table};
 /// Collects the prepared transactions that write to the keys of a request.
 struct PreparedWriters<'a> {
     catalog: &'a Catalog,
-    /// Each share is decoded once.
+    /// The keys that each transaction writes, cached so that each share is decoded only once.
     written: BTreeMap<TransactionId, BTreeSet<Bytes>>,
     found: BTreeSet<TransactionId>,
 }
