@@ -196,6 +196,26 @@ impl LogReplay {
             }
             RestoreTarget::Latest | RestoreTarget::Revision(_) => {}
         }
+        // At the end of the archive, a prepared share may be the only copy of a committed write, so it must stay.
+        if target != RestoreTarget::Latest && state.view.revision() < end.revision {
+            state.discard_unapplied_transactions(target);
+        }
         Ok(state)
+    }
+}
+
+impl ReplayedState {
+    /// A prepared share would be committed after the restore, which would take the keys past the target.
+    fn discard_unapplied_transactions(&mut self, target: RestoreTarget) {
+        let (view, discarded) = self.view.without_unapplied_transactions(matches!(target, RestoreTarget::Time(_)));
+        self.view = view;
+        if !discarded.is_empty() {
+            let ids: Vec<_> = discarded.iter().map(ToString::to_string).collect();
+            self.warnings.push(format!(
+                "{target}: these cross-cluster transactions were prepared but not yet applied, so they are left out, although other \
+                 participants may have committed them: {}",
+                ids.join(", ")
+            ));
+        }
     }
 }

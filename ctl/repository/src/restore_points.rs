@@ -25,7 +25,7 @@ pub struct RestoreSelector {
     /// The state at this time, with a time zone offset, such as 2027-01-31T12:00:00Z
     #[arg(long, value_name = "TIME")]
     pub to_time: Option<Timestamp>,
-    /// Consider only this history
+    /// Consider only this history. Required if the repository has data of unrelated clusters
     #[arg(long)]
     pub history: Option<HistoryId>,
 }
@@ -52,7 +52,7 @@ pub struct RestorePoints {
     pub inventory: Inventory,
     /// The ranges of the log archive, oldest first within each history.
     windows: Vec<HistoryWindow>,
-    listings: BTreeMap<HistoryId, ArchiveListing>,
+    pub(crate) listings: BTreeMap<HistoryId, ArchiveListing>,
 }
 
 impl HistoryWindow {
@@ -195,13 +195,15 @@ impl RestorePoints {
     }
 
     fn at(&self, selector: &RestoreSelector, target: RestoreTarget) -> Result<RestorePoint<'_>> {
+        // This fails if the repository has unrelated clusters. Which of them covers the target does not show which one is meant.
+        let newest = self.history(selector.history)?;
         let backups = self.inventory.backups.iter().filter(|backup| !backup.health.is_failed());
         let backups = backups.map(|backup| (HistoryWindow::of_backup(backup), RestorePoint::Backup(backup)));
         let archived = self.windows.iter().map(|window| (*window, RestorePoint::Archive(window.history, target)));
         let mut matching = backups.chain(archived).filter(|(window, _)| selector.is_within(window));
         let Some((best, point)) = matching.next_back() else {
             // The replay explains whether the target is in a gap or outside the archive.
-            let history = self.history(selector.history)?.filter(|history| self.archived(*history).is_some());
+            let history = newest.filter(|history| self.archived(*history).is_some());
             return history.map(|history| RestorePoint::Archive(history, target)).ok_or_else(|| {
                 TargetOutsideWindow
                     .error(format!("{target} is in no backup or archived log: see `quoratectl backup list`"))
@@ -265,6 +267,23 @@ impl Repository {
 mod tests {
     use super::*;
     use crate::BackupHealth;
+
+    #[test]
+    fn a_target_needs_a_history_if_the_repository_has_unrelated_clusters() {
+        let [orders, billing] = [1, 2].map(|id| HistoryId { dataset_id: id, incarnation: 1, cluster_id: id });
+        let mut points = RestorePoints::default();
+        for (history, to_revision) in [(orders, 5), (billing, 20)] {
+            let window = ArchiveWindow { from_revision: 1, to_revision, from_us: 0, to_us: to_revision.unsigned_abs() };
+            points.windows.push(HistoryWindow::of_archive(history, window));
+        }
+        let by_time = RestoreSelector { to_time: Some(timestamp(15)), ..RestoreSelector::default() };
+        for selector in [RestoreSelector { to_revision: Some(15), ..RestoreSelector::default() }, by_time] {
+            let target = selector.target().unwrap();
+            assert_eq!(points.at(&selector, target).unwrap_err().reason, AmbiguousHistory);
+            let named = RestoreSelector { history: Some(billing), ..selector };
+            assert_eq!(points.at(&named, target).unwrap(), RestorePoint::Archive(billing, target));
+        }
+    }
 
     #[test]
     fn an_archive_that_ended_before_a_rollback_is_not_the_default() {

@@ -3,7 +3,8 @@ use quorate_archive::RestoreTarget::{Latest, Revision, Time};
 use quorate_archive::{
     ArchiveError, ArchiveName, LogReplay, LogSegment, ReplayedState, RestoreTarget, decode_object, encode_object,
 };
-use quorate_state::{Command, Put};
+use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
+use quorate_state::{BeginTransaction, Command, Put, TransactionCommand, Txn, TxnOp};
 
 use crate::recorder::{LogRecorder, SECOND, put};
 
@@ -97,4 +98,44 @@ fn any_changed_byte_or_wrong_name_is_detected() {
     assert_eq!(name.to_string(), "0000000000000003-0000000000000006-0000000006000000-12.after-2");
     assert_eq!(segment.check(&name), Ok(()));
     assert!(segment.check(&ArchiveName { revision: 13, ..name }).is_err());
+}
+
+#[test]
+fn a_transaction_that_is_applied_after_the_target_is_left_out() {
+    let (mut log, own) = (LogRecorder::new(), ClusterHistory { cluster: 1, incarnation: 1 });
+    let message = Addressed { id: TransactionId { coordinator: own, number: 2 }, to: own, own };
+    let participants = vec![Enlisted { name: "own".to_owned(), history: own, ..Enlisted::default() }];
+    let protocol = Protocol::TwoPhase;
+    let begin =
+        BeginTransaction { client_id: None, request_hash: 0, now_ms: 1, lock_wait_ms: 0, protocol, participants };
+    let share = Txn { success: vec![TxnOp::Put(put("late"))], ..Txn::default() };
+    let step = |step| Command::Transaction(TransactionCommand::step(1, 2, step));
+    let prepare =
+        TransactionCommand::Prepare { message, now_ms: 1, began_ms: 1, waits: false, share, acceptors: Vec::new() };
+    // Entries 2 to 8. Another write makes revision 2 while the share is prepared.
+    for command in [
+        Command::Transaction(TransactionCommand::Begin(begin)),
+        step(CoordinatorStep::Prepare),
+        Command::Transaction(prepare),
+        Command::Put(put("other")),
+        step(CoordinatorStep::Decide { results: vec![Bytes::new()] }),
+        step(CoordinatorStep::Commit),
+        Command::Transaction(TransactionCommand::Commit(message)),
+    ] {
+        log.apply(&command);
+    }
+    for (case, target, end, is_kept) in [
+        ("prepared before an earlier write", Revision(1), 8, false),
+        ("committed as the next revision", Revision(2), 8, false),
+        ("decided after the time", Time(5 * SECOND), 8, false),
+        ("decided before the time", Time(7 * SECOND), 8, true),
+        ("open at the end of the archive", Revision(2), 7, true),
+    ] {
+        let (mut replay, segment) = (LogReplay::new(log.states[1].clone(), log.mark(1), target), log.segment(1, end));
+        replay.push(&segment).unwrap();
+        let ReplayedState { view, warnings, .. } = replay.finish(&segment.name(1)).unwrap();
+        let (catalog, open) = (view.catalog(), u64::from(is_kept));
+        assert_eq!((catalog.in_doubt_count(), catalog.open_transaction_count()), (open, open), "{case}");
+        assert_eq!(warnings.concat().contains(&message.id.to_string()), !is_kept, "{case}");
+    }
 }

@@ -1,6 +1,6 @@
 //! Builds the contents of a backup from a view.
 
-use quorate_patterns::ClusterHistory;
+use quorate_patterns::{ClusterHistory, TransactionId};
 
 use super::View;
 use crate::model::kv::KeyRange;
@@ -12,6 +12,14 @@ impl View {
         let catalog = self.catalog();
         let dataset_id = catalog.dataset_id().unwrap_or_default();
         ImageSource { revision: self.revision(), incarnation: catalog.incarnation(), dataset_id }
+    }
+
+    /// This state without the cross-cluster transactions that could still change its keys, and the IDs of the prepared ones.
+    /// With `keeps_committed`, a transaction stays if this cluster has already decided to commit it.
+    pub fn without_unapplied_transactions(&self, keeps_committed: bool) -> (View, Vec<TransactionId>) {
+        let mut state = self.state().clone();
+        let discarded = state.discard_unapplied(keeps_committed);
+        (View::of(state), discarded)
     }
 
     /// The settings, transactions, users and roles of the cluster with this ID.

@@ -1,12 +1,12 @@
-//! Replaces the transaction tables with those of a backup.
+//! Prepares the transaction tables for a restore, and replaces them with the tables of a backup.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_patterns::{ClusterHistory, CoordinatorNote, ParticipantState, ParticipantTables};
+use quorate_patterns::{ClusterHistory, CoordinatorNote, ParticipantState, ParticipantTables, TransactionId};
 
 use crate::model::transaction::codec::{put_record, write};
-use crate::storage::catalog::transaction::coordinator::{LINEAGE, REPLACED_OUTCOME};
+use crate::storage::catalog::transaction::coordinator::{LINEAGE, OPEN, REPLACED_OUTCOME};
 use crate::storage::catalog::transaction::export::{ExportedTransactions, get_whole};
 use crate::storage::catalog::transaction::lineage::put_lineage;
 use crate::storage::catalog::transaction::participant::id_key;
@@ -15,6 +15,30 @@ use crate::storage::state::State;
 use crate::storage::store::Store;
 
 impl<S: Store> State<S> {
+    /// Removes the prepared shares, this cluster's records of them, and all undecided records, as if those transactions had not
+    /// begun. Returns the IDs of the shares. With `keeps_committed`, a share stays if this cluster has already decided to commit it.
+    ///
+    /// No log entry does this. It is for a copy of the state that is about to become a backup.
+    pub(crate) fn discard_unapplied(&mut self, keeps_committed: bool) -> Vec<TransactionId> {
+        let (catalog, mut discarded) = (self.catalog.clone(), Vec::new());
+        for (id, share) in catalog.in_doubt(TransactionId::default()) {
+            let record = catalog.transaction(id.number).filter(|_| share.history == id.coordinator);
+            if keeps_committed && record.as_ref().is_some_and(|(record, _)| record.decision() == Some(true)) {
+                continue;
+            }
+            share.keys.iter().for_each(|key| self.set_lock(key, None));
+            self.set_participation(id, None);
+            if record.is_some() {
+                self.keep(OPEN, id.number, None);
+            }
+            discarded.push(id);
+        }
+        for (number, _) in catalog.transactions(false, 0).filter(|(_, record)| record.is_voting()) {
+            self.keep(OPEN, number, None);
+        }
+        discarded
+    }
+
     /// A cluster that is overwritten with its own backup may be the only one that knows how the open transactions ended.
     fn keep_replaced_outcomes(&mut self, exported: &ExportedTransactions, replaced: &Catalog) {
         let records = exported.open_records().map(|(id, record)| (id, record.began_ms));
