@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use quorate_backup::BackupFile;
 use quorate_process::note;
 use quorate_repository::FailureReason::{InvalidConfiguration, NoBackup};
 use quorate_repository::{RepositoryError, RestorePoint, RestoreSelector, Scratch};
+use quorate_state::transaction::prepared_transactions;
 
 use super::job::{BackupJobArgs, progress};
 use super::report::CommandReport;
@@ -77,12 +78,34 @@ impl RestoreBackupArgs {
             let path = scratch.join("backup.db");
             (download(&self.job, &self.selector, &path).await?, files::open(&path, false)?.1)
         };
+        self.ensure_ends_at_revision(&backup)?;
+        let of_history = report.history.map(|history| format!(" of history {history}")).unwrap_or_default();
+        let mut label = backup.label(format!("{}{of_history}", report.text));
+        label.time_us = report.time.map_or(label.time_us, |time| time.as_microsecond().unsigned_abs());
+        // A history contains the ID of its cluster, so choosing one names that cluster.
+        let from_cluster = self.options.from_cluster.or(self.selector.history.map(|history| history.cluster_id));
+        let options = RestoreOptions { from_cluster, ..self.options };
         let sent = |sent, all| note(&format!("{sent} of {all} keys are sent"));
-        let restored = restore(create::connect(connection).await?, &backup, self.options, sent).await?;
+        let restored = restore(create::connect(connection).await?, &backup, &label, options, sent).await?;
+        let text = format!("{}: {restored}", report.text);
         report.warnings.retain(|warning| !restored.warnings.contains(warning));
         report.warnings.extend(restored.warnings);
-        let text = format!("{}: {} keys are restored, at revision {}", report.text, restored.keys, restored.revision);
-        Ok(CommandReport { text, keys: Some(restored.keys), revision: Some(restored.revision), ..report })
+        let revision = (!restored.is_dry_run).then_some(restored.revision);
+        Ok(CommandReport { text, keys: Some(restored.keys), revision, changes: restored.changes, ..report })
+    }
+
+    /// A backup or the end of the archive can have a prepared transaction, which the target would complete after the restore.
+    fn ensure_ends_at_revision(&self, backup: &BackupFile) -> Result<()> {
+        let prepared = prepared_transactions(&backup.extension().transactions);
+        if let Some((revision, id)) = self.selector.to_revision.zip(prepared.first()).filter(|_| self.options.overwrite)
+        {
+            bail!(
+                "--to-revision {revision}: transaction {id} is prepared at that revision and could change keys after the restore, \
+                 so nothing was restored: try again when the log archive has a later revision, or accept the transaction by \
+                 omitting --to-revision or using --backup"
+            );
+        }
+        Ok(())
     }
 }
 
@@ -138,6 +161,14 @@ async fn download(
     {
         report.warnings.extend(points.stranded_writes(history, revision));
     }
-    let cluster_version = BackupFile::open(path, true).ok().and_then(|file| files::cluster_version(&file));
+    let file = BackupFile::open(path, true).ok();
+    if let Some((revision, file)) = selector.to_revision.zip(file.as_ref())
+        && !prepared_transactions(&file.extension().transactions).is_empty()
+    {
+        let effect =
+            "they may be the only copy of committed writes, so they are kept and can change keys after the restore";
+        report.warnings.push(format!("transactions are prepared at revision {revision}: {effect}"));
+    }
+    let cluster_version = file.as_ref().and_then(files::cluster_version);
     Ok(CommandReport { found: Some(true), cluster_version, ..report })
 }

@@ -67,7 +67,7 @@ impl<'a> AuthenticatedUpgrade<'a> {
             users::remove(&self.cluster.connect_as_root(leader).await?, USER).await?;
             let token = users::login(&self.cluster.connect(follower).await?, users::ROOT).await?;
             let before = self.cluster.status(leader).await?.revision;
-            self.cluster.backup(self.programs, &["restore", "--overwrite"], &file).await?;
+            self.cluster.backup(self.programs, &["restore", "--overwrite", "--add-users"], &file).await?;
             ensure!(contents::of_cluster(&self.cluster).await? == saved, "the restored keys or users differ");
             ensure!(self.cluster.status(leader).await?.revision > before, "the restore did not raise the revision");
             self.expect_everywhere(&token, ALLOWED_KEY, Code::Unauthenticated).await?;

@@ -1,4 +1,4 @@
-//! The bucket `quorate`: what a backup holds beyond etcd's format. etcd ignores it.
+//! The bucket `quorate`: the contents of a backup that etcd's format lacks. etcd ignores this bucket.
 
 use std::collections::BTreeMap;
 
@@ -35,9 +35,12 @@ pub struct BackupOrigin {
     pub dataset_id: u64,
     #[prost(int64, tag = "7")]
     pub revision: i64,
-    /// What may be missing from the backup.
+    /// Warnings about data that may be missing from the backup.
     #[prost(string, repeated, tag = "8")]
     pub warnings: Vec<String>,
+    /// When a running member took the backup, in Unix microseconds. 0 for other backups and before release 0.4.
+    #[prost(uint64, tag = "9")]
+    pub time_us: u64,
 }
 
 /// Empty for snapshots of etcd and backups of release 0.1.
@@ -66,8 +69,16 @@ impl BackupExtension {
             dataset_id: source.dataset_id,
             revision: source.revision,
             warnings,
+            time_us: 0,
         });
         BackupExtension { origin, registers, settings: image.settings, transactions: image.transactions.into() }
+    }
+
+    /// Records when the backup was taken, in Unix microseconds.
+    #[must_use]
+    pub fn taken_at(mut self, time_us: u64) -> BackupExtension {
+        self.origin.iter_mut().for_each(|origin| origin.time_us = time_us);
+        self
     }
 
     /// The origin's warnings, and one for each open transaction.

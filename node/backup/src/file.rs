@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb;
 use quorate_state::auth::AuthImage;
+use quorate_state::restore::SourceLabel;
 use quorate_state::{ImageSource, KeyValue, RestoreImage};
 
 use crate::extension::{self, BackupExtension};
@@ -118,6 +119,7 @@ impl Living<'_> {
             settings: self.file.extension.settings.clone(),
             transactions: self.file.extension.transactions.to_vec(),
             auth: self.file.auth.encode(),
+            label: None,
         })
     }
 
@@ -153,6 +155,11 @@ impl BackupFile {
         BackupFile::read(Box::new(file), bytes, skip_checksum)
     }
 
+    /// Describes this backup under `name`, with the time at which it was taken if the file records that.
+    pub fn label(&self, name: String) -> SourceLabel {
+        SourceLabel { name, time_us: self.extension.origin.as_ref().map_or(0, |origin| origin.time_us) }
+    }
+
     pub(crate) fn read(
         source: Box<dyn PageSource>,
         bytes: u64,
@@ -181,7 +188,7 @@ impl BackupFile {
             leases.insert(lease.id, lease.ttl);
         }
         let (mut extension, mut omitted) = (BackupExtension::default(), Vec::new());
-        // Only etcd lists members. It keeps our bucket when it is restored from our backup, but never updates it.
+        // Only etcd lists members. After etcd is restored from a Quorate backup, it keeps the `quorate` bucket but never updates it.
         if pages.entries_of("members")?.is_empty() {
             for TreeEntry { page, key, value, .. } in pages.entries_of(extension::BUCKET)? {
                 extension.read_entry(page, &key, value)?;
@@ -212,7 +219,7 @@ impl BackupFile {
         self.term
     }
 
-    /// What is missing from the backup, cannot be restored, or needs attention after a restore.
+    /// Warnings about data that is missing from the backup, cannot be restored, or needs attention after a restore.
     pub fn warnings(&self) -> Vec<String> {
         [self.omitted.clone(), self.extension.warnings()].concat()
     }
@@ -263,6 +270,17 @@ fn check_storage_version(version: &str) -> Result<(), BackupError> {
         Some(found) if found > ETCD_STORAGE_MAX => Err(BackupError::Newer(format!("etcd storage version {version}"))),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Returns the warning about restored users, or `None` if there are none.
+pub fn users_warning<'a>(users: impl Iterator<Item = &'a Bytes>) -> Option<String> {
+    let names: Vec<_> = users.map(|name| name.escape_ascii().to_string()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "these users have the passwords and roles of the backup, even if they were changed or deleted since: {}",
+            names.join(", ")
+        )
+    })
 }
 
 /// Returns the warning about restored leases, or `None` if there are none.

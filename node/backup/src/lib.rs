@@ -18,7 +18,7 @@ mod users;
 
 pub use contents::Contents;
 pub use extension::{BackupExtension, BackupOrigin};
-pub use file::{BackupError, BackupFile, Living, SavedVersion, lease_warning};
+pub use file::{BackupError, BackupFile, Living, SavedVersion, lease_warning, users_warning};
 pub use key_hash::KeyHash;
 pub use partial::write;
 pub use records::{Backup, STORAGE_VERSION, stored};

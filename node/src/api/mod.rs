@@ -27,6 +27,7 @@ use quorate_proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_proto::etcdserverpb::watch_server::WatchServer;
 use quorate_proto::health::v1::health_server::HealthServer;
 use quorate_proto::quorate::v1::archive_server::ArchiveServer;
+use quorate_proto::quorate::v1::history_server::HistoryServer;
 use quorate_proto::quorate::v1::participant_server::ParticipantServer;
 use quorate_proto::quorate::v1::register_server::RegisterServer;
 use quorate_proto::quorate::v1::restore_server::RestoreServer;
@@ -83,7 +84,7 @@ const OPEN_POLL: Duration = Duration::from_millis(20);
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 const VERSION_POLL: Duration = Duration::from_millis(100);
 
-/// Sockets, bound already.
+/// The bound sockets of the client, admin and metrics ports.
 #[derive(Debug)]
 pub struct Listeners {
     pub client: Vec<(TcpListener, Mode)>,
@@ -101,13 +102,15 @@ pub struct Options {
     pub allowed_origins: Vec<String>,
     pub limits: Limits,
     pub election_timeout: Duration,
-    /// How often an idle watcher that asked for it is told the revision.
+    /// The interval between progress notifications to an idle watcher that asked for them.
     pub progress_notify_every: Duration,
-    /// Notified when client connections are accepted.
+    /// The systemd socket that is notified when the member starts to accept client connections.
     pub notify_socket: Option<String>,
     /// The limit on learners added through the etcd API. It does not apply to the operator.
     pub learners_max: usize,
     pub authenticator: Arc<Authenticator>,
+    /// Whether the member was started as the operator starts it: as a seed that awaits activation, or with URLs to join.
+    pub has_operator: bool,
 }
 
 impl Options {
@@ -122,6 +125,7 @@ impl Options {
             notify_socket: args.notify_socket.clone(),
             learners_max: args.max_learners,
             authenticator: Arc::new(Authenticator::open(&args.auth)?),
+            has_operator: args.await_activation || !args.join_urls.is_empty(),
         })
     }
 }
@@ -141,12 +145,12 @@ struct Inner {
     registers: Registers,
     readiness: Readiness,
     scans: Scans,
-    /// Calls on the client port.
+    /// The metrics of the calls on the client port.
     calls: Arc<CallCounts>,
     connections: Connections,
 }
 
-/// Whether a learner serves a call. It does if the call asks for its local state.
+/// Whether a learner may serve a call. A learner serves only calls that ask for its local state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ForLearner {
     Allowed,
@@ -230,7 +234,7 @@ impl Api {
         &self.0.calls
     }
 
-    /// Whether a client's call may be answered at all.
+    /// Fails if this member cannot serve the call, for example because it was removed or the call requires a leader.
     fn admit(&self, metadata: &MetadataMap, learner: ForLearner) -> Result<(), Status> {
         let status = self.handle().status();
         if !status.is_activated {
@@ -305,7 +309,7 @@ pub async fn serve(
     tokio::spawn(cluster::ask_for_vote(api.clone()));
     tokio::spawn(api.0.transactions.clone().coordinate());
     tokio::spawn(api.0.transactions.clone().settle_doubts());
-    // Base64 makes four bytes of three.
+    // Base64 encodes three bytes as four.
     let json_bytes_max = api.options().max_request_bytes / 3 * 4 + REQUEST_OVERHEAD_BYTES;
     let gateway = Arc::new(GatewayOptions { json_bytes_max, allowed_origins: api.options().allowed_origins.clone() });
     let client = client_routes(&api);
@@ -370,7 +374,7 @@ async fn open(api: Api, door: tokio::sync::watch::Sender<bool>) {
         tracing::warn!("whoever waits at NOTIFY_SOCKET={socket} is not told that this member serves: {error}");
     }
     serves.await;
-    // Scripts and test frameworks for etcd wait for these words.
+    // Scripts and test frameworks written for etcd wait for this log message.
     tracing::info!("ready to serve client requests");
 }
 
@@ -402,6 +406,7 @@ fn client_routes(api: &Api) -> Routes {
         .add_service(server!(ParticipantServer, api.clone()))
         .add_service(server!(RegisterServer, api.clone()))
         .add_service(server!(ArchiveServer, api.clone()))
+        .add_service(server!(HistoryServer, api.clone()))
         .add_service(server!(RestoreServer, api.clone()))
         .add_service(server!(HealthServer, api.clone()));
     with_http(reflection::add_to(routes, api), api)

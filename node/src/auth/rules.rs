@@ -8,7 +8,7 @@ use AccessRule::{AdminPort, Identified, InHandler, LocalRoot, Open, Participant,
 const RULES: &[(&str, AccessRule, &[&str])] = &[
     ("etcdserverpb.KV", User, &["Range", "RangeStream", "Put", "DeleteRange", "Txn"]),
     ("etcdserverpb.KV", Root, &["Compact"]),
-    // Clients expect a refusal as the cancellation of one watcher.
+    // Clients expect a denial to cancel a single watcher, not to end the stream.
     ("etcdserverpb.Watch", InHandler, &["Watch"]),
     ("etcdserverpb.Lease", User, &["LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases"]),
     ("etcdserverpb.Cluster", Identified, &["MemberList"]),
@@ -29,12 +29,13 @@ const RULES: &[(&str, AccessRule, &[&str])] = &[
     // A participant in doubt must always be able to learn the outcome. These reveal no keys or values.
     ("quorate.v1.Participant", Open, &["Identify", "Fate", "Inspect"]),
     ("quorate.v1.Participant", Participant, &["Prepare", "Agree", "GiveWay"]),
-    // Anyone may repeat a decision that is already applied.
+    // Any caller may repeat a decision that is already applied.
     ("quorate.v1.Participant", InHandler, &["Decide"]),
-    ("quorate.v1.Restore", Root, &["Stage", "BumpRevision"]),
+    ("quorate.v1.Restore", Root, &["Stage", "WriteRegister", "BumpRevision"]),
     // An installation invalidates the credentials with which it is retried.
     ("quorate.v1.Restore", InHandler, &["Install"]),
     ("quorate.v1.Archive", Root, &["Snapshot", "ReadLog", "ReadRegisters"]),
+    ("quorate.v1.History", User, &["Changes"]),
     ("quorate.admin.v1.Admin", AdminPort, &["Status", "Probe", "Activate", "Configure", "TransferLeader"]),
     ("quorate.admin.v1.Admin", AdminPort, &["AddLearner", "Promote", "Demote", "Remove", "Swap"]),
     ("grpc.health.v1.Health", Open, &["Check", "Watch"]),

@@ -5,19 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 use quorate_member::replication::FAILURE_DOMAIN;
 use quorate_register::FixedQuorum;
 use quorate_register::quorum::FIXED_MAX;
+pub(crate) use quorate_state::restore::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS, UNCONFIRMED_PARTICIPANT};
 
 use crate::config::{consistency, synchronous};
 use crate::tls;
 
 const FAILURE_DOMAIN_BYTES_MAX: usize = 253;
-
-/// `participant/NAME`: the client URLs of another cluster that takes part in transactions.
-pub(crate) const PARTICIPANT: &str = "participant/";
 const PARTICIPANT_BYTES_MAX: usize = 253;
-/// `participant-tls/NAME`: the cluster name and CAs that authenticate that participant's members.
-pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
-/// `participant-secret/NAME`: a shared secret with which the two clusters authenticate each other. It is never displayed.
-pub(crate) const PARTICIPANT_SECRET: &str = "participant-secret/";
 
 /// If set to `refused`, the cluster neither starts nor joins cross-cluster transactions, because it is about to stop.
 /// Open transactions continue.
@@ -43,6 +37,7 @@ const KNOWN: &[Known] = &[
     Known { name: PARTICIPANT, check: check_participant },
     Known { name: PARTICIPANT_TLS, check: check_participant_tls },
     Known { name: PARTICIPANT_SECRET, check: check_participant_secret },
+    Known { name: UNCONFIRMED_PARTICIPANT, check: check_participant },
     Known { name: TRANSACTIONS, check: check_transactions },
     Known { name: REGISTER_QUORUM, check: check_register_quorum },
     Known { name: REGISTERS_LOST, check: check_registers_lost },

@@ -6,15 +6,17 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::{Bytes, BytesMut};
-use quorate_backup::{BackupExtension, BackupFile, directory, lease_warning};
+use quorate_backup::{BackupExtension, BackupFile, directory, lease_warning, users_warning};
 use quorate_datadir::checkpoints::{Checkpoint, CheckpointPace, Snapshots};
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS};
+use quorate_datadir::loss::DataLoss;
 use quorate_datadir::survivor::Survivor;
 use quorate_datadir::versions;
 use quorate_log::{DirectoryOwner, Log, Options, RealDisk};
 use quorate_raft::types::{ConfigId, MemberId, MemberInfo, Membership, Recovered, SnapshotMeta, Term};
 use quorate_register::{Asked, Epoch, Keeper, RegisterOwner, RegisterQuestion, Reply, Stamped, Tag};
+use quorate_state::restore::{SourceLabel, unconfirm_participants, unconfirmed_warning};
 use quorate_state::{ClusterVersion, Command, Feature, ImageSource, Machine, RestoreImage, RestorePlan};
 
 /// Keeps a batch of the largest values within the register file's limit.
@@ -36,15 +38,22 @@ pub(crate) struct SeedState {
     registers: BTreeMap<Bytes, Bytes>,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SeedOptions {
+    /// The state has this cluster version, or a higher one if the source requires it.
+    pub version_max: ClusterVersion,
+    /// Whether the new cluster may write to the transaction participants of its source.
+    pub confirms_participants: bool,
+}
+
 impl SeedState {
     /// Reads a backup file, a directory of backups, or a stopped member's data directory.
-    ///
-    /// The state has the cluster version `version_max`, or a higher one if the source requires it.
-    pub(crate) fn read(path: &Path, version_max: ClusterVersion) -> Result<SeedState> {
+    pub(crate) fn read(path: &Path, loss: DataLoss, options: SeedOptions) -> Result<SeedState> {
         if Survivor::is_at(path) {
-            return SeedState::of_survivor(&Survivor::read(path)?, version_max);
+            return SeedState::of_survivor(&Survivor::read_with(path, loss)?, path, options);
         }
-        let file = BackupFile::open(&directory::resolve(path)?, false)?;
+        let resolved = directory::resolve(path)?;
+        let file = BackupFile::open(&resolved, false)?;
         let living = file.living()?;
         // A cluster that is used only for locks can have no keys, but its revisions must still continue. Accept such a backup
         // only if its file was named explicitly.
@@ -53,22 +62,27 @@ impl SeedState {
             has_history || !living.is_empty() || !file.auth().is_empty(),
             "there is no key in the file: choose another backup"
         );
-        SeedState::new(living.image()?, living.source(), file.term(), file.extension(), file.warnings(), version_max)
+        let image = RestoreImage { label: Some(file.label(resolved.display().to_string())), ..living.image()? };
+        let mut warnings = file.warnings();
+        warnings.extend(users_warning(file.auth().users.keys()));
+        SeedState::new(image, living.source(), file.term(), file.extension(), warnings, options)
     }
 
-    pub(crate) fn of_survivor(survivor: &Survivor, version_max: ClusterVersion) -> Result<SeedState> {
+    /// `dir` is the data directory that `survivor` was read from.
+    pub(crate) fn of_survivor(survivor: &Survivor, dir: &Path, options: SeedOptions) -> Result<SeedState> {
         let (view, extension) = (&survivor.salvaged.view, &survivor.extension);
-        let image = view.image(survivor.owner.cluster_id);
-        SeedState::new(image, view.image_source(), view.applied_term(), extension, extension.warnings(), version_max)
+        let label = SourceLabel { name: format!("the data directory {}", dir.display()), time_us: 0 };
+        let image = RestoreImage { label: Some(label), ..view.image(survivor.owner.cluster_id) };
+        SeedState::new(image, view.image_source(), view.applied_term(), extension, extension.warnings(), options)
     }
 
     fn new(
-        image: RestoreImage,
+        mut image: RestoreImage,
         source: ImageSource,
         last_term: Term,
         extension: &BackupExtension,
         mut warnings: Vec<String>,
-        version_max: ClusterVersion,
+        options: SeedOptions,
     ) -> Result<SeedState> {
         let registers = &extension.registers;
         for (key, value) in registers {
@@ -76,10 +90,14 @@ impl SeedState {
             ensure!(value.len() <= quorate_register::VALUE_BYTES_MAX, "the register {key:?} is too large");
         }
         warnings.extend(lease_warning(image.leases.len()));
+        if !options.confirms_participants {
+            unconfirm_participants(&mut image.settings);
+        }
         let plan = RestorePlan { source, stamp: super::stamp()?, bump: None, overwrite: false };
-        let version = version_max.max(required_version(extension)?);
+        let version = options.version_max.max(required_version(extension)?);
         // Some clients treat a lower term as a sign of a stale member.
         let machine = Machine::restored_at(version, image, &plan, last_term.min(u32::MAX.into()) + 1)?;
+        warnings.extend(unconfirmed_warning(machine.catalog().settings("").map(|(name, _)| name)));
         Ok(SeedState { machine, warnings, registers: registers.clone() })
     }
 

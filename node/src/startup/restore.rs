@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use quorate_datadir::durable_file::write_durably;
 use quorate_datadir::layout::{FORCED, has_log};
+use quorate_datadir::loss::DataLoss;
 use quorate_datadir::survivor::Survivor;
 use quorate_datadir::swap;
 use quorate_raft::types::{MemberId, MemberInfo};
@@ -16,7 +17,8 @@ use tokio::task::block_in_place;
 
 use super::bootstrap;
 use crate::config::args::{Args, ClusterState};
-use crate::recovery::seed::{SeedMember, SeedState};
+use crate::config::settings::displayed;
+use crate::recovery::seed::{SeedMember, SeedOptions, SeedState};
 use crate::tls::Plane;
 use crate::transport::{self, ConnectionPurpose, Frame, Hello};
 
@@ -54,9 +56,11 @@ fn restore_from(args: &Args, source: &Path) -> Result<()> {
         "a restore begins with one member: list only this member in --initial-cluster, set --initial-cluster-state new, and \
          add the others with `etcdctl member add`; or start all members empty and run `quorate-backup restore`"
     );
+    let options = SeedOptions { version_max: args.version_max(), confirms_participants: args.confirm_participants };
+    let state = SeedState::read(source, DataLoss::from_flag(args.accept_data_loss), options)?;
     // Use a random cluster ID. With one derived from the flags, a leftover flag and a replaced disk would supersede the live
     // cluster.
-    install(args, SeedState::read(source, args.version_max())?, crate::random()?.max(1), id)
+    install(args, state, crate::random()?.max(1), id)
 }
 
 /// Carries out `--force-new-cluster`. The flag acts once: left in a unit file, it must not split the cluster later.
@@ -75,10 +79,16 @@ pub(super) async fn force_new_cluster(args: &Args, plane: &Plane) -> Result<()> 
         );
         return Ok(());
     }
-    let survivor = block_in_place(|| Survivor::read(&args.data_dir)).context("--force-new-cluster")?;
+    let loss = DataLoss::from_flag(args.accept_data_loss);
+    let survivor = block_in_place(|| Survivor::read_with(&args.data_dir, loss)).context("--force-new-cluster")?;
     refuse_live_quorum(args, plane, &survivor).await?;
     let (cluster_id, id) = (survivor.owner.cluster_id, MemberId(survivor.owner.member_id));
-    block_in_place(|| install(args, SeedState::of_survivor(&survivor, args.version_max())?, cluster_id, id))
+    // At another address, this may be a copy of the data directory of a member that is still running.
+    let old_urls = survivor.config.members.get(&id).map_or(&[][..], |info| &info.client_urls);
+    let has_moved = !old_urls.is_empty() && !old_urls.iter().any(|url| args.advertise_client_urls.contains(url));
+    let confirms_participants = args.confirm_participants || !has_moved;
+    let options = SeedOptions { version_max: args.version_max(), confirms_participants };
+    block_in_place(|| install(args, SeedState::of_survivor(&survivor, &args.data_dir, options)?, cluster_id, id))
         .context("--force-new-cluster")
 }
 
@@ -119,6 +129,17 @@ fn install(args: &Args, state: SeedState, cluster_id: u64, id: MemberId) -> Resu
         state.write(staging, SeedMember { cluster_id, id, info }, args.log_options(crate::random()?))
     })?;
     let (incarnation, revision) = (overview.catalog().incarnation(), overview.revision());
-    tracing::info!(incarnation, revision, "restored the data as a cluster of one member");
+    let settings: Vec<_> =
+        overview.catalog().settings("").map(|(name, value)| (name, displayed(name, value))).collect();
+    let (source, source_revision) =
+        overview.catalog().last_restore().map(|restore| (restore.label.name, restore.source_revision)).unzip();
+    tracing::info!(
+        source,
+        source_revision,
+        incarnation,
+        revision,
+        ?settings,
+        "restored the data as a cluster of one member"
+    );
     Ok(())
 }

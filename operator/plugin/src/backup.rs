@@ -29,7 +29,7 @@ pub async fn save(
 }
 
 /// # Errors
-/// The file is not a backup, no member is reachable, or the cluster already has keys.
+/// The file is not a backup, no member is reachable, or `options` do not permit the restore into this cluster.
 pub async fn restore(
     connection: &Connection,
     cluster: &str,
@@ -39,9 +39,10 @@ pub async fn restore(
     let backup = BackupFile::open(file, skip_hash_check).with_context(|| file.display().to_string())?;
     let channel = reach(connection, cluster, None).await?;
     let tell = |written, all| note(&format!("{written} of {all} keys are sent"));
-    let restored = quorate_ctl::backup::restore(channel, &backup, options, tell).await?;
+    let label = backup.label(file.display().to_string());
+    let restored = quorate_ctl::backup::restore(channel, &backup, &label, options, tell).await?;
     warn(&restored.warnings);
-    Ok(print(&format!("{cluster}: {} keys are restored, at revision {}\n", restored.keys, restored.revision))?)
+    Ok(print(&format!("{cluster}: {restored}\n"))?)
 }
 
 fn warn(warnings: &[String]) {

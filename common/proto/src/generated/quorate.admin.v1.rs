@@ -20,7 +20,7 @@ pub struct Member {
     pub client_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
-    /// old half of a joint configuration only
+    /// the member is only in the old half of a joint configuration
     #[prost(bool, tag = "6")]
     pub is_outgoing: bool,
 }
@@ -32,18 +32,18 @@ pub struct Progress {
     /// durable at that member, verified in this term
     #[prost(uint64, tag = "2")]
     pub matched: u64,
-    /// since its last answer; 18446744073709551615: never in this term
+    /// time since its last response; 18446744073709551615 if none in this term
     #[prost(uint64, tag = "3")]
     pub last_ack_age_ms: u64,
-    /// heard within the election timeout
+    /// it responded within the election timeout
     #[prost(bool, tag = "4")]
     pub active: bool,
     #[prost(bool, tag = "5")]
     pub snapshotting: bool,
-    /// of the leader's log, that it lacks; absent from members that do not tell
+    /// size of the leader's entries that it lacks; older leaders omit this
     #[prost(uint64, optional, tag = "6")]
     pub behind_bytes: ::core::option::Option<u64>,
-    /// age of the oldest entry that it lacks; absent from members that do not tell
+    /// age of the oldest entry that it lacks; older leaders omit this
     #[prost(uint64, optional, tag = "7")]
     pub behind_ms: ::core::option::Option<u64>,
 }
@@ -83,10 +83,10 @@ pub struct StatusResponse {
     /// committed and not applied yet
     #[prost(uint64, tag = "14")]
     pub pending_entries: u64,
-    /// follower: since the leader's last word; leader: 0
+    /// time since the leader's last message; 0 on the leader
     #[prost(uint64, tag = "15")]
     pub leader_contact_age_ms: u64,
-    /// seen by this process, also those that nobody won
+    /// elections that this process has seen, including those without a winner
     #[prost(uint64, tag = "16")]
     pub elections: u64,
     /// leader: index of its own no-op, else 0
@@ -129,7 +129,7 @@ pub struct StatusResponse {
     pub revision: u64,
     #[prost(uint64, tag = "32")]
     pub db_size_bytes: u64,
-    /// why this member may not speak (rot, identity), empty when sound
+    /// why this member takes no part in consensus (damaged data, wrong identity), or empty
     #[prost(string, tag = "33")]
     pub fault: ::prost::alloc::string::String,
     #[prost(bool, tag = "34")]
@@ -137,22 +137,22 @@ pub struct StatusResponse {
     /// on the volume of the log
     #[prost(uint64, tag = "35")]
     pub disk_free_bytes: u64,
-    /// nearly full: a leader refuses what grows
+    /// the volume is nearly full, so a leader refuses writes that add data
     #[prost(bool, tag = "36")]
     pub disk_low: bool,
     /// damaged parts of the log that are not repaired
     #[prost(uint64, tag = "37")]
     pub rot_open: u64,
-    /// of each kind of port
+    /// one entry for each listener role
     #[prost(message, repeated, tag = "38")]
     pub tls: ::prost::alloc::vec::Vec<TlsPlane>,
     /// leader: since it became leader of this term, else 0
     #[prost(uint64, tag = "39")]
     pub led_ms: u64,
-    /// what all members understand, as far as this one has applied
+    /// the version that all members support, as applied by this member
     #[prost(string, tag = "40")]
     pub cluster_version: ::prost::alloc::string::String,
-    /// of the cluster, as far as this member has applied; those at their default are left out
+    /// the cluster settings that differ from their defaults, as applied by this member
     #[prost(map = "string, string", tag = "41")]
     pub settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -160,10 +160,10 @@ pub struct StatusResponse {
     >,
     #[prost(message, optional, tag = "50")]
     pub registers: ::core::option::Option<RegisterStatus>,
-    /// the newest one that this member's audits found as the leader; empty: none
+    /// the latest violation that this member's audits found while it led, or empty
     #[prost(string, tag = "51")]
     pub consistency_violation: ::prost::alloc::string::String,
-    /// taken of snapshots since the start
+    /// snapshot chunks received since the process started
     #[prost(uint64, tag = "60")]
     pub snapshot_chunks: u64,
     /// leader only
@@ -180,38 +180,66 @@ pub struct StatusResponse {
     /// rises with each change of users or roles
     #[prost(uint64, tag = "71")]
     pub auth_revision: u64,
+    /// identifies the data across restores; 0 before the first backup
+    #[prost(uint64, tag = "72")]
+    pub dataset_id: u64,
+    /// absent if the cluster was never restored at cluster version 0.4 or later
+    #[prost(message, optional, tag = "73")]
+    pub last_restore: ::core::option::Option<LastRestore>,
 }
-/// Transactions across clusters that are not over, as far as this member has applied. Times in milliseconds since 1970.
+/// The latest restore or forced recovery. Times are Unix microseconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastRestore {
+    /// the incarnation that the restore began
+    #[prost(uint64, tag = "1")]
+    pub incarnation: u64,
+    /// the file, backup or log archive, as the restoring program named it; may be empty
+    #[prost(string, tag = "2")]
+    pub source: ::prost::alloc::string::String,
+    /// the revision of the backup
+    #[prost(int64, tag = "3")]
+    pub source_revision: i64,
+    /// the time that the backup represents; 0 if unknown
+    #[prost(uint64, tag = "4")]
+    pub source_time_us: u64,
+    /// when the backup was installed
+    #[prost(uint64, tag = "5")]
+    pub time_us: u64,
+    /// the number of keys in the backup
+    #[prost(uint64, tag = "6")]
+    pub keys: u64,
+}
+/// Unfinished transactions across clusters, as applied by this member. Times are in milliseconds since 1970.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransactionCounts {
     /// prepared here, and the outcome is not known yet
     #[prost(uint64, tag = "1")]
     pub in_doubt: u64,
-    /// of the oldest; 0: there is none
+    /// start of the oldest, or 0 if there is none
     #[prost(uint64, tag = "2")]
     pub in_doubt_since_ms: u64,
     /// coordinated here
     #[prost(uint64, tag = "3")]
     pub open: u64,
-    /// of the oldest; 0: there is none
+    /// start of the oldest, or 0 if there is none
     #[prost(uint64, tag = "4")]
     pub open_since_ms: u64,
     /// the participants that they need
     #[prost(string, repeated, tag = "5")]
     pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// since when the newest of all is in doubt or open; 0: there is none
+    /// start of the newest open or in-doubt transaction, or 0 if there is none
     #[prost(uint64, tag = "6")]
     pub newest_ms: u64,
 }
-/// How the cluster stands by its replication policy, the setting "synchronous".
+/// Whether the cluster meets its replication policy, the setting "synchronous".
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Replication {
     #[prost(string, tag = "1")]
     pub policy: ::prost::alloc::string::String,
-    /// every replica that the policy asks for is there
+    /// all replicas that the policy requires are available
     #[prost(bool, tag = "2")]
     pub satisfied: bool,
-    /// they are not, and writes are acknowledged without them; otherwise writes wait for them
+    /// required replicas are missing, and writes are acknowledged without waiting for them
     #[prost(bool, tag = "3")]
     pub degraded: bool,
     /// by failure domain
@@ -220,7 +248,7 @@ pub struct Replication {
     #[prost(message, repeated, tag = "5")]
     pub behind: ::prost::alloc::vec::Vec<ReplicaLag>,
 }
-/// A member that lacks something that is committed.
+/// A member that lacks committed entries.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReplicaLag {
     #[prost(uint64, tag = "1")]
@@ -229,11 +257,11 @@ pub struct ReplicaLag {
     pub failure_domain: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
     pub entries: u64,
-    /// estimated by the average entry
+    /// estimated from the average entry size
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
 }
-/// What one kind of port uses now. Never anything secret.
+/// The current TLS configuration of one listener role. It contains no secrets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TlsPlane {
     /// client | peer | admin
@@ -242,29 +270,29 @@ pub struct TlsPlane {
     /// disabled | preferred | required
     #[prost(string, tag = "2")]
     pub mode: ::prost::alloc::string::String,
-    /// of the certificate shown; empty when there is none
+    /// digest of the presented certificate, or empty if there is none
     #[prost(string, tag = "3")]
     pub leaf_sha256: ::prost::alloc::string::String,
-    /// of all authorities trusted, in the order of their file
+    /// digest of all trusted CA certificates, in file order
     #[prost(string, tag = "4")]
     pub trust_sha256: ::prost::alloc::string::String,
     /// seconds since 1970
     #[prost(int64, tag = "5")]
     pub not_after: i64,
-    /// seconds since 1970; 0 from members that do not tell
+    /// seconds since 1970; 0 from older members
     #[prost(int64, tag = "6")]
     pub not_before: i64,
 }
-/// Of the registers, as far as this member knows.
+/// The state of the registers, as far as this member knows.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterStatus {
-    /// 0: there are none yet
+    /// 0 until the registers are initialized
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// who holds them
+    /// the members that store the registers
     #[prost(uint64, repeated, tag = "2")]
     pub old_members: ::prost::alloc::vec::Vec<u64>,
-    /// who is to hold them; the same unless they are moving
+    /// the members that will store them; equal to old_members except during a move
     #[prost(uint64, repeated, tag = "3")]
     pub new_members: ::prost::alloc::vec::Vec<u64>,
     /// on this member
@@ -272,10 +300,10 @@ pub struct RegisterStatus {
     pub count: u64,
     #[prost(uint64, tag = "5")]
     pub size_bytes: u64,
-    /// why this member answers for none, empty when it does
+    /// why this member serves no registers, or empty if it serves them
     #[prost(string, tag = "6")]
     pub silent: ::prost::alloc::string::String,
-    /// prefixes whose fixed quorums are for another number of members: majorities hold
+    /// prefixes that use majorities because their fixed quorums assume another member count
     #[prost(string, repeated, tag = "7")]
     pub idle_quorums: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -504,7 +532,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.admin.v1.Admin", "Probe"));
             self.inner.unary(req, path, codec).await
         }
-        /// Membership calls are answered by the leader only (others: FAILED_PRECONDITION "not leader"), each under
+        /// Adds a learner. Only the leader accepts membership changes; other members return FAILED_PRECONDITION. Each change is a
         /// compare-and-set on the committed configuration.
         pub async fn add_learner(
             &mut self,
@@ -640,7 +668,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.admin.v1.Admin", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
-        /// Tells a seed started with --await-activation that the operator has durably recorded "bootstrapped". Durable at the member.
+        /// Tells a seed started with --await-activation that the operator has durably recorded "bootstrapped". The member stores this durably.
         pub async fn activate(
             &mut self,
             request: impl tonic::IntoRequest<super::ActivateRequest>,
@@ -715,7 +743,7 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::ProbeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status>;
-        /// Membership calls are answered by the leader only (others: FAILED_PRECONDITION "not leader"), each under
+        /// Adds a learner. Only the leader accepts membership changes; other members return FAILED_PRECONDITION. Each change is a
         /// compare-and-set on the committed configuration.
         async fn add_learner(
             &self,
@@ -749,7 +777,7 @@ pub mod admin_server {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         >;
-        /// Tells a seed started with --await-activation that the operator has durably recorded "bootstrapped". Durable at the member.
+        /// Tells a seed started with --await-activation that the operator has durably recorded "bootstrapped". The member stores this durably.
         async fn activate(
             &self,
             request: tonic::Request<super::ActivateRequest>,

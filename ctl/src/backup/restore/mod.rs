@@ -2,8 +2,12 @@
 
 mod replay;
 mod retry;
+mod review;
+mod target;
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -17,12 +21,16 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, RangeRe
 use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::register_client::RegisterClient;
 use quorate_proto::quorate::v1::restore_client::RestoreClient;
-use quorate_proto::quorate::v1::{InstallRequest, ReadRegisterRequest, StageRequest, WriteRegisterRequest};
+use quorate_proto::quorate::v1::{
+    InstallRequest, KeyChanges, ReadRegisterRequest, RestoreTarget, StageRequest, StageResponse, WriteRegisterRequest,
+};
 use quorate_state::auth::AuthImage;
+use quorate_state::restore::SourceLabel;
 use tokio::time::{Duration, Instant};
 use tonic::{Code, Response};
 
 use retry::{UNDER_WAY, patiently};
+use review::{RestoreCase, RestoreReview};
 
 /// Well below the default request limit. A larger key and value is sent alone.
 const PART_BYTES: usize = 256 << 10;
@@ -38,29 +46,67 @@ pub struct Restored {
     pub keys: usize,
     /// The revision at which the cluster continues.
     pub revision: i64,
-    /// Warnings about data that was not restored or needs attention.
+    /// Whether this is only a preview, and the cluster is unchanged.
+    pub is_dry_run: bool,
+    /// What the restore changes in the cluster.
+    pub changes: Vec<String>,
+    /// Warnings about what the restore ends, leaves out or exposes.
     pub warnings: Vec<String>,
 }
 
+impl fmt::Display for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_dry_run {
+            write!(f, "{} keys would be restored; nothing was changed", self.keys)?;
+        } else {
+            write!(f, "{} keys are restored, at revision {}", self.keys, self.revision)?;
+        }
+        self.changes.iter().try_for_each(|change| write!(f, "\n  {change}"))
+    }
+}
+
 /// The flags of every command that restores.
-#[derive(clap::Args, Clone, Copy, Debug)]
+#[derive(clap::Args, Clone, Copy, Default, Debug)]
 pub struct RestoreOptions {
     /// Continue at least this many revisions above the backup. By default the revision is derived from the time, which
     /// puts it above every revision that clients have seen. 0 turns that off, and is required to restore into etcd
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(..=1 << 60))]
     pub bump_revision: Option<u64>,
-    /// Restore into a cluster that has data. Keys and registers that are in the backup are replaced; others remain
+    /// Restore into a cluster that has data. Keys and registers that are in the backup are replaced, and others remain. All
+    /// leases, locks and watches end
     #[arg(long)]
     pub overwrite: bool,
+    /// List what the restore would change and end, without installing the backup
+    #[arg(long)]
+    pub dry_run: bool,
+    /// The hexadecimal ID of the cluster that the backup is from. Required to restore another cluster's data into a cluster that
+    /// is in use
+    #[arg(long, value_name = "ID", value_parser = parse_cluster_id)]
+    pub from_cluster: Option<u64>,
+    /// Add the backup's users and roles to a cluster that is in use, including those that were deleted since
+    #[arg(long)]
+    pub add_users: bool,
+    /// Add the backup's settings to a cluster that is in use, unless the cluster has its own value
+    #[arg(long)]
+    pub add_settings: bool,
+    /// The target replaces the cluster that the backup is from, so it may write to the same transaction participants. Do not
+    /// use it for a copy
+    #[arg(long)]
+    pub confirm_participants: bool,
 }
 
-/// `progress` periodically receives the number of keys sent and the total.
+fn parse_cluster_id(text: &str) -> Result<u64, String> {
+    u64::from_str_radix(text, 16).map_err(|_| "use at most 16 hexadecimal digits".to_owned())
+}
+
+/// The cluster's status shows `label` as the source. `progress` periodically receives the number of keys sent and the total.
 ///
 /// # Errors
-/// The cluster has data and `overwrite` is not set, the file is damaged, or the cluster refuses or fails for a minute.
+/// `options` do not permit the restore into this cluster, the file is damaged, or the cluster refuses or fails for a minute.
 pub async fn restore(
     channel: impl Into<Connection>,
     file: &BackupFile,
+    label: &SourceLabel,
     options: RestoreOptions,
     mut progress: impl FnMut(usize, usize),
 ) -> Result<Restored> {
@@ -78,29 +124,45 @@ pub async fn restore(
             progress(sent, keys);
         }
     };
-    let (leases, grant) = (LeaseClient::new(channel.clone()), LeaseGrantRequest { id: 0, ttl: UPLOAD_TTL_SECONDS });
-    let lease = patiently(async || leases.clone().lease_grant(grant).await).await?.id;
-    let installed = Upload { channel: channel.clone(), lease, file, options }.run(&living, &mut count_sent).await;
+    let lease = grant_upload(&channel).await?;
+    let upload = Upload { channel: channel.clone(), lease, file, label, options };
+    let installed = upload.run(&living, &mut count_sent).await;
     // If this fails, the lease expires.
-    let _ = tokio::time::timeout(PROGRESS_EVERY, leases.clone().lease_revoke(LeaseRevokeRequest { id: lease })).await;
+    let mut leases = LeaseClient::new(channel.clone());
+    let _ = tokio::time::timeout(PROGRESS_EVERY, leases.lease_revoke(LeaseRevokeRequest { id: lease })).await;
     let mut warnings = file.warnings();
-    let revision = match installed? {
-        Some((revision, more)) => {
-            warnings.extend(more.into_iter().chain(lease_warning(file.leases().len())));
-            revision
+    let (revision, changes) = match installed? {
+        Some((revision, review)) => {
+            warnings.extend(review.warnings.into_iter().chain(lease_warning(file.leases().len())));
+            (revision, review.changes)
         }
         None => {
+            ensure!(!options.dry_run, "--dry-run: the target is etcd or below cluster version 0.2, and has no preview");
             warnings.extend(leave_users_behind(file.auth())?);
             warnings.push(replay::WARNING.to_owned());
-            replay::replay(&channel, &living, options, count_sent).await?
+            (replay::replay(&channel, &living, options, count_sent).await?, Vec::new())
         }
     };
-    if file.auth().is_enabled {
-        warnings.push(
-            "authentication is enabled, and the backup's users have access: delete any that should not".to_owned(),
-        );
+    Ok(Restored { keys, revision, is_dry_run: options.dry_run, changes, warnings })
+}
+
+/// Grants the lease that the uploaded parts belong to, and returns its ID.
+async fn grant_upload(channel: &Connection) -> Result<i64> {
+    let request = LeaseGrantRequest { id: 0, ttl: UPLOAD_TTL_SECONDS };
+    let granted = patiently(async || match LeaseClient::new(channel.clone()).lease_grant(request).await {
+        Err(refused) if refused.code() == Code::DataLoss => Ok(Response::new(None)),
+        other => other.map(|response| response.map(|lease| Some(lease.id))),
+    });
+    if let Some(id) = granted.await? {
+        return Ok(id);
     }
-    Ok(Restored { keys, revision, warnings })
+    // The CORRUPT alarm stops ordinary grants. Members of release 0.3 ignore `grant_ttl`, and then find no lease.
+    let upload = (RandomState::new().hash_one(0) >> 1).cast_signed().max(1);
+    let request = StageRequest { upload, grant_ttl: UPLOAD_TTL_SECONDS, ..StageRequest::default() };
+    patiently(async || RestoreClient::new(channel.clone()).stage(request.clone()).await).await.context(
+        "the CORRUPT alarm is raised, and the upload cannot begin; below cluster version 0.4, first run `etcdctl alarm disarm`",
+    )?;
+    Ok(upload)
 }
 
 /// Returns the warning for a target that cannot take the users of a backup.
@@ -137,65 +199,116 @@ struct Upload<'a> {
     channel: Connection,
     lease: i64,
     file: &'a BackupFile,
+    label: &'a SourceLabel,
     options: RestoreOptions,
 }
 
 impl Upload<'_> {
-    /// Returns the new revision and the cluster's warnings, or `None` if the cluster cannot install a backup.
-    async fn run(&self, living: &Living<'_>, sent: &mut impl FnMut(usize)) -> Result<Option<(i64, Vec<String>)>> {
-        if !self.open().await? {
-            return Ok(None);
+    /// Returns the new revision and the effects of the restore, or `None` if the cluster cannot install a backup.
+    async fn run(&self, living: &Living<'_>, sent: &mut impl FnMut(usize)) -> Result<Option<(i64, RestoreReview)>> {
+        let Some(opened) = self.open().await? else { return Ok(None) };
+        let is_older_target = opened.target.is_none();
+        let target = match opened.target {
+            Some(target) => target,
+            None => target::describe_older_target(&self.channel).await?,
+        };
+        let (extension, auth, options) = (self.file.extension(), self.file.auth(), self.options);
+        let no_users = AuthImage::default();
+        let accepted = if opened.accepts_auth { auth } else { &no_users };
+        let mut review =
+            RestoreCase { extension, auth: accepted, target: &target, is_older_target, options }.review()?;
+        if !opened.accepts_auth {
+            review.warnings.extend(leave_users_behind(auth)?);
         }
-        let client = &RestoreClient::new(self.channel.clone());
-        let mut staged = stream::iter((1..).zip(metadata_parts(self.file).map(Ok).chain(key_parts(living))))
-            .map(|(number, part)| async move {
-                let request = StageRequest { upload: self.lease, number, ..part? };
-                let mut response = patiently(async || client.clone().stage(request.clone()).await).await?;
-                if !request.auth.is_empty() && !response.accepts_auth {
-                    response.warnings.extend(leave_users_behind(self.file.auth())?);
-                }
-                anyhow::Ok((request.keys.len(), response.warnings))
-            })
-            .buffer_unordered(UNDER_WAY);
-        let (mut parts, mut warnings) = (1, Vec::new());
-        while let Some((keys, more)) = staged.try_next().await.context("the upload failed; nothing was restored")? {
-            parts += 1;
-            warnings.extend(more);
-            sent(keys);
-        }
-        let source = living.source();
+        let (parts, compared) = self.stage_parts(living, &mut review, sent).await?;
+        // Clients may have written keys and granted leases during the upload.
+        let target = self.open().await?.and_then(|opened| opened.target).unwrap_or(target);
+        let (source, keys) = (living.source(), living.key_count() as u64);
+        review.add_data(&target, keys, compared, extension.registers.len());
+        review.add_endings(&target);
         let request = InstallRequest {
             upload: self.lease,
             parts,
-            keys: living.key_count() as u64,
+            keys,
             revision: source.revision,
             incarnation: source.incarnation,
             dataset_id: source.dataset_id,
-            bump_revision: self.options.bump_revision,
-            overwrite: self.options.overwrite,
-            dry_run: false,
+            bump_revision: options.bump_revision,
+            overwrite: options.overwrite,
+            dry_run: options.dry_run,
         };
-        let registers = &self.file.extension().registers;
-        if !registers.is_empty() {
+        let client = RestoreClient::new(self.channel.clone());
+        if !extension.registers.is_empty() {
             // Registers are outside the log. They are written first, so that they are in place once the keys appear.
             patiently(async || client.clone().install(InstallRequest { dry_run: true, ..request }).await).await?;
-            self.restore_registers(registers).await?;
+            self.restore_registers(&extension.registers, &target).await?;
         }
         let installed = patiently(async || client.clone().install(request).await).await?;
-        Ok(Some((installed.revision, warnings)))
+        Ok(Some((installed.revision, review)))
     }
 
-    /// Stages the empty part 0, which also renews the upload. False if the cluster does not support uploads.
-    async fn open(&self) -> Result<bool> {
+    /// Stages the empty part 0, which also renews the upload. `None` if the cluster does not support uploads.
+    async fn open(&self) -> Result<Option<StageResponse>> {
         let request = StageRequest { upload: self.lease, ..StageRequest::default() };
         patiently(async || match RestoreClient::new(self.channel.clone()).stage(request.clone()).await {
-            Err(refused) if refused.code() == Code::Unimplemented => Ok(Response::new(false)),
-            other => other.map(|_| Response::new(true)),
+            Err(refused) if refused.code() == Code::Unimplemented => Ok(Response::new(None)),
+            other => other.map(|response| response.map(Some)),
         })
         .await
     }
 
-    async fn restore_registers(&self, registers: &BTreeMap<Bytes, Bytes>) -> Result<()> {
+    /// Returns the number of parts, including part 0, and how the keys differ from the cluster's if every member reported that.
+    async fn stage_parts(
+        &self,
+        living: &Living<'_>,
+        review: &mut RestoreReview,
+        sent: &mut impl FnMut(usize),
+    ) -> Result<(u64, Option<KeyChanges>)> {
+        let client = &RestoreClient::new(self.channel.clone());
+        let requests = self.metadata_parts(review).into_iter().map(Ok).chain(key_parts(living));
+        let mut staged = stream::iter((1..).zip(requests))
+            .map(|(number, part)| async move {
+                let request = StageRequest { upload: self.lease, number, ..part? };
+                let response = patiently(async || client.clone().stage(request.clone()).await).await?;
+                anyhow::Ok((request.keys.len(), response))
+            })
+            .buffer_unordered(UNDER_WAY);
+        let (mut parts, mut compared) = (1, Some(KeyChanges::default()));
+        while let Some((keys, response)) = staged.try_next().await.context("the upload failed; nothing was restored")? {
+            parts += 1;
+            review.warnings.extend(response.warnings);
+            compared = compared.zip(response.key_changes).map(|(sum, part)| KeyChanges {
+                created: sum.created + part.created,
+                replaced: sum.replaced + part.replaced,
+            });
+            sent(keys);
+        }
+        Ok((parts, compared))
+    }
+
+    fn metadata_parts(&self, review: &RestoreReview) -> Vec<StageRequest> {
+        let leases: Vec<_> = self.file.leases().clone().into_iter().collect();
+        let settings: Vec<_> = review.settings.clone().into_iter().collect();
+        let transactions = &self.file.extension().transactions;
+        let auth = if review.takes_users { self.file.auth().encode() } else { Vec::new() };
+        let SourceLabel { name: source, time_us: source_time_us } = self.label.clone();
+        let mut parts = vec![StageRequest { source, source_time_us, ..StageRequest::default() }];
+        for chunk in leases.chunks(LEASES_PER_PART) {
+            parts.push(StageRequest { leases: chunk.iter().copied().collect(), ..StageRequest::default() });
+        }
+        for chunk in settings.chunks(SETTINGS_PER_PART) {
+            parts.push(StageRequest { settings: chunk.iter().cloned().collect(), ..StageRequest::default() });
+        }
+        for chunk in transactions.chunks(PART_BYTES) {
+            parts.push(StageRequest { transactions: transactions.slice_ref(chunk), ..StageRequest::default() });
+        }
+        for chunk in auth.chunks(PART_BYTES) {
+            parts.push(StageRequest { auth: Bytes::copy_from_slice(chunk), ..StageRequest::default() });
+        }
+        parts
+    }
+
+    async fn restore_registers(&self, registers: &BTreeMap<Bytes, Bytes>, target: &RestoreTarget) -> Result<()> {
         let client = &RegisterClient::new(self.channel.clone());
         let registers: Vec<_> = registers.iter().collect();
         let check = async |(key, value): &(&Bytes, &Bytes)| {
@@ -209,40 +322,25 @@ impl Upload<'_> {
         };
         let write = async |(key, value): &(&Bytes, &Bytes)| {
             let request = WriteRegisterRequest { key: (*key).clone(), value: (*value).clone() };
-            let written = patiently(async || client.clone().write(request.clone()).await).await;
-            written.map(drop).context("no keys and only some registers were restored: run the restore again")
+            let written = patiently(async || {
+                if target.write_protected {
+                    RestoreClient::new(self.channel.clone()).write_register(request.clone()).await
+                } else {
+                    client.clone().write(request.clone()).await
+                }
+            });
+            written.await.map(drop).context("no keys and only some registers were restored: run the restore again")
         };
         for batch in registers.chunks(REGISTERS_PER_RENEWAL).filter(|_| !self.options.overwrite) {
             stream::iter(batch).map(&check).buffer_unordered(UNDER_WAY).try_collect::<()>().await?;
             self.open().await?;
         }
-        for batch in registers.chunks(REGISTERS_PER_RENEWAL) {
+        for batch in registers.chunks(REGISTERS_PER_RENEWAL).filter(|_| !self.options.dry_run) {
             stream::iter(batch).map(&write).buffer_unordered(UNDER_WAY).try_collect::<()>().await?;
             self.open().await?;
         }
         Ok(())
     }
-}
-
-fn metadata_parts(file: &BackupFile) -> impl Iterator<Item = StageRequest> {
-    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let leases: Vec<_> = file.leases().clone().into_iter().collect();
-    let settings: Vec<_> = file.extension().settings.iter().map(|(name, value)| (text(name), text(value))).collect();
-    let transactions = &file.extension().transactions;
-    let mut parts = Vec::new();
-    for chunk in leases.chunks(LEASES_PER_PART) {
-        parts.push(StageRequest { leases: chunk.iter().copied().collect(), ..StageRequest::default() });
-    }
-    for chunk in settings.chunks(SETTINGS_PER_PART) {
-        parts.push(StageRequest { settings: chunk.iter().cloned().collect(), ..StageRequest::default() });
-    }
-    for chunk in transactions.chunks(PART_BYTES) {
-        parts.push(StageRequest { transactions: transactions.slice_ref(chunk), ..StageRequest::default() });
-    }
-    for chunk in file.auth().encode().chunks(PART_BYTES) {
-        parts.push(StageRequest { auth: Bytes::copy_from_slice(chunk), ..StageRequest::default() });
-    }
-    parts.into_iter()
 }
 
 fn key_parts(living: &Living<'_>) -> impl Iterator<Item = Result<StageRequest, BackupError>> {

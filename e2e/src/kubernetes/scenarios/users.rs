@@ -207,7 +207,7 @@ pub async fn lifecycle(cluster: &Cluster) -> Result<String> {
     fixture.report("checkout", |report| report["errors"] != 0).await?;
     fixture.expect("checkout", "put carts/a 1", DENIED).await?;
 
-    cluster.plugin(&["restore", fixture.name, &backup, "--overwrite"]).await?;
+    cluster.plugin(&["restore", fixture.name, &backup, "--overwrite", "--add-users"]).await?;
     std::fs::remove_file(&backup)?;
     fixture.expect("pricing", &format!("{current} put prices/tea 2"), "OK").await?;
     fixture.expect("pricing", &format!("{old} put prices/tea 3"), REVOKED).await?;

@@ -43,6 +43,7 @@ impl Api {
     pub(crate) async fn backup(&self, metadata: &MetadataMap) -> Result<Response<Pieces>, Status> {
         self.admit(metadata, ForLearner::Allowed)?;
         self.seen_by(metadata)?;
+        let time_us = crate::replica::journal::unix_us();
         let (view, registers, mut warnings) = match self.confirmed_view(metadata).await? {
             Some(view) => match self.registers().export().await {
                 Ok(registers) => (view, Ok(registers), Vec::new()),
@@ -67,8 +68,8 @@ impl Api {
         let ((sender, pieces), (ready, prepared)) = (mpsc::channel(PIECES_AHEAD), oneshot::channel());
         spawn_background(move || {
             let hash = wants_hash.then(|| KeyHash::of(&view, |bytes| pacer.advance(bytes / HASH_SPEEDUP)));
-            let backup =
-                Backup::of(&view, BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings));
+            let extension = BackupExtension::new(&view, cluster_id, registers.unwrap_or_default(), warnings);
+            let backup = Backup::of(&view, extension.taken_at(time_us));
             // While the view exists, writes copy the parts of the index that they change.
             drop(view);
             if ready.send(hash).is_ok() {
@@ -147,8 +148,8 @@ async fn send(backup: &Backup, sender: &mpsc::Sender<Result<SnapshotResponse, St
     }
 }
 
-/// Limits the rate while the cluster is written to. A low priority is not enough, because the threads that serve
-/// clients also send the pieces.
+/// Limits the rate of a backup while clients are writing. A low thread priority is not enough, because the threads that serve clients
+/// also send the backup.
 pub(crate) struct BackupPacer {
     handle: Handle,
     burst_bytes: usize,
@@ -163,7 +164,7 @@ impl BackupPacer {
         BackupPacer { handle, burst_bytes: 0, burst_began: now, applied_index, busy_until: now }
     }
 
-    /// May block the thread.
+    /// Accounts for `bytes` of progress, and blocks the thread if the rate limit requires a pause.
     pub(crate) fn advance(&mut self, bytes: usize) {
         self.burst_bytes += bytes;
         if self.burst_bytes < BURST_BYTES {

@@ -21,7 +21,7 @@ const FROM_SERVER: &str = "server_stream";
 const BOTH_WAYS: &str = "bidi_stream";
 
 /// Only these methods are counted, because labels taken from requests would have unbounded cardinality.
-const METHODS: [(&str, &[&str], &str); 20] = [
+const METHODS: [(&str, &[&str], &str); 21] = [
     ("etcdserverpb.KV", &["Range", "Put", "DeleteRange", "Txn", "Compact"], UNARY),
     ("etcdserverpb.KV", &["RangeStream"], FROM_SERVER),
     ("etcdserverpb.Watch", &["Watch"], BOTH_WAYS),
@@ -65,7 +65,8 @@ const METHODS: [(&str, &[&str], &str); 20] = [
     ("quorate.v1.Participant", &["Identify", "Prepare", "Agree", "Decide", "GiveWay", "Fate", "Inspect"], UNARY),
     ("quorate.v1.Register", &["Read", "Write"], UNARY),
     ("quorate.v1.Archive", &["Snapshot", "ReadLog", "ReadRegisters"], FROM_SERVER),
-    ("quorate.v1.Restore", &["BumpRevision", "Stage", "Install"], UNARY),
+    ("quorate.v1.Restore", &["BumpRevision", "Stage", "Install", "WriteRegister"], UNARY),
+    ("quorate.v1.History", &["Changes"], UNARY),
     ("grpc.health.v1.Health", &["Check"], UNARY),
     ("grpc.health.v1.Health", &["Watch"], FROM_SERVER),
 ];

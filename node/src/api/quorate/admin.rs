@@ -12,7 +12,9 @@ use tonic::{Request, Response, Status};
 
 use crate::api::request::status;
 use crate::api::{Api, VERSION, is_learner};
-use crate::config::settings::{PARTICIPANT_SECRET, REGISTER_QUORUM, check_distinct_secrets, displayed};
+use crate::config::settings::{
+    PARTICIPANT, PARTICIPANT_SECRET, REGISTER_QUORUM, UNCONFIRMED_PARTICIPANT, check_distinct_secrets, displayed,
+};
 use crate::config::synchronous::OVERRIDES;
 use crate::features::registers::change_members;
 use crate::replica::handle::NodeStatus;
@@ -91,6 +93,17 @@ fn tls_plane(plane: &Plane) -> pb::TlsPlane {
 fn settings(overview: &Overview) -> HashMap<String, String> {
     let all = overview.catalog().settings("");
     all.map(|(name, value)| (name.to_owned(), displayed(name, value).to_owned())).collect()
+}
+
+fn last_restore(overview: &Overview) -> Option<pb::LastRestore> {
+    overview.catalog().last_restore().map(|restore| pb::LastRestore {
+        incarnation: overview.catalog().incarnation(),
+        source: restore.label.name,
+        source_revision: restore.source_revision,
+        source_time_us: restore.label.time_us,
+        time_us: restore.time_us,
+        keys: restore.keys,
+    })
 }
 
 /// Derives the member ID from the idempotency key, so that a retry finds the member that it already added.
@@ -182,6 +195,8 @@ impl Admin for Api {
             settings: settings(&overview),
             auth_enabled: overview.catalog().auth().is_enabled(),
             auth_revision: overview.catalog().auth().revision(),
+            dataset_id: overview.catalog().dataset_id().unwrap_or_default(),
+            last_restore: last_restore(&overview),
             registers: Some(self.register_status()),
             consistency_violation: self.handle().audit_findings().last(clock::now()),
             snapshot_chunks: self.handle().snapshot_chunks(),
@@ -306,6 +321,11 @@ impl Admin for Api {
         }
         let overview = self.current_overview().await?;
         overview.require(Feature::Settings).map_err(status::of_state)?;
+        // Setting or clearing a participant replaces the address that a restore left unconfirmed.
+        let participants = settings.keys().filter_map(|name| name.strip_prefix(PARTICIPANT));
+        let unconfirmed = participants.map(|participant| format!("{UNCONFIRMED_PARTICIPANT}{participant}"));
+        let replaced = unconfirmed.filter(|name| overview.catalog().setting(name).is_some());
+        changes.extend(replaced.map(|name| SettingChange::new(&name, None)));
         let settings: HashMap<_, _> = settings.iter().map(|(name, value)| (name, displayed(name, value))).collect();
         tracing::info!(?settings, "the cluster's settings are changed");
         self.propose(&Command::Configure(changes)).await?;

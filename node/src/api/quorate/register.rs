@@ -69,6 +69,24 @@ impl Api {
         self.authorize(&*self.recent_overview().await, |rights| rights.key(access, key)).await
     }
 
+    /// Writes a register for the caller, whether or not the CORRUPT alarm is raised.
+    pub(super) async fn store_register(
+        &self,
+        pb::WriteRegisterRequest { key, value }: pb::WriteRegisterRequest,
+    ) -> Result<pb::WriteRegisterResponse, Status> {
+        check_key(&key).map_err(Status::invalid_argument)?;
+        if value.len() > VALUE_BYTES_MAX {
+            let why = format!("value has {} bytes: use at most {VALUE_BYTES_MAX}", value.len());
+            return Err(Status::invalid_argument(why));
+        }
+        self.authorize_register(KeyAccess::Write, &key).await?;
+        let (Done::Written { tag: written, held_by }, epoch) = self.call_register(Task::Write { key, value }).await?
+        else {
+            return Err(crate::api::etcd::kv::mismatch());
+        };
+        Ok(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch })
+    }
+
     async fn call_register(&self, task: Task) -> Result<(Done, u64), Status> {
         self.registers().call(task).await.map_err(|error| of_error(&error))
     }
@@ -96,20 +114,9 @@ impl Register for Api {
         request: Request<pb::WriteRegisterRequest>,
     ) -> Result<Response<pb::WriteRegisterResponse>, Status> {
         self.admit(request.metadata(), ForLearner::Refused)?;
-        let pb::WriteRegisterRequest { key, value } = request.into_inner();
-        check_key(&key).map_err(Status::invalid_argument)?;
-        if value.len() > VALUE_BYTES_MAX {
-            let why = format!("value has {} bytes: use at most {VALUE_BYTES_MAX}", value.len());
-            return Err(Status::invalid_argument(why));
-        }
         if self.is_corrupt() {
             return Err(status::of_state(StateError::Corrupt));
         }
-        self.authorize_register(KeyAccess::Write, &key).await?;
-        let (Done::Written { tag: written, held_by }, epoch) = self.call_register(Task::Write { key, value }).await?
-        else {
-            return Err(crate::api::etcd::kv::mismatch());
-        };
-        Ok(Response::new(pb::WriteRegisterResponse { tag: tag(written), held_by: ids(held_by), epoch }))
+        self.store_register(request.into_inner()).await.map(Response::new)
     }
 }

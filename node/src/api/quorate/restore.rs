@@ -5,10 +5,14 @@ use std::sync::Arc;
 use quorate_proto::mvccpb;
 use quorate_proto::quorate::v1::restore_server::Restore;
 use quorate_proto::quorate::v1::{
-    BumpRevisionRequest, BumpRevisionResponse, InstallRequest, InstallResponse, StageRequest, StageResponse,
+    BumpRevisionRequest, BumpRevisionResponse, InstallRequest, InstallResponse, KeyChanges, RestoreTarget,
+    StageRequest, StageResponse, WriteRegisterRequest, WriteRegisterResponse,
 };
-use quorate_state::restore::is_portable_setting;
-use quorate_state::{Command, Feature, ImageSource, KeyValue, Overview, RestoreCommand, RestoreImage, RestorePlan};
+use quorate_state::lease::TTL_MAX;
+use quorate_state::restore::{SourceLabel, is_portable_setting, is_trust_setting};
+use quorate_state::{
+    Command, Feature, ImageSource, KeyRange, KeyValue, Overview, RestoreCommand, RestoreImage, RestorePlan, View,
+};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -17,6 +21,8 @@ use crate::api::{Api, ForLearner};
 use crate::config::settings;
 use crate::features::leases::LeaseQuestion;
 use crate::recovery;
+
+const SOURCE_BYTES_MAX: usize = 1_024;
 
 impl Api {
     /// A cluster below version 0.2 answers UNIMPLEMENTED, as its older members do.
@@ -46,6 +52,40 @@ impl Api {
         }
     }
 
+    /// Grants the lease of an upload, which `LeaseGrant` would refuse under the CORRUPT alarm.
+    async fn open_upload(&self, overview: &Overview, upload: i64, ttl: i64) -> Result<(), Status> {
+        if upload == 0 || ttl > TTL_MAX {
+            return Err(Status::invalid_argument(format!(
+                "upload is {upload} and grant_ttl is {ttl}: use a nonzero lease ID and at most {TTL_MAX} seconds"
+            )));
+        }
+        let feature = Feature::RecordedRestores;
+        if overview.require(feature).is_err() {
+            let refused = status::not_all_members_can("grant_ttl", feature, overview.cluster_version());
+            return Err(Status::unimplemented(refused.message()));
+        }
+        self.propose(&Command::Restore(RestoreCommand::Open { upload, ttl })).await.map(drop)
+    }
+
+    fn describe_target(&self, view: &View) -> Result<RestoreTarget, Status> {
+        let (catalog, auth) = (view.catalog(), view.catalog().auth());
+        Ok(RestoreTarget {
+            cluster_id: self.handle().identity().cluster_id,
+            incarnation: catalog.incarnation(),
+            dataset_id: catalog.dataset_id().unwrap_or_default(),
+            revision: view.revision(),
+            keys: view.count(&KeyRange::all(), view.revision()).map_err(status::of_state)? as u64,
+            leases: view.leases().len().saturating_sub(1) as u64,
+            leased_keys: view.leases().key_count() as u64,
+            auth_enabled: auth.is_enabled(),
+            auth_in_use: auth.is_in_use(),
+            users: auth.user_names().cloned().collect(),
+            roles: auth.role_names().cloned().collect(),
+            settings: catalog.settings("").map(|(name, _)| name.to_owned()).collect(),
+            write_protected: catalog.is_write_protected(),
+        })
+    }
+
     /// Applies a command to a copy of the state, and returns the resulting revision and incarnation.
     async fn rehearse(&self, command: Command) -> Result<InstallResponse, Status> {
         let command = command.on_behalf_of(self.caller().clone());
@@ -65,24 +105,48 @@ fn key_value(saved: mvccpb::KeyValue) -> Arc<KeyValue> {
     Arc::new(KeyValue { key, value, create_revision, mod_revision, sub_revision: 0, version, lease })
 }
 
+fn key_changes(view: &View, saved: &[Arc<KeyValue>]) -> KeyChanges {
+    let mut changes = KeyChanges::default();
+    for kv in saved {
+        match view.get(&kv.key) {
+            None => changes.created += 1,
+            Some(own) => changes.replaced += u64::from(own.value != kv.value || own.lease != kv.lease),
+        }
+    }
+    changes
+}
+
 #[tonic::async_trait]
 impl Restore for Api {
     async fn stage(&self, request: Request<StageRequest>) -> Result<Response<StageResponse>, Status> {
         let overview = self.admit_restore(request.metadata()).await?;
-        let StageRequest { upload, number, keys, leases, settings, transactions, auth } = request.into_inner();
+        let StageRequest {
+            upload,
+            number,
+            keys,
+            leases,
+            settings,
+            transactions,
+            auth,
+            grant_ttl,
+            mut source,
+            source_time_us,
+        } = request.into_inner();
+        source.truncate(source.floor_char_boundary(SOURCE_BYTES_MAX));
+        let has_label = !source.is_empty() && overview.require(Feature::RecordedRestores).is_ok();
         let accepts_auth = overview.require(Feature::Authentication).is_ok();
         let mut part = RestoreImage {
             keys: keys.into_iter().map(key_value).collect(),
             leases: leases.into_iter().collect(),
             transactions: transactions.into(),
             auth: if accepts_auth { auth.into() } else { Vec::new() },
+            label: has_label.then_some(SourceLabel { name: source, time_us: source_time_us }),
             ..RestoreImage::default()
         };
         let mut warnings = Vec::new();
         for (name, value) in settings.into_iter().filter(|(name, _)| is_portable_setting(name)) {
             settings::check(&name, &value).map_err(|why| Status::invalid_argument(format!("settings: {why}")))?;
-            // Trust settings can be changed only through the admin port, never by a client.
-            if name.starts_with(settings::PARTICIPANT_TLS) || name.starts_with(settings::PARTICIPANT_SECRET) {
+            if is_trust_setting(&name) {
                 if overview.catalog().setting(&name) != Some(&value) {
                     warnings.push(format!("the setting {name} was not restored: set it through the admin port"));
                 }
@@ -94,9 +158,23 @@ impl Restore for Api {
             }
             part.settings.insert(name.into(), value.into());
         }
+        if grant_ttl > 0 {
+            self.open_upload(&overview, upload, grant_ttl).await?;
+        }
         self.leases().ask(LeaseQuestion::KeepAlive(upload)).await.map_err(status::of_call)?;
         self.propose(&Command::Restore(RestoreCommand::Stage { upload, number, part: part.encode() })).await?;
-        Ok(Response::new(StageResponse { warnings, accepts_auth }))
+        let view = self.handle().view();
+        let target = (number == 0).then(|| self.describe_target(&view)).transpose()?;
+        let key_changes = Some(key_changes(&view, &part.keys));
+        Ok(Response::new(StageResponse { warnings, accepts_auth, target, key_changes }))
+    }
+
+    async fn write_register(
+        &self,
+        request: Request<WriteRegisterRequest>,
+    ) -> Result<Response<WriteRegisterResponse>, Status> {
+        self.admit(request.metadata(), ForLearner::Refused)?;
+        self.store_register(request.into_inner()).await.map(Response::new)
     }
 
     async fn install(&self, request: Request<InstallRequest>) -> Result<Response<InstallResponse>, Status> {

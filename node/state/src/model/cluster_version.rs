@@ -36,7 +36,7 @@ impl fmt::Display for ClusterVersion {
 pub enum Feature {
     /// Replicated alarms that an administrator raises, and that every member enforces when it applies a command.
     RaisedAlarms,
-    /// Leases, and the keys that end with them.
+    /// Leases, and the keys that are attached to them.
     Leases,
     /// Settings of the cluster.
     Settings,
@@ -44,7 +44,7 @@ pub enum Feature {
     Transactions,
     /// Registers and their epochs.
     Registers,
-    /// Writes with a fence or a request id.
+    /// Writes with a fence or a request ID.
     GuardedWrites,
     /// Writes that wait for more than a majority.
     SynchronousReplication,
@@ -52,7 +52,7 @@ pub enum Feature {
     Audit,
     /// The remaining time of a lease survives a leader change.
     LeaseRemainders,
-    /// A restored cluster goes on from a higher revision.
+    /// A restored cluster continues from a higher revision.
     RevisionBumps,
     /// Transactions take fences, can be resolved without destroyed participants, and block compares of prepared writes.
     /// A retried request reports its first outcome under every replication policy.
@@ -65,12 +65,18 @@ pub enum Feature {
     Authentication,
     /// The CORRUPT alarm.
     CorruptAlarm,
-    /// A small write frees only a little of what was compacted, and leaves the rest to the leader's own entries.
+    /// A small write frees only a few compacted versions, and leaves the rest to entries that the leader proposes.
     PacedCompaction,
     /// A read can ask the other members to delay votes on its keys.
     VoteHolds,
     /// A fence is refused while a prepared transaction deletes a key that it depends on.
     SettledFences,
+    /// The record of an aborted transaction stores a structured cause.
+    AbortCauses,
+    /// Shared locks and semaphores: a fence can hold although its key is not the oldest in the queue.
+    SharedLocks,
+    /// A restore records its source, chooses a revision below 10^14, and works under the CORRUPT alarm.
+    RecordedRestores,
 }
 
 impl Feature {
@@ -89,7 +95,11 @@ impl Feature {
             | Feature::RevisionBumps => ClusterVersion::new(0, 1),
             Feature::CombinedGuarantees | Feature::ReplacedKeys | Feature::Restore => ClusterVersion::new(0, 2),
             Feature::Authentication | Feature::CorruptAlarm | Feature::PacedCompaction => ClusterVersion::new(0, 3),
-            Feature::VoteHolds | Feature::SettledFences => ClusterVersion::V0_4,
+            Feature::VoteHolds
+            | Feature::SettledFences
+            | Feature::AbortCauses
+            | Feature::SharedLocks
+            | Feature::RecordedRestores => ClusterVersion::V0_4,
         }
     }
 }
@@ -99,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_spoken_is_that_of_the_package() {
+    fn the_supported_version_equals_the_package_version() {
         let package = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR")].join(".");
         assert_eq!(ClusterVersion::SPOKEN.to_string(), package, "set SPOKEN when the package's version moves");
     }

@@ -1,20 +1,26 @@
-//! The incarnation of the data. Each restore or recovery begins a new one.
+//! The incarnation of the data. Each restore or recovery begins a new incarnation.
 //!
-//! Session tokens, fences and transaction IDs name their incarnation, so those of an abandoned history are recognized.
+//! Session tokens, fences and transaction IDs name their incarnation, so members recognize those of an abandoned history.
 //!
 //! A restore cannot know how far the lost cluster advanced, or how often the same backup was restored before. Only the
-//! wall clock orders these histories, so the new incarnation and revision are both the time in microseconds. No cluster
-//! sustains a revision per microsecond, so the clock stays ahead of every revision issued since an earlier restore.
+//! wall clock orders these histories, so the new incarnation and revision both derive from the time. The incarnation counts
+//! microseconds. The revision advances by 100,000 per second, which stays ahead of a cluster's average write rate.
 
 /// The incarnation of a cluster that was never restored.
 pub const FIRST_INCARNATION: u64 = 1;
 
-/// 2026-01-01 in Unix microseconds. Counting from here keeps revisions exact as JSON numbers for 285 years.
+/// 2026-01-01 in Unix microseconds. Counting from here keeps incarnations exact as JSON numbers for 285 years.
 const EPOCH_US: u64 = 1_767_225_600_000_000;
 /// Separates restores that read the same time from a coarse clock.
 const JITTER_US: u64 = 1_000;
 /// The least distance from the old history if the clock is not ahead of it.
 const FALLBACK_DISTANCE: u64 = 1_000_000_000;
+
+/// Lua's JSON encoder rounds numbers from 10^14 on. At this rate, restored revisions stay below that until 2043.
+const US_PER_REVISION: u64 = 10;
+/// The restored revision at [`EPOCH_US`]. Below cluster version 0.4, restored revisions count microseconds from 0, and this
+/// offset keeps the slower count ahead of them until August 2027.
+const REVISION_AT_EPOCH: u64 = 45_000_000_000_000;
 
 /// The time and the random number from which a restore derives its incarnation and revision.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -24,13 +30,28 @@ pub struct RestoreStamp {
 }
 
 impl RestoreStamp {
-    /// A number above `known`, and above those that earlier restores derived from it.
+    /// A count of microseconds above `known`, and above the counts that earlier restores derived from `known`.
     pub(crate) fn above(self, known: u64) -> u64 {
         let clock = self.unix_us.saturating_sub(EPOCH_US);
         if clock > known {
             return clock + self.nonce % JITTER_US;
         }
         let spread = if clock == 0 { self.nonce % (1 << 40) } else { clock };
+        known.saturating_add(FALLBACK_DISTANCE).saturating_add(spread)
+    }
+
+    /// A revision above `known`, and above the revisions of earlier restores. `known` was issued in `incarnation`.
+    pub(crate) fn revision_above(self, known: u64, incarnation: u64) -> u64 {
+        let elapsed_us = self.unix_us.saturating_sub(EPOCH_US);
+        let clock = REVISION_AT_EPOCH + elapsed_us / US_PER_REVISION;
+        if elapsed_us > 0 && clock > known {
+            return clock + self.nonce % JITTER_US / US_PER_REVISION;
+        }
+        // The old history is ahead of the clock, so count from its own restore. The incarnation is the time of that restore.
+        let spread = match elapsed_us.saturating_sub(incarnation) {
+            0 => self.nonce % FALLBACK_DISTANCE,
+            since_us => since_us / US_PER_REVISION,
+        };
         known.saturating_add(FALLBACK_DISTANCE).saturating_add(spread)
     }
 }

@@ -31,7 +31,12 @@ impl Leases {
         self.by_id.is_empty()
     }
 
-    /// Ascending by id.
+    /// The number of keys that are attached to any lease.
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// All leases in ascending order of their IDs.
     pub fn iter(&self) -> impl Iterator<Item = (i64, Lease)> + '_ {
         self.by_id.iter().map(|(id, lease)| (*id, *lease))
     }
@@ -54,7 +59,7 @@ impl Leases {
         })
     }
 
-    /// The lease with the lowest id above `id`; the first one for `None`.
+    /// The lease with the lowest ID above `id`, or the first lease if `id` is `None`.
     pub(crate) fn next_after(&self, id: Option<i64>) -> Option<(i64, Lease)> {
         let from = id.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_id.range((from, Bound::Unbounded)).next().map(|(id, lease)| (*id, *lease))
@@ -65,7 +70,7 @@ impl Leases {
         self.by_id.insert(id, lease)
     }
 
-    /// Its keys must have been deleted.
+    /// Removes a lease whose keys have already been deleted.
     pub(crate) fn remove(&mut self, id: i64) -> Option<Lease> {
         assert!(self.keys(id).next().is_none(), "a lease's keys are deleted before the lease");
         self.by_id.remove(&id)

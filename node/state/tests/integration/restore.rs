@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use quorate_state::restore::{LastRestore, SourceLabel};
 use quorate_state::{
-    ClusterVersion, Command, Fence, Guard, KeyValue, Machine, Put, RequestId, RestoreCommand, RestoreImage,
-    RestorePlan, RestoreRefusal, RestoreStamp, SettingChange, StateError,
+    AlarmOrigin, ClusterVersion, Command, CorruptAlarm, Fence, Guard, KeyValue, Machine, Put, RequestId,
+    RestoreCommand, RestoreImage, RestorePlan, RestoreRefusal, RestoreStamp, SettingChange, StateError,
 };
 
 const UPLOAD: i64 = 1_000;
 /// 2027-01-15.
 const NOW_US: u64 = 1_800_000_000_000_000;
 
-/// Every command passes through its encoding.
+/// Applies a command, and checks that it survives encoding and decoding.
 fn apply(machine: &mut Machine, command: Command) -> Result<(), StateError> {
     let mut bytes = bytes::BytesMut::new();
     command.encode(&mut bytes);
@@ -76,7 +77,7 @@ fn each_restore_gets_a_higher_revision_and_incarnation() {
         Machine::restored(source.view().image(1), &plan(source, unix_us, nonce), 1).unwrap()
     };
     let is_above = |new: &Machine, old: &Machine| {
-        new.revision() > old.revision() + 100_000
+        new.revision() > old.revision() + 50_000
             && new.view().catalog().incarnation() > old.view().catalog().incarnation()
     };
     let original = cluster(&[("a", 0)]);
@@ -138,4 +139,56 @@ fn restore_commands_need_cluster_version_0_2() {
     apply(&mut machine, Command::ClusterVersion(ClusterVersion::new(0, 1))).unwrap();
     let identify = Command::Restore(RestoreCommand::Identify { dataset_id: 1 });
     assert_eq!(apply(&mut machine, identify), Err(StateError::NotAllMembersCan));
+}
+
+#[test]
+fn restored_revisions_fit_14_digits_and_exceed_those_of_release_0_3() {
+    const DAY_US: u64 = 86_400_000_000;
+    let restore = |version, source: &Machine, unix_us| {
+        Machine::restored_at(version, source.view().image(1), &plan(source, unix_us, 7), 1).unwrap()
+    };
+    let (original, v0_3) = (cluster(&[("a", 0)]), ClusterVersion::new(0, 3));
+    let old = restore(v0_3, &original, NOW_US);
+    assert_eq!(old.revision(), 32_774_400_000_007, "a change below version 0.4 would split a mixed cluster");
+    assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 1).revision() > old.revision());
+    assert!(restore(ClusterVersion::V0_4, &original, NOW_US + 15 * 365 * DAY_US).revision() < 10_i64.pow(14));
+
+    // In 2028, a revision of release 0.3 is ahead of the clock of version 0.4.
+    let mut current = restore(v0_3, &original, NOW_US + 365 * DAY_US);
+    for day in 366..600 {
+        let [earlier, later] =
+            [0, 1_000_000].map(|us| restore(ClusterVersion::V0_4, &current, NOW_US + day * DAY_US + us));
+        assert!(current.revision() < earlier.revision() && earlier.revision() < later.revision());
+        current = later;
+    }
+    assert!(current.revision() < 10_i64.pow(14));
+}
+
+#[test]
+fn from_version_0_4_a_restore_works_under_the_corrupt_alarm_and_records_its_source() {
+    let (source, mut target) = (cluster(&[("a", 0), ("b", 0)]), cluster(&[]));
+    let alarm = CorruptAlarm { member: 1, origin: AlarmOrigin::Administrator };
+    apply(&mut target, Command::CorruptAlarm { alarm, is_raised: true }).unwrap();
+    assert_eq!(apply(&mut target, Command::LeaseGrant { id: UPLOAD, ttl: 60 }), Err(StateError::Corrupt));
+    let label = SourceLabel { name: "nightly".to_owned(), time_us: 5 };
+    let part = RestoreImage { label: Some(label.clone()), ..source.view().image(1) }.encode();
+    let open = RestoreCommand::Open { upload: UPLOAD, ttl: 60 };
+    for step in [
+        open.clone(),
+        open.clone(),
+        RestoreCommand::Stage { upload: UPLOAD, number: 0, part },
+        RestoreCommand::Install { upload: UPLOAD, parts: 1, keys: 2, plan: plan(&source, NOW_US, 0) },
+    ] {
+        apply(&mut target, Command::Restore(step)).unwrap();
+    }
+    assert_eq!(
+        target.catalog().last_restore(),
+        Some(LastRestore { label, source_revision: 3, keys: 2, time_us: NOW_US })
+    );
+    assert!(target.catalog().is_write_protected() && target.catalog().settings("").next().is_none());
+
+    let mut held =
+        Machine::restored_at(ClusterVersion::new(0, 3), source.view().image(1), &plan(&source, NOW_US, 0), 1).unwrap();
+    assert_eq!(held.catalog().last_restore(), None);
+    assert_eq!(apply(&mut held, Command::Restore(open)), Err(StateError::NotAllMembersCan));
 }

@@ -5,16 +5,23 @@ use std::process::Command;
 use quorate_testbed::Testbed;
 use serde_json::json;
 
-use super::rpc::{RpcCaller, key};
-use super::{ANONYMOUS, DENIED, INVALID, Secured, secured};
+use super::rpc::{RpcCaller, b64, key};
+use super::{ANONYMOUS, DENIED, INVALID, PASSWORD, Secured, secured};
 
-fn backup_tool(endpoint: &str, words: &[&str]) {
+/// Returns whether the program succeeded, and its standard output and standard error.
+fn try_backup_tool(endpoint: &str, words: &[&str]) -> (bool, String) {
     let output = Command::new(quorate_testbed::program("quorate-backup"))
         .args(["--endpoints", endpoint])
         .args(words)
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+fn backup_tool(endpoint: &str, words: &[&str]) -> String {
+    let (is_success, output) = try_backup_tool(endpoint, words);
+    assert!(is_success, "{output}");
+    output
 }
 
 async fn assert_protected(bed: &Testbed, old: &RpcCaller) {
@@ -46,6 +53,54 @@ async fn a_restored_cluster_has_the_users_but_not_their_tokens() {
     assert_protected(&bed.launch(), &app).await;
 }
 
+#[tokio::test]
+async fn an_overwrite_under_the_corrupt_alarm_keeps_users_and_settings_and_lists_its_effects() {
+    let Secured { bed, admin, .. } = secured(1, &[]).await;
+    let (url, file) = (&bed.members[0].admin_url, bed.dir().join("backup.db").display().to_string());
+    let write = async |method: &str, name: &str, value: &str| {
+        admin.ok(method, json!({"key": b64(name), "value": b64(value)})).await;
+    };
+    let configure = async |value: &str| admin.ok("Admin/Configure", json!({"settings": {"synchronous": value}})).await;
+    configure("ALL").await;
+    for (method, name) in [("KV/Put", "deleted"), ("KV/Put", "changed"), ("KV/Put", "equal"), ("Register/Write", "r")] {
+        write(method, name, "good").await;
+    }
+    backup_tool(url, &["save", &file]);
+    configure("").await;
+    admin.ok("Auth/UserDelete", json!({"name": "app"})).await;
+    admin.ok("KV/DeleteRange", key("deleted")).await;
+    write("KV/Put", "changed", "bad").await;
+    write("Register/Write", "r", "bad").await;
+    admin.ok("Lease/LeaseGrant", json!({"ID": 9, "TTL": 900})).await;
+    admin.ok("KV/Put", json!({"key": b64("service"), "lease": 9})).await;
+    admin.ok("Maintenance/Alarm", json!({"action": "ACTIVATE", "alarm": "CORRUPT"})).await;
+
+    for (flags, value) in [(&["--dry-run"][..], "bad"), (&[][..], "good")] {
+        let output = backup_tool(url, &[&["restore", "--overwrite", &file][..], flags].concat());
+        for effect in
+            ["1 created, 1 replaced, 1 already equal, 1 kept", "their 1 keys", "user app", "synchronous", "CORRUPT"]
+        {
+            assert!(output.contains(effect), "{effect}: {output}");
+        }
+        assert_eq!(admin.ok("KV/Range", key("changed")).await["kvs"][0]["value"], b64(value));
+        assert_eq!(admin.ok("Register/Read", key("r")).await["value"], b64(value));
+        assert_eq!(admin.ok("Auth/UserList", json!({})).await["users"], json!(["root"]));
+        assert!(admin.ok("Admin/Status", json!({})).await["settings"]["synchronous"].is_null());
+    }
+    backup_tool(url, &["restore", "--overwrite", "--add-users", "--add-settings", &file]);
+    assert_eq!(admin.ok("Auth/UserList", json!({})).await["users"], json!(["app", "root"]));
+    assert_eq!(admin.ok("Admin/Status", json!({})).await["settings"]["synchronous"], "ALL");
+
+    let other = Testbed::start(1, &[]);
+    let other_url = &other.members[0].client_url;
+    RpcCaller::to(other_url).ok("KV/Put", key("own")).await;
+    let (is_success, refusal) = try_backup_tool(other_url, &["restore", "--overwrite", &file]);
+    let id = refusal.split("--from-cluster ").nth(1).and_then(|rest| rest.split(' ').next());
+    assert!(!is_success && RpcCaller::to(other_url).ok("KV/Range", key("equal")).await["kvs"].is_null(), "{refusal}");
+    backup_tool(other_url, &["restore", "--overwrite", "--from-cluster", id.unwrap(), &file]);
+    assert_eq!(RpcCaller::to(other_url).ok("KV/Range", key("equal")).await["count"], "1");
+}
+
 /// The file is an `etcdctl snapshot save` of etcd with the key `ro/k` and a user `app` who may read `ro/`.
 #[tokio::test]
 async fn a_snapshot_of_etcd_keeps_its_users_and_passwords() {
@@ -61,13 +116,19 @@ async fn a_survivor_without_a_quorum_gives_its_log_only_to_the_administrator() {
     app.at(&bed.members[0].client_url).ok("KV/Range", key("ro/k")).await;
     // A member can apply entries before it has written them. This write makes all earlier ones durable on the survivor.
     app.with("quorate-ack", "ALL").ok("KV/Put", key("app/k")).await;
-    bed.members.iter_mut().for_each(|member| member.kill());
+    // No client has logged in on a follower, so its token key is not in the log.
+    let survivor = (bed.leader() + 1) % 3;
+    RpcCaller::to(&bed.members[survivor].admin_url).ok("KV/Range", key("app/k")).await;
+    (0..3).filter(|at| *at != survivor).for_each(|at| bed.members[at].kill());
+    let file = bed.dir().join("salvaged.db").display().to_string();
+    let (url, user) = (&bed.members[survivor].client_url, format!("--user=root:{PASSWORD}"));
+    backup_tool(url, &[&user, "--command-timeout=60s", "save", "--consistency=eventual", &file]);
+    bed.members[survivor].kill();
     // It has no checkpoint, so its applied state predates authentication.
     bed.members[0].start();
     quorate_testbed::wait_for("the survivor", || bed.members[0].get("/metrics"));
     let anonymous = RpcCaller::to(&bed.members[0].client_url).with("quorate-consistency", "eventual");
     assert_eq!(anonymous.error("Maintenance/Snapshot", json!({})).await, ANONYMOUS);
-    let file = bed.dir().join("salvaged.db").display().to_string();
     backup_tool(&bed.members[0].admin_url, &["save", "--consistency=eventual", &file]);
     assert_protected(&Testbed::start(1, &["--restore-from", &file]), &app).await;
 }

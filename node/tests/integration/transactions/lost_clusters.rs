@@ -72,7 +72,8 @@ impl StalledTransaction {
     fn backup(&self, at: usize, verb: &str) -> String {
         let file = self.backups.path().join(CLUSTERS[at]);
         let (code, output) = run(Command::new(quorate_testbed::program("quorate-backup"))
-            .args(["--endpoints", &self.url(at), verb])
+            .args(["--endpoints", &self.url(at)])
+            .args(verb.split(' '))
             .arg(file));
         assert_eq!(code, 0, "{output}");
         output
@@ -88,7 +89,8 @@ impl StalledTransaction {
         cluster.flags = token.iter().map(|token| format!("--initial-cluster-token={token}")).collect();
         cluster.run(0, "new");
         cluster.leader().await;
-        self.backup(at, "restore");
+        // A participant only reads from other clusters, so it needs no confirmation.
+        self.backup(at, if at == COORDINATOR { "restore --confirm-participants" } else { "restore" });
     }
 
     #[track_caller]
@@ -164,4 +166,33 @@ async fn a_destroyed_participant_can_be_abandoned_and_still_commits_if_it_return
     stalled.clusters[B].run(0, "new");
     let first_read = until("b serves", || async { stalled.member(B).get("x").await.ok() }).await;
     assert_eq!(first_read.as_deref(), Some("new"));
+}
+
+#[tokio::test]
+async fn a_copy_writes_to_no_inherited_participant_until_it_is_confirmed() {
+    let (source, dir) = ([Cluster::start(1, &[])], tempfile::tempdir().expect("a directory"));
+    introduce(&source, &["a"], "http").await;
+    let file = dir.path().join("backup").display().to_string();
+    source[0].members[0].put_surely("x", "real").await;
+    crate::backups::succeeds(&source[0], &[0], &["save", &file]).await;
+    let copies = [Cluster::start(1, &[&format!("--restore-from={file}")]), Cluster::start(1, &[])];
+    copies[1].leader().await;
+    crate::backups::succeeds(&copies[1], &[0], &["restore", &file]).await;
+    for copy in copies.chunks(1) {
+        copy[0].leader().await;
+        let member = &copy[0].members[0];
+        let write = async || execute(member, vec![share("a", vec![], vec![put("x", "test")])]).await;
+        let refused =
+            until("the copy serves", || async { write().await.err().filter(|e| e.code() != Code::Unavailable) });
+        assert!(refused.await.message().contains("is not confirmed"));
+        introduce(copy, &["a"], "http").await;
+        assert_eq!(write().await.unwrap().state(), TransactionState::Committed);
+        assert_eq!(member.get("x").await.unwrap().as_deref(), Some("test"));
+        let status = member.status().await.unwrap();
+        assert_eq!(Vec::from_iter(status.settings.keys()), ["participant/a"]);
+        let restore = status.last_restore.unwrap();
+        assert_eq!((restore.source, restore.source_revision, restore.keys), (file.clone(), 2, 1));
+        assert!((1..=restore.time_us).contains(&restore.source_time_us));
+    }
+    assert_eq!(source[0].members[0].get("x").await.unwrap().as_deref(), Some("real"));
 }

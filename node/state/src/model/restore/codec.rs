@@ -1,10 +1,10 @@
-//! The bytes of restore commands in the log and of staged parts in the catalog.
+//! The encoding of restore commands in the log and of staged parts in the catalog.
 
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{ImageSource, RestoreCommand, RestoreImage, RestorePlan};
+use super::{ImageSource, RestoreCommand, RestoreImage, RestorePlan, SourceLabel};
 use crate::model::codec::{
     DecodeError, get_bytes, get_flags, get_i64, get_u8, get_u64, put_bytes, put_flags, put_i64, put_u64,
 };
@@ -14,9 +14,23 @@ use crate::model::version::KeyValue;
 const IDENTIFY: u8 = 1;
 const STAGE: u8 = 2;
 const INSTALL: u8 = 3;
+const OPEN: u8 = 4;
 
 /// Users and roles are stored under a name that no setting can have, so parts without them keep the format of version 0.2.
 const AUTH_SETTING: &[u8] = b"";
+/// The label is stored in the same way.
+const LABEL_SETTING: &[u8] = b"\0label";
+
+impl SourceLabel {
+    pub(crate) fn encode(&self) -> Bytes {
+        [&self.time_us.to_le_bytes()[..], self.name.as_bytes()].concat().into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<SourceLabel> {
+        let (time, name) = bytes.split_first_chunk()?;
+        Some(SourceLabel { name: String::from_utf8_lossy(name).into_owned(), time_us: u64::from_le_bytes(*time) })
+    }
+}
 
 impl RestoreCommand {
     pub(crate) fn put(&self, out: &mut BytesMut) {
@@ -24,6 +38,11 @@ impl RestoreCommand {
             RestoreCommand::Identify { dataset_id } => {
                 out.put_u8(IDENTIFY);
                 put_u64(out, *dataset_id);
+            }
+            RestoreCommand::Open { upload, ttl } => {
+                out.put_u8(OPEN);
+                put_i64(out, *upload);
+                put_i64(out, *ttl);
             }
             RestoreCommand::Stage { upload, number, part } => {
                 out.put_u8(STAGE);
@@ -48,6 +67,7 @@ impl RestoreCommand {
     pub(crate) fn get(input: &mut Bytes) -> Result<RestoreCommand, DecodeError> {
         match get_u8(input, "restore command")? {
             IDENTIFY => Ok(RestoreCommand::Identify { dataset_id: get_u64(input, "dataset_id")? }),
+            OPEN => Ok(RestoreCommand::Open { upload: get_i64(input, "upload")?, ttl: get_i64(input, "ttl")? }),
             STAGE => Ok(RestoreCommand::Stage {
                 upload: get_i64(input, "upload")?,
                 number: get_u64(input, "part number")?,
@@ -92,8 +112,10 @@ impl RestoreImage {
             put_i64(&mut out, *ttl);
         }
         let auth = (!self.auth.is_empty()).then_some((AUTH_SETTING, &self.auth[..]));
-        put_u64(&mut out, self.settings.len() as u64 + u64::from(auth.is_some()));
-        for (name, value) in self.settings.iter().map(|(name, value)| (&name[..], &value[..])).chain(auth) {
+        let label = self.label.as_ref().map(SourceLabel::encode);
+        let reserved: Vec<_> = auth.into_iter().chain(label.as_deref().map(|label| (LABEL_SETTING, label))).collect();
+        put_u64(&mut out, (self.settings.len() + reserved.len()) as u64);
+        for (name, value) in self.settings.iter().map(|(name, value)| (&name[..], &value[..])).chain(reserved) {
             put_bytes(&mut out, name);
             put_bytes(&mut out, value);
         }
@@ -123,6 +145,7 @@ impl RestoreImage {
             image.settings.insert(copy(input, "setting")?, copy(input, "value of a setting")?);
         }
         image.auth = image.settings.remove(AUTH_SETTING).unwrap_or_default().into();
+        image.label = image.settings.remove(LABEL_SETTING).and_then(|label| SourceLabel::decode(&label));
         image.transactions = part.to_vec();
         Ok(image)
     }

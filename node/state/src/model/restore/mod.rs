@@ -12,12 +12,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::history::RestoreStamp;
+use super::lease::LEASE_BYTES;
 use super::version::{KeyValue, VERSION_OVERHEAD_BYTES};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RestoreCommand {
-    /// Sets the [dataset ID](crate::Catalog::dataset_id) unless there is one.
+    /// Sets the [dataset ID](crate::Catalog::dataset_id) unless the cluster already has one.
     Identify { dataset_id: u64 },
+    /// Grants the lease `upload` unless it exists. Unlike an ordinary grant, it is permitted under the CORRUPT alarm.
+    Open { upload: i64, ttl: i64 },
     /// Stores an encoded [`RestoreImage`] under the lease `upload`. Part 0 discards the parts of other uploads.
     Stage { upload: i64, number: u64, part: Bytes },
     /// Installs parts `0..parts`, which together have `keys` keys. A repeat succeeds and changes nothing.
@@ -38,6 +41,7 @@ impl RestoreCommand {
     pub(crate) fn growth(&self) -> u64 {
         match self {
             RestoreCommand::Identify { .. } => 0,
+            RestoreCommand::Open { .. } => LEASE_BYTES,
             RestoreCommand::Stage { part, .. } => part.len() as u64 + VERSION_OVERHEAD_BYTES,
             // The keys and values were counted when they were staged.
             RestoreCommand::Install { keys, .. } => keys.saturating_mul(VERSION_OVERHEAD_BYTES),
@@ -55,6 +59,27 @@ pub struct ImageSource {
     pub dataset_id: u64,
 }
 
+/// Describes a backup to the administrators of the restored cluster.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SourceLabel {
+    /// The file, the backup or the log archive.
+    pub name: String,
+    /// The time that the backup represents, in Unix microseconds. 0 if it is unknown.
+    pub time_us: u64,
+}
+
+/// The record of the latest restore.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LastRestore {
+    pub label: SourceLabel,
+    /// The revision of the backup.
+    pub source_revision: i64,
+    /// The number of keys in the backup.
+    pub keys: u64,
+    /// When the backup was installed, in Unix microseconds.
+    pub time_us: u64,
+}
+
 /// The contents of a backup without older versions of keys, or one part of them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestoreImage {
@@ -66,6 +91,44 @@ pub struct RestoreImage {
     pub transactions: Vec<u8>,
     /// From [`crate::auth::AuthImage::encode`], concatenated in the same way.
     pub auth: Vec<u8>,
+    /// A staged part may have a label only with [`crate::Feature::RecordedRestores`].
+    pub label: Option<SourceLabel>,
+}
+
+/// `participant/NAME`: the client URLs of another cluster that takes part in transactions.
+pub const PARTICIPANT: &str = "participant/";
+/// `unconfirmed-participant/NAME`: the client URLs of a participant that this cluster inherited from a backup. Members only
+/// read from it.
+pub const UNCONFIRMED_PARTICIPANT: &str = "unconfirmed-participant/";
+/// `participant-tls/NAME`: the cluster name and CAs that authenticate that participant's members.
+pub const PARTICIPANT_TLS: &str = "participant-tls/";
+/// `participant-secret/NAME`: a shared secret with which the two clusters authenticate each other. It is never displayed.
+pub const PARTICIPANT_SECRET: &str = "participant-secret/";
+
+/// Whether a setting decides which clusters are trusted. Such a setting can be changed only through the admin port.
+pub fn is_trust_setting(name: &str) -> bool {
+    name.starts_with(PARTICIPANT_TLS) || name.starts_with(PARTICIPANT_SECRET)
+}
+
+/// Renames each `participant/NAME` to `unconfirmed-participant/NAME`, so that a copy cannot write to the original's participants.
+pub fn unconfirm_participants(settings: &mut BTreeMap<Bytes, Bytes>) {
+    let rename = |(name, value): (Bytes, Bytes)| match name.strip_prefix(PARTICIPANT.as_bytes()) {
+        Some(participant) => ([UNCONFIRMED_PARTICIPANT.as_bytes(), participant].concat().into(), value),
+        None => (name, value),
+    };
+    *settings = std::mem::take(settings).into_iter().map(rename).collect();
+}
+
+/// Returns the warning about the unconfirmed participants among these setting names, or `None` if there are none.
+pub fn unconfirmed_warning<'a>(settings: impl Iterator<Item = &'a str>) -> Option<String> {
+    let names: Vec<_> = settings.filter_map(|name| name.strip_prefix(UNCONFIRMED_PARTICIPANT)).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "cross-cluster transactions with {} are refused, because the addresses in the backup may belong to the original \
+             clusters: confirm each with `quoratectl settings set {PARTICIPANT}NAME=URLS`",
+            names.join(", ")
+        )
+    })
 }
 
 /// Whether a setting still applies to a cluster with other members. `transactions` only marks a shutdown in progress.
@@ -80,5 +143,6 @@ impl RestoreImage {
         self.settings.extend(part.settings);
         self.transactions.extend(part.transactions);
         self.auth.extend(part.auth);
+        self.label = part.label.or(self.label.take());
     }
 }

@@ -6,34 +6,41 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::model::auth::AuthImage;
+use crate::model::cluster_version::Feature;
 use crate::model::error::RestoreRefusal;
 use crate::model::hash;
 use crate::model::kv::KeyRange;
 use crate::model::lease::{LEASE_BYTES, LEASES_MAX, Lease, TTL_MAX};
-use crate::model::restore::{RestoreImage, RestorePlan};
+use crate::model::restore::{LastRestore, RestoreImage, RestorePlan};
 use crate::model::setting::{SETTING_BYTES_MAX, SETTINGS_MAX};
 use crate::model::version::KeyValue;
-use crate::storage::catalog::history::{DATASET_ID, INCARNATION, RESTORED_INDEX, RESTORED_REVISION};
+use crate::storage::catalog::history::{
+    DATASET_ID, INCARNATION, RESTORED_INDEX, RESTORED_REVISION, RESTORED_TIME, SOURCE_KEYS, SOURCE_LABEL,
+    SOURCE_REVISION,
+};
 use crate::storage::catalog::transaction::export::describe_transactions;
 use crate::storage::catalog::{Table, entry_bytes};
 use crate::storage::leases::Leases;
 use crate::storage::state::{BUMPED_REVISION_MAX, State};
 use crate::storage::store::Store;
 
-impl RestorePlan {
-    /// The revision at which the cluster continues, given the highest one that it or the backup has used.
-    fn revision_after(&self, used: i64) -> Option<i64> {
+impl<S: Store> State<S> {
+    /// The revision at which the cluster continues, given the highest revision that the cluster or the backup has used.
+    fn revision_after(&self, plan: &RestorePlan, used: i64) -> Option<i64> {
         // A watch that has seen `used` resumes at the next revision, which must be compacted too.
         let least = used.unsigned_abs() + 2;
-        let revision = match self.bump {
+        let from_clock = if self.require(Feature::RecordedRestores).is_ok() {
+            plan.stamp.revision_above(least, plan.source.incarnation.max(self.catalog.incarnation()))
+        } else {
+            plan.stamp.above(least)
+        };
+        let revision = match plan.bump {
             Some(0) => least,
-            bump => self.stamp.above(least).max(least.saturating_add(bump.unwrap_or_default())),
+            bump => from_clock.max(least.saturating_add(bump.unwrap_or_default())),
         };
         i64::try_from(revision).ok().filter(|revision| *revision <= BUMPED_REVISION_MAX)
     }
-}
 
-impl<S: Store> State<S> {
     pub(crate) fn install(&mut self, mut image: RestoreImage, plan: &RestorePlan) -> Result<(), RestoreRefusal> {
         if !plan.overwrite && self.store.count(&KeyRange::all(), self.revision) > 0 {
             return Err(RestoreRefusal::NotEmpty);
@@ -47,8 +54,14 @@ impl<S: Store> State<S> {
             return Err(RestoreRefusal::Invalid);
         }
         let auth = AuthImage::decode(&image.auth).map_err(|_| RestoreRefusal::Invalid)?;
+        let record = LastRestore {
+            label: image.label.take().unwrap_or_default(),
+            source_revision: plan.source.revision,
+            keys: image.keys.len() as u64,
+            time_us: plan.stamp.unix_us,
+        };
         let used = self.merge_own_keys(&mut image, plan.source.revision.max(self.revision));
-        let revision = plan.revision_after(used).ok_or(RestoreRefusal::Invalid)?;
+        let revision = self.revision_after(plan, used).ok_or(RestoreRefusal::Invalid)?;
 
         (self.revision, self.compact_revision) = (revision, revision);
         for table in [Table::RestoreParts, Table::Sessions, Table::LeaseRemainders] {
@@ -66,10 +79,20 @@ impl<S: Store> State<S> {
         if plan.source.dataset_id != 0 {
             self.set_history_number(DATASET_ID, plan.source.dataset_id);
         }
+        if self.require(Feature::RecordedRestores).is_ok() {
+            self.record_restore(&record);
+        }
         self.import_auth(&auth);
         self.import_transactions(&image.transactions.into());
         self.expire_client_ids(plan.stamp.unix_us / 1_000);
         Ok(())
+    }
+
+    fn record_restore(&mut self, record: &LastRestore) {
+        self.set_entry(Table::History, SOURCE_LABEL, Some(record.label.encode()));
+        self.set_history_number(SOURCE_REVISION, record.source_revision.cast_unsigned());
+        self.set_history_number(SOURCE_KEYS, record.keys);
+        self.set_history_number(RESTORED_TIME, record.time_us);
     }
 
     /// Adds the keys and leases that the image does not replace, and returns the highest revision in use.
@@ -118,7 +141,7 @@ impl<S: Store> State<S> {
 }
 
 impl RestoreImage {
-    /// Whether a cluster can have held this at `revision`. The keys must be sorted.
+    /// Whether a cluster can have had this state at `revision`. The keys must be sorted.
     pub(super) fn is_valid(&self, revision: i64) -> bool {
         let is_valid_key = |kv: &Arc<KeyValue>| {
             !kv.key.is_empty()

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::model::cluster_version::Feature;
 use crate::model::error::{RestoreRefusal, StateError};
+use crate::model::lease::TTL_MAX;
 use crate::model::response::Response;
 use crate::model::restore::{RestoreCommand, RestoreImage};
 use crate::storage::catalog::Table;
@@ -24,6 +25,7 @@ impl<S: Store> State<S> {
             RestoreCommand::Identify { dataset_id } => {
                 self.set_history_number(DATASET_ID, self.catalog.dataset_id().unwrap_or(*dataset_id));
             }
+            RestoreCommand::Open { upload, ttl } => self.open_upload(*upload, *ttl)?,
             RestoreCommand::Stage { upload, number, part } => self.stage(*upload, *number, part)?,
             RestoreCommand::Install { upload, parts, keys, plan } => {
                 if !self.catalog.has_installed(*upload) {
@@ -33,6 +35,17 @@ impl<S: Store> State<S> {
             }
         }
         Ok(Response::Nothing { revision: self.revision })
+    }
+
+    fn open_upload(&mut self, upload: i64, ttl: i64) -> Result<(), StateError> {
+        self.require(Feature::RecordedRestores)?;
+        if upload == 0 || ttl > TTL_MAX {
+            return Err(RestoreRefusal::Invalid.into());
+        }
+        if self.leases.get(upload).is_none() {
+            self.grant(upload, ttl)?;
+        }
+        Ok(())
     }
 
     fn stage(&mut self, upload: i64, number: u64, part: &[u8]) -> Result<(), RestoreRefusal> {

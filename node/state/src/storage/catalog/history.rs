@@ -3,12 +3,17 @@
 use super::{Catalog, Table};
 use crate::model::history::FIRST_INCARNATION;
 use crate::model::lease::Lease;
+use crate::model::restore::{LastRestore, SourceLabel};
 
 pub(crate) const INCARNATION: &[u8] = b"incarnation";
 pub(crate) const DATASET_ID: &[u8] = b"dataset_id";
 pub(crate) const RESTORED_INDEX: &[u8] = b"index";
 pub(crate) const RESTORED_REVISION: &[u8] = b"revision";
 pub(crate) const RESTORED_UPLOAD: &[u8] = b"upload";
+pub(crate) const RESTORED_TIME: &[u8] = b"time";
+pub(crate) const SOURCE_LABEL: &[u8] = b"source";
+pub(crate) const SOURCE_REVISION: &[u8] = b"source_revision";
+pub(crate) const SOURCE_KEYS: &[u8] = b"source_keys";
 
 impl Catalog {
     pub fn incarnation(&self) -> u64 {
@@ -31,6 +36,16 @@ impl Catalog {
     /// may have changed hands after the backup.
     pub fn predates_restore(&self, revision: i64) -> bool {
         self.history_number(RESTORED_REVISION).is_some_and(|restored| revision <= restored.cast_signed())
+    }
+
+    /// `None` unless the cluster was restored at cluster version 0.4 or later.
+    pub fn last_restore(&self) -> Option<LastRestore> {
+        Some(LastRestore {
+            label: SourceLabel::decode(self.get(Table::History, SOURCE_LABEL)?)?,
+            source_revision: self.history_number(SOURCE_REVISION)?.cast_signed(),
+            keys: self.history_number(SOURCE_KEYS)?,
+            time_us: self.history_number(RESTORED_TIME)?,
+        })
     }
 
     /// Whether the latest restore installed this upload.

@@ -160,6 +160,8 @@ impl Catalog {
         if exported.records.is_empty() && exported.shares.is_empty() && exported.coordinators.is_empty() {
             return Bytes::new();
         }
+        // A backup must also be restorable by members of release 0.3, which cannot decode the cause of an abort.
+        exported.records.values_mut().for_each(|(record, _)| record.cause = None);
         let last_number = exported.records.keys().copied().fold(self.last_restored_number(), u64::max);
         exported.lineage.push(PastHistory { history: own, last_number });
         write(|out| exported.put(out))
@@ -183,4 +185,10 @@ pub fn describe_transactions(exported: &Bytes) -> Result<Vec<String>, DecodeErro
         open.entry(*id).or_default().push(format!("PREPARED and in doubt, keys locked: {}", keys.join(" ")));
     }
     Ok(open.into_iter().map(|(id, roles)| format!("{id} {}", roles.join("; "))).collect())
+}
+
+/// The transactions that have a prepared share in the result of [`Catalog::export_transactions`]. Empty if the bytes are invalid.
+pub fn prepared_transactions(exported: &Bytes) -> Vec<TransactionId> {
+    let exported = get_whole(exported.clone(), ExportedTransactions::get).unwrap_or_default();
+    exported.prepared().map(|(id, _)| *id).collect()
 }
