@@ -1,7 +1,7 @@
 //! The services of the admin port.
 //!
-//! The port also serves the client services with root permissions and no login, so that no change to users can lock out the
-//! operator. They are omitted if that would expose data to callers that the client port rejects.
+//! The port also serves the client services with root permissions and no login, so that no change to users can lock out an
+//! administrator. If other hosts can connect without a certificate, the port grants no more access to data than the client port.
 
 use std::io;
 
@@ -12,6 +12,8 @@ use tonic::service::Routes;
 
 use super::{Api, client_routes, with_http};
 use crate::tls::{Mode, Plane};
+
+const REMEDY: &str = "require certificates with --admin-trusted-ca-file, or listen on loopback";
 
 /// Whether other hosts can connect to any of the sockets without a certificate.
 fn is_exposed(plane: &Plane, sockets: &[(TcpListener, Mode)]) -> io::Result<bool> {
@@ -24,14 +26,75 @@ fn is_exposed(plane: &Plane, sockets: &[(TcpListener, Mode)]) -> io::Result<bool
     Ok(false)
 }
 
-pub(super) fn routes(api: &Api, admin: &[(TcpListener, Mode)], client: &[(TcpListener, Mode)]) -> io::Result<Routes> {
-    let service = AdminServer::new(api.clone());
-    if is_exposed(&api.tls().admin, admin)? && !is_exposed(&api.tls().client, client)? {
-        tracing::warn!(
-            "--listen-admin-urls is less protected than the client port, so it does not serve keys, users or backups: \
-             require certificates with --admin-trusted-ca-file, or listen on loopback"
-        );
-        return Ok(with_http(Routes::new(service), api));
+/// How the admin port serves keys, users and backups.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum DataAccess {
+    AsRoot,
+    /// The operator manages users through this port, also in clusters without TLS.
+    AsRootUnprotected,
+    /// As on the client port: callers must log in while authentication is enabled.
+    WithLogin,
+    Omitted,
+}
+
+impl DataAccess {
+    fn of(is_admin_exposed: bool, is_client_exposed: bool, has_operator: bool) -> DataAccess {
+        match (is_admin_exposed, is_client_exposed, has_operator) {
+            (false, _, _) => DataAccess::AsRoot,
+            (true, false, _) => DataAccess::Omitted,
+            (true, true, false) => DataAccess::WithLogin,
+            (true, true, true) => DataAccess::AsRootUnprotected,
+        }
     }
-    Ok(client_routes(&api.acting_as(Caller::System)).add_service(service))
+
+    fn warning(self) -> Option<&'static str> {
+        match self {
+            DataAccess::AsRoot => None,
+            DataAccess::AsRootUnprotected => {
+                Some("can change membership and settings, and have root's access to keys and users without a login")
+            }
+            DataAccess::WithLogin => Some(
+                "can change membership and settings; for keys, users and backups they must log in if authentication is enabled",
+            ),
+            DataAccess::Omitted => Some(
+                "can change membership and settings; the client port is better protected, so this port does not serve keys, users or backups",
+            ),
+        }
+    }
+}
+
+pub(super) fn routes(api: &Api, admin: &[(TcpListener, Mode)], client: &[(TcpListener, Mode)]) -> io::Result<Routes> {
+    let (is_admin_exposed, is_client_exposed) =
+        (is_exposed(&api.tls().admin, admin)?, is_exposed(&api.tls().client, client)?);
+    let access = DataAccess::of(is_admin_exposed, is_client_exposed, api.options().has_operator);
+    if let Some(effect) = access.warning() {
+        tracing::warn!("other hosts can reach --listen-admin-urls without a certificate and {effect}: {REMEDY}");
+    }
+    let service = AdminServer::new(api.clone());
+    Ok(match access {
+        DataAccess::AsRoot | DataAccess::AsRootUnprotected => {
+            client_routes(&api.acting_as(Caller::System)).add_service(service)
+        }
+        DataAccess::WithLogin => client_routes(api).add_service(service),
+        DataAccess::Omitted => with_http(Routes::new(service), api),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exposed_admin_port_always_warns_and_skips_the_login_only_for_the_operator() {
+        for (is_client_exposed, has_operator, expected) in [
+            (true, false, DataAccess::WithLogin),
+            (true, true, DataAccess::AsRootUnprotected),
+            (false, false, DataAccess::Omitted),
+            (false, true, DataAccess::Omitted),
+        ] {
+            let access = DataAccess::of(true, is_client_exposed, has_operator);
+            assert_eq!((access, access.warning().is_some()), (expected, true));
+            assert_eq!(DataAccess::of(false, is_client_exposed, has_operator), DataAccess::AsRoot);
+        }
+    }
 }

@@ -5,20 +5,35 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation};
+use quorate_trust::normalize_pem;
 use rustls::pki_types::PrivateSec1KeyDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
+use serde_json::Number;
 use tonic::Status;
 
 use super::TokenClaims;
 use crate::config::auth::JwtOptions;
-use crate::tls::pem::normalize;
 
-#[derive(Serialize, Deserialize)]
-struct JwtPayload {
+#[derive(Serialize)]
+struct IssuedClaims {
     username: String,
     revision: u64,
     exp: u64,
+}
+
+/// RFC 7519 allows fractions of a second in times, and some issuers write every number as a float.
+#[derive(Deserialize)]
+struct PresentedClaims {
+    username: String,
+    revision: Number,
+    exp: f64,
+    nbf: Option<f64>,
+}
+
+/// Rounds toward zero. A negative number becomes 0, and a number that is too large becomes `u64::MAX`.
+fn whole(number: f64) -> u64 {
+    number as u64
 }
 
 pub(super) struct JwtKeys {
@@ -48,13 +63,13 @@ impl JwtKeys {
                 (None, None) => bail!("no key is given: add priv-key=FILE"),
             };
         let mut validation = Validation::new(algorithm);
-        // The cache checks the expiry, and etcd ignores the audience.
-        (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, true);
+        // The cache checks `exp`, and `verify` checks `nbf`, both without the library's leeway. etcd ignores the audience.
+        (validation.validate_exp, validation.validate_aud, validation.validate_nbf) = (false, false, false);
         let keys = JwtKeys { header: Header::new(algorithm), private, public, validation };
         if keys.private.is_some() {
             let probe = keys.sign(&TokenClaims { user: "probe".into(), revision: 0, expires_ms: 0 });
             let probe = probe.map_err(|_| anyhow!("priv-key cannot sign with {algorithm:?}: check sign-method"))?;
-            ensure!(keys.verify(probe.as_bytes()).is_some(), "pub-key does not match priv-key: use one key pair");
+            ensure!(keys.verify(probe.as_bytes(), 0).is_some(), "pub-key does not match priv-key: use one key pair");
         }
         Ok(keys)
     }
@@ -65,15 +80,18 @@ impl JwtKeys {
             .as_ref()
             .ok_or_else(|| Status::unknown("auth: token signing attempted with verify-only key"))?;
         let username = String::from_utf8_lossy(&claims.user).into_owned();
-        let payload = JwtPayload { username, revision: claims.revision, exp: claims.expires_ms.div_ceil(1_000) };
+        let payload = IssuedClaims { username, revision: claims.revision, exp: claims.expires_ms.div_ceil(1_000) };
         jsonwebtoken::encode(&self.header, &payload, key)
             .map_err(|error| Status::internal(format!("auth: cannot sign a token: {error}")))
     }
 
-    pub fn verify(&self, token: &[u8]) -> Option<TokenClaims> {
-        let JwtPayload { username, revision, exp } =
+    pub fn verify(&self, token: &[u8], now_ms: u64) -> Option<TokenClaims> {
+        let PresentedClaims { username, revision, exp, nbf } =
             jsonwebtoken::decode(token, &self.public, &self.validation).ok()?.claims;
-        Some(TokenClaims { user: username.into(), revision, expires_ms: exp.saturating_mul(1_000) })
+        let revision = revision.as_u64().or_else(|| revision.as_f64().map(whole))?;
+        // As in etcd, a token is valid from the whole second of `nbf`.
+        let has_begun = nbf.is_none_or(|nbf| whole(nbf) <= now_ms / 1_000);
+        has_begun.then(|| TokenClaims { user: username.into(), revision, expires_ms: whole(exp * 1_000.0) })
     }
 }
 
@@ -84,13 +102,13 @@ fn private_key(path: &Path, algorithm: Algorithm) -> Result<EncodingKey> {
         // Every byte counts, as in etcd, so that external issuers agree on the secret.
         AlgorithmFamily::Hmac => return Ok(EncodingKey::from_secret(&bytes)?),
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem,
-        AlgorithmFamily::Ec => match sec1_as_pkcs8(&normalize(&bytes), algorithm) {
+        AlgorithmFamily::Ec => match sec1_as_pkcs8(&normalize_pem(&bytes), algorithm) {
             Some(der) => return Ok(EncodingKey::from_ec_der(&der)),
             None => EncodingKey::from_ec_pem,
         },
         _ => EncodingKey::from_ed_pem,
     };
-    key(&normalize(&bytes)).map_err(|_| {
+    key(&normalize_pem(&bytes)).map_err(|_| {
         anyhow!("not a PEM private key for {algorithm:?}: check sign-method, or convert it with `openssl pkcs8 -topk8 -nocrypt`")
     })
 }
@@ -120,7 +138,7 @@ fn public_key(path: &Path, algorithm: Algorithm) -> Result<DecodingKey> {
         AlgorithmFamily::Ec => DecodingKey::from_ec_pem,
         _ => DecodingKey::from_ed_pem,
     };
-    key(&normalize(&std::fs::read(path)?))
+    key(&normalize_pem(&std::fs::read(path)?))
         .map_err(|_| anyhow!("not a PEM public key or certificate for {algorithm:?}: check sign-method"))
 }
 
@@ -142,6 +160,15 @@ mod tests {
     }
 
     #[test]
+    fn numbers_may_have_fractions_and_nbf_has_no_leeway() {
+        let keys = load(Algorithm::HS256, Some("secret"), None).unwrap();
+        let claims = serde_json::json!({"username": "a", "revision": 7.0, "exp": 200.5, "nbf": 100.25});
+        let token = jsonwebtoken::encode(&keys.header, &claims, keys.private.as_ref().unwrap()).unwrap();
+        let expected = TokenClaims { user: "a".into(), revision: 7, expires_ms: 200_500 };
+        assert_eq!([99_999, 100_000].map(|now_ms| keys.verify(token.as_bytes(), now_ms)), [None, Some(expected)]);
+    }
+
+    #[test]
     fn only_the_configured_key_and_algorithm_verify() {
         let claims = TokenClaims { user: "a".into(), revision: 7, expires_ms: 5_000 };
         for (algorithm, kind) in
@@ -151,9 +178,9 @@ mod tests {
             let sign = |algorithm, key: &str| load(algorithm, Some(key), None).unwrap().sign(&claims).unwrap();
             let verifier = load(algorithm, None, Some(&own.public_key_pem())).unwrap();
             let from_windows = format!("\u{feff}{}\r\n", own.serialize_pem().replace('\n', "\r\n"));
-            assert_eq!(verifier.verify(sign(algorithm, &from_windows).as_bytes()), Some(claims.clone()));
-            assert_eq!(verifier.verify(sign(algorithm, &other.serialize_pem()).as_bytes()), None);
-            assert_eq!(verifier.verify(sign(Algorithm::HS256, &own.public_key_pem()).as_bytes()), None);
+            assert_eq!(verifier.verify(sign(algorithm, &from_windows).as_bytes(), 0), Some(claims.clone()));
+            assert_eq!(verifier.verify(sign(algorithm, &other.serialize_pem()).as_bytes(), 0), None);
+            assert_eq!(verifier.verify(sign(Algorithm::HS256, &own.public_key_pem()).as_bytes(), 0), None);
             assert!(verifier.sign(&claims).is_err());
             let mismatch = load(algorithm, Some(&other.serialize_pem()), Some(&own.public_key_pem()));
             assert!(mismatch.is_err_and(|error| error.to_string().contains("does not match")));

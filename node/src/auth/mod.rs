@@ -107,7 +107,8 @@ impl Authenticator {
         })
     }
 
-    /// Call at startup. The entries after the checkpoint are not applied again until the member has a leader.
+    /// Finds changes of users in the log at startup. The entries after the checkpoint are not applied again until the member has a
+    /// leader.
     pub(crate) fn scan_log(&self, entries: &[Entry], checkpoint: Index) {
         for entry in entries.iter().filter(|entry| entry.index > checkpoint) {
             let Payload::Data(data) = &entry.payload else { continue };
@@ -128,7 +129,7 @@ impl Authenticator {
         self.last_logged_users.load(Ordering::Relaxed).max(self.last_logged_restore.load(Ordering::Relaxed))
     }
 
-    /// The public key that must be added to the store before this member can issue tokens.
+    /// The public key that must be added to the store before other members accept this member's tokens.
     pub(crate) fn unpublished_key(&self, store: &AuthStore) -> Option<Bytes> {
         let TokenScheme::Simple(signer) = &self.scheme else { return None };
         store.token_key_index(signer.public_key()).is_none().then(|| Bytes::copy_from_slice(signer.public_key()))
@@ -138,7 +139,7 @@ impl Authenticator {
     pub(crate) fn issue(&self, store: &AuthStore, user: Bytes, now_ms: u64) -> Result<String, Status> {
         let claims = TokenClaims { user, revision: store.revision(), expires_ms: now_ms.saturating_add(self.ttl_ms) };
         match &self.scheme {
-            TokenScheme::Simple(signer) => signer.sign(store, &claims),
+            TokenScheme::Simple(signer) => Ok(signer.sign(store, &claims)),
             TokenScheme::Jwt(keys) => keys.sign(&claims),
         }
     }
@@ -149,8 +150,8 @@ impl Authenticator {
             return Err(TokenRefusal::Invalid);
         }
         let TokenClaims { user, revision, .. } = self.cache.get_or_verify(token, now_ms, || match &self.scheme {
-            TokenScheme::Simple(_) => simple::verify(token, overview),
-            TokenScheme::Jwt(keys) => keys.verify(token).ok_or(TokenRefusal::Invalid),
+            TokenScheme::Simple(signer) => signer.verify(token, overview),
+            TokenScheme::Jwt(keys) => keys.verify(token, now_ms).ok_or(TokenRefusal::Invalid),
         })?;
         token_caller(overview, user, revision)
     }

@@ -2,6 +2,7 @@
 //!
 //! Each member process signs with an Ed25519 key that exists only in its memory, and publishes the public key through the log.
 //! Every member can therefore verify every token, a login writes nothing, and no log or backup has a secret that signs tokens.
+//! Without a quorum a member cannot publish its key, and issues tokens that only this process accepts.
 
 use anyhow::{Result, anyhow};
 use base64::Engine;
@@ -11,13 +12,14 @@ use quorate_state::Overview;
 use quorate_state::auth::AuthStore;
 use ring::rand::SystemRandom;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair, UnparsedPublicKey};
-use tonic::Status;
 
 use super::{TokenClaims, TokenRefusal};
 
 /// Distinguishes these tokens from the `authorization` headers of proxies.
 const PREFIX: &str = "q1.";
 const SIGNATURE_BYTES: usize = 64;
+/// The key index in a token whose key is not in the log. Log indexes begin at 1.
+const UNPUBLISHED: u64 = 0;
 
 pub(super) struct SimpleSigner(Ed25519KeyPair);
 
@@ -32,29 +34,46 @@ impl SimpleSigner {
         self.0.public_key().as_ref()
     }
 
-    pub fn sign(&self, store: &AuthStore, claims: &TokenClaims) -> Result<String, Status> {
-        let key_index = store
-            .token_key_index(self.public_key())
-            .ok_or_else(|| Status::unavailable("etcdserver: this member's token key is not published: try again"))?;
+    pub fn sign(&self, store: &AuthStore, claims: &TokenClaims) -> String {
+        let key_index = store.token_key_index(self.public_key()).unwrap_or(UNPUBLISHED);
         let mut token = [key_index, claims.revision, claims.expires_ms].map(u64::to_be_bytes).concat();
         token.extend_from_slice(&claims.user);
         let signature = self.0.sign(&token);
         token.extend_from_slice(signature.as_ref());
-        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(token)))
+        format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(token))
+    }
+
+    pub fn verify(&self, token: &[u8], overview: &Overview) -> Result<TokenClaims, TokenRefusal> {
+        use TokenRefusal::{Ahead, Invalid};
+        let encoded = token.strip_prefix(PREFIX.as_bytes()).ok_or(Invalid)?;
+        let token = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| Invalid)?;
+        let (signed, signature) = token.split_last_chunk::<SIGNATURE_BYTES>().ok_or(Invalid)?;
+        let mut rest = signed;
+        let mut number = || rest.try_get_u64().map_err(|_| Invalid);
+        let (key_index, revision, expires_ms) = (number()?, number()?, number()?);
+        let key: &[u8] = match key_index {
+            UNPUBLISHED => self.public_key(),
+            _ if key_index > overview.applied_index() => return Err(Ahead),
+            _ => overview.catalog().auth().token_key(key_index).ok_or(Invalid)?,
+        };
+        UnparsedPublicKey::new(&ED25519, key).verify(signed, signature).map_err(|_| Invalid)?;
+        Ok(TokenClaims { user: Bytes::copy_from_slice(rest), revision, expires_ms })
     }
 }
 
-pub(super) fn verify(token: &[u8], overview: &Overview) -> Result<TokenClaims, TokenRefusal> {
-    use TokenRefusal::{Ahead, Invalid};
-    let token = URL_SAFE_NO_PAD.decode(token.strip_prefix(PREFIX.as_bytes()).ok_or(Invalid)?).map_err(|_| Invalid)?;
-    let (signed, signature) = token.split_last_chunk::<SIGNATURE_BYTES>().ok_or(Invalid)?;
-    let mut rest = signed;
-    let mut number = || rest.try_get_u64().map_err(|_| Invalid);
-    let (key_index, revision, expires_ms) = (number()?, number()?, number()?);
-    if key_index > overview.applied_index() {
-        return Err(Ahead);
+#[cfg(test)]
+mod tests {
+    use quorate_state::Machine;
+
+    use super::*;
+
+    #[test]
+    fn only_the_issuing_process_accepts_a_token_with_an_unpublished_key() {
+        let (overview, claims) =
+            (Machine::new().overview(), TokenClaims { user: "root".into(), revision: 1, expires_ms: 9 });
+        let [issuer, other] = [(); 2].map(|()| SimpleSigner::generate().unwrap());
+        let token = issuer.sign(overview.catalog().auth(), &claims);
+        assert_eq!(issuer.verify(token.as_bytes(), &overview), Ok(claims));
+        assert_eq!(other.verify(token.as_bytes(), &overview), Err(TokenRefusal::Invalid));
     }
-    let key = overview.catalog().auth().token_key(key_index).ok_or(Invalid)?;
-    UnparsedPublicKey::new(&ED25519, key).verify(signed, signature).map_err(|_| Invalid)?;
-    Ok(TokenClaims { user: Bytes::copy_from_slice(rest), revision, expires_ms })
 }

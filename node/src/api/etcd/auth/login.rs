@@ -22,8 +22,10 @@ impl Api {
             return Err(status::authentication_not_enabled());
         }
         self.options().authenticator.require_valid_flags()?;
-        if let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth()) {
-            latest.clone()?;
+        // Without a quorum the key stays unpublished, and only this member accepts the token.
+        if latest.is_ok()
+            && let Some(public_key) = self.options().authenticator.unpublished_key(overview.catalog().auth())
+        {
             self.propose(&Command::Auth(AuthCommand::AddTokenKey { public_key })).await?;
         }
         drop(overview);
