@@ -14,7 +14,7 @@ const TAKE_OVER_AFTER_MS: u64 = 10_000;
 pub enum DoubtMove {
     /// Apply the decision.
     End { commits: bool },
-    /// The participants decide.
+    /// Take over, so that the participants decide without the coordinator.
     TakeOver,
     /// Ask again later. With two-phase commit there is no alternative, however long it takes.
     Wait,
@@ -38,7 +38,7 @@ pub struct NamedCluster {
     pub now: Option<ClusterHistory>,
     /// The cluster that last responded under this name.
     pub before: Option<ClusterHistory>,
-    /// An administrator declares it destroyed.
+    /// An administrator has declared the cluster destroyed.
     pub is_given_up: bool,
 }
 
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_decides_only_where_nobody_else_knows_or_can() {
+    fn a_manual_decision_is_accepted_only_if_no_cluster_knows_or_can_reach_the_outcome() {
         let history = |cluster| ClusterHistory { cluster, incarnation: 1 };
         let id = TransactionId { coordinator: history(9), number: 7 };
         let named = |now, before, is_given_up| NamedCluster { now, before, is_given_up };
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_three_phases_go_on_without_the_coordinator_and_only_after_a_while() {
+    fn only_three_phase_participants_take_over_and_only_after_a_timeout() {
         let (two, three) = (prepared(None), prepared(Some(Acceptor::default())));
         for fate in [None, Some(Fate::Undecided), Some(Fate::Unknowable)] {
             assert_eq!(after_asking(&two, fate, u64::MAX), DoubtMove::Wait);

@@ -79,9 +79,9 @@ impl WriterInquiry {
         };
     }
 
-    /// Only a missing vote or an abort lets the read pass. That no acceptor has accepted a commit yet is not enough: the fence
+    /// Only a missing vote or an abort lets the read pass. It is not enough that no acceptor has accepted a commit yet: the fence
     /// may have been checked already, and the next holder of the lock must see the write. A transaction that has all its votes
-    /// ends without another one, so waiting for it cannot deadlock.
+    /// finishes without any further vote, so waiting for it cannot deadlock.
     fn record_acceptor(&mut self, evidence: &TransactionEvidence) -> WriterStatus {
         // A restored participant reports another history. It may have lost its vote.
         if !self.unconfirmed.contains(&evidence.history) {
@@ -108,7 +108,7 @@ mod tests {
         ClusterHistory { cluster, incarnation: 1 }
     }
 
-    /// In cluster 1, which prepared the share in its first incarnation.
+    /// The read runs in cluster 1, which prepared the share in its first incarnation.
     fn inquiry(acceptors: u64, incarnation: u64) -> WriterInquiry {
         let acceptor = Acceptor { acceptors: (1..=acceptors).map(history).collect(), ..Acceptor::default() };
         let prepared = Participation {

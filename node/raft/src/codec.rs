@@ -14,15 +14,15 @@ use crate::wire::Msg;
 
 /// Largest command in one entry, in bytes. Well above etcd's default request limit of 1.5 MiB.
 pub const ENTRY_DATA_BYTES_MAX: usize = 16 << 20;
-/// Most entries in one append. The sender stays below through its own byte budget.
+/// The maximum number of entries in one append. The sender's byte budget keeps it below this limit.
 pub const APPEND_ENTRIES_MAX: usize = 65_536;
-/// Most members (voters and learners) of one configuration.
+/// The maximum number of voters and learners in one configuration.
 pub const CONFIG_MEMBERS_MAX: usize = 128;
-/// Most removed ids a configuration remembers: one replacement a day for a century.
+/// The maximum number of removed IDs in a configuration, which allows one replacement a day for a century.
 pub const CONFIG_REMOVED_MAX: usize = 40_000;
 /// Longest member name, in bytes (a DNS name has at most 253).
 pub const MEMBER_NAME_BYTES_MAX: usize = 256;
-/// Most URLs of one kind of a member.
+/// The maximum number of a member's peer URLs, and of its client URLs.
 pub const MEMBER_URLS_MAX: usize = 16;
 /// Longest URL, in bytes.
 pub const URL_BYTES_MAX: usize = 2_048;
@@ -30,7 +30,7 @@ pub const URL_BYTES_MAX: usize = 2_048;
 /// The only kind of member so far: a voter or learner with a log and state. The tag leaves room for others, such as a
 /// witness.
 const MEMBER_FULL: u8 = 0;
-/// term, index, kind.
+/// The encoded size of an entry's term, index and kind.
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1;
 
 /// A decoding error. The rest of the connection or record must be discarded.
@@ -413,7 +413,7 @@ pub fn decode(buf: &mut Bytes) -> Result<Msg> {
         }
         TAG_APPEND_REPLY => Msg::AppendReply { term, matched: word(buf)? },
         TAG_APPEND_REJECT => {
-            // The only message with the index of a position before its term.
+            // Unlike all other messages, this one encodes the index of its position before the term.
             let (prev_index, hint_index, hint_term) = (word(buf)?, word(buf)?, word(buf)?);
             Msg::AppendReject { term, prev_index, hint: LogPosition { term: hint_term, index: hint_index } }
         }

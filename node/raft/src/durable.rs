@@ -41,7 +41,7 @@ impl Durable {
         }
     }
 
-    /// The log is durable up to here.
+    /// The index up to which the log is durable.
     pub(crate) fn index(&self) -> Index {
         self.index
     }
@@ -56,7 +56,7 @@ impl Durable {
         self.hard
     }
 
-    /// The newest term and vote are on disk.
+    /// Whether the newest term and vote are on disk.
     pub(crate) fn is_hard_state_written(&self) -> bool {
         self.hard <= self.written
     }
@@ -119,7 +119,7 @@ impl Durable {
         base
     }
 
-    /// Nothing is waiting for the disk.
+    /// Whether no write is waiting for the disk.
     pub(crate) fn is_quiet(&self) -> bool {
         self.written == self.issued
     }

@@ -4,7 +4,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-/// Length and checksum.
+/// The size of the length and the checksum.
 pub const HEADER_BYTES: usize = 8;
 
 /// An invalid frame. Its connection is closed.

@@ -36,7 +36,7 @@ pub enum ReadMode {
 /// An event that the shell passes to the core.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
-    /// Must be passed no later than [`crate::Node::deadline`].
+    /// A timer event, which must be passed no later than [`crate::Node::deadline`].
     Tick,
     Msg {
         from: MemberId,
@@ -334,7 +334,7 @@ pub enum StepDown {
     QuorumLost,
     DiskStalled,
     DiskFailed,
-    /// Its own log has lost acknowledged entries.
+    /// The leader's own log has lost acknowledged entries.
     LogReverted,
     HigherTerm,
     Removed,

@@ -22,7 +22,7 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Before the first entry of any log.
+    /// The position before the first entry of any log.
     pub const ZERO: LogPosition = LogPosition { term: 0, index: 0 };
 }
 
@@ -31,7 +31,7 @@ impl fmt::Debug for LogPosition {
         write!(f, "{self}")
     }
 }
-/// `index@term`, as in the scripts of the tests.
+/// Formats the position as `index@term`, the form that the test scripts use.
 impl fmt::Display for LogPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.index, self.term)
@@ -114,7 +114,7 @@ impl Entry {
     }
 }
 
-/// Term, index, kind and length, rounded up.
+/// The size of an entry's term, index, kind and length, rounded up.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
 /// A member's name and addresses. The core stores them in the configuration and does not use them.

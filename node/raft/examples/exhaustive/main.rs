@@ -1,6 +1,6 @@
 //! The long exhaustive search: `cargo run --release -p quorate-raft --example exhaustive -- --states 10000000`.
 //!
-//! `--states N` is the budget of distinct states for all scopes together, `--seconds N` one of time (600), `--scope WORDS`
+//! `--states N` is the budget of distinct states for all scopes together, `--seconds N` the time limit (600), and `--scope WORDS`
 //! searches only scopes whose name contains the words. Prints one line per scope; ends with an error at the first
 //! schedule that breaks an invariant, and prints it.
 

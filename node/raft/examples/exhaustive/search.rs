@@ -45,9 +45,9 @@ pub struct Scope {
     /// The maximum number of messages in flight.
     pub net_max: usize,
     pub crashes_max: u8,
-    /// Messages that arrive twice.
+    /// The maximum number of messages that arrive twice.
     pub doubled_max: u8,
-    /// Heartbeat rounds of a term, 0 for none.
+    /// The maximum number of heartbeat rounds in a term.
     pub rounds_max: u64,
     /// The first `alike` voters are interchangeable. Only one of the worlds that differ by a permutation of them is
     /// searched.
@@ -190,7 +190,7 @@ struct Flight {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 struct Truth {
     leaders: BTreeMap<Term, MemberId>,
-    /// With the term of the leader that committed it.
+    /// Each committed entry, with the term of the leader that committed it.
     committed: Vec<(Term, Entry)>,
 }
 
@@ -300,7 +300,7 @@ impl Seen {
         Seen { slots: vec![0; states + states / 3 + 64], count: 0 }
     }
 
-    /// Returns whether it is new.
+    /// Adds a fingerprint, and returns whether it is new.
     fn insert(&mut self, fingerprint: u64) -> bool {
         let fingerprint = fingerprint.max(1);
         let len = self.slots.len();
@@ -547,7 +547,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Every world one step away: by which act, and how its members were renamed.
+    /// Every world one step away, with the action that leads to it and the permutation of its members.
     fn successors(&mut self, world: &World, out: &mut Vec<Successor>) -> Result<(), String> {
         for (ordinal, (at, act, rest)) in self.acts(world).into_iter().enumerate() {
             let number = self.done(world.members[at], act)?;
@@ -832,7 +832,7 @@ fn orders_of(count: usize) -> Vec<[usize; MEMBERS_MAX]> {
     orders
 }
 
-/// Every way to keep at most `room` of the flights, each once.
+/// Every distinct way to keep at most `room` of the messages in flight.
 fn choose(flights: &[u32], room: usize) -> Vec<[u32; NET_MAX]> {
     let keep = |bits: u32| {
         let mut net = [NONE; NET_MAX];

@@ -67,7 +67,7 @@ impl Node {
         }
     }
 
-    /// Appends or refuses the proposed change, once its barrier has decided which.
+    /// Appends the proposed change once its barrier is acknowledged, or refuses the change if that fails.
     pub(super) fn advance_change(&mut self, out: &mut Vec<Effect>) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(verdict) = leader.proposed_change.as_ref().and_then(|change| self.check_barrier(leader, change))

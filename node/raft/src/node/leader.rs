@@ -329,7 +329,7 @@ impl Node {
         self.confirm_alone(out);
     }
 
-    /// The only voter confirms reads without waiting for responses.
+    /// A leader that is the only voter confirms reads without waiting for responses.
     fn confirm_alone(&mut self, out: &mut Vec<Effect>) {
         if self.config().voters.iter().eq([&self.settings.id]) && !self.config().is_joint() {
             self.confirm_reads(out);

@@ -372,7 +372,7 @@ impl Node {
     /// A checkpoint contains only committed entries, so at startup this also advances the commit index.
     fn on_persisted(&mut self, meta: &SnapshotMeta, out: &mut Vec<Effect>) {
         if self.installing.as_ref().is_some_and(|installing| installing.index <= meta.index) {
-            // This overtook `Installed`, which has the same effect.
+            // This `Persisted` overtook the `Installed` of the same snapshot, which has the same effect.
             return;
         }
         if meta.index > self.commit {

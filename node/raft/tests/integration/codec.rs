@@ -206,7 +206,7 @@ fn a_member_of_an_unknown_kind_is_refused_by_name() {
     let members = BTreeMap::from([(MemberId(5), MemberInfo::default())]);
     let config = Membership { voters: BTreeSet::from([MemberId(5)]), members, ..Membership::default() };
     let mut bytes = bytes_of(|buf| wire::encode_config(&config, buf)).to_vec();
-    // Three empty sets and one of one id, the count of members, the member's id.
+    // The kind follows three empty sets, a set with one ID, the member count and the member's ID.
     let at = 4 * 4 + 8 + 4 + 8;
     assert_eq!(bytes[at], 0);
     bytes[at] = 1;

@@ -122,7 +122,7 @@ impl Engine {
 #[derive(Debug)]
 pub struct Member {
     pub settings: Settings,
-    /// `None` while it is down.
+    /// `None` while the member is down.
     pub node: Option<Node>,
     pub disk: Disk,
     pub writes: VecDeque<(WriteSeq, Record)>,
@@ -134,7 +134,7 @@ pub struct Member {
     pub installing: Option<SnapshotMeta>,
     boots: u64,
     was_wiped: bool,
-    /// It has no space for a snapshot.
+    /// The member has no disk space for a snapshot.
     pub is_full: bool,
     /// How much faster its clock runs than the test's, in parts per million.
     pub rate_ppm: i64,
@@ -165,7 +165,7 @@ pub struct Flight {
 pub struct Truth {
     leaders: BTreeMap<Term, MemberId>,
     pub committed: Vec<Entry>,
-    /// Terms of the leaders that committed them.
+    /// For each committed entry, the term of the leader that committed it.
     committed_in: Vec<Term>,
     entries: BTreeMap<(Index, Term), (Entry, Option<Term>)>,
     votes: BTreeMap<(MemberId, Term), MemberId>,
@@ -478,7 +478,7 @@ impl Net {
         }
     }
 
-    /// A packet is lost.
+    /// Drops a packet.
     pub fn lose(&mut self, flight: Flight) {
         if let Packet::Snapshot(_, engine) = flight.packet {
             let index = engine.meta().index;

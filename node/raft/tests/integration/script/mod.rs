@@ -1,9 +1,9 @@
-//! Runs scripts: what was done to a group, and what came of it.
+//! Runs scripts of commands against a Raft group, and records their effects.
 //!
-//! A script is a list of blocks: commands, then `---`, then what they made happen. Nothing happens by itself: time
+//! A script is a list of blocks: commands, then `---`, then their expected output. Nothing happens by itself: time
 //! passes, messages arrive and disks flush only when a command says so (`run` and `settle` do all of it).
 //!
-//! | Command | Does |
+//! | Command | Effect |
 //! |---|---|
 //! | `cluster 1 2 3 [setting=value..]` | starts voters 1, 2 and 3 with a configuration that names them |
 //! | `joiner 4 [setting=value..]` | starts member 4 without a configuration |
@@ -12,10 +12,10 @@
 //! | `wait 10ms`, `run 500ms` | moves the clock; `run` also wakes, delivers, flushes and applies |
 //! | `settle` | delivers, flushes and applies until nothing is under way |
 //! | `deliver 1->2 [n]`, `drop 1->2 [n]` | the oldest n (else all) messages on that link; `*` for any member |
-//! | `hold 1->2`, `release` | takes messages on that link aside, and puts all of those back under way |
-//! | `snapshot 1->3` | member 1 sends its engine's state, asked or not |
+//! | `hold 1->2`, `release` | sets the messages on that link aside; `release` puts them back in flight |
+//! | `snapshot 1->3` | member 1 sends a snapshot, whether or not the peer needs it |
 //! | `flush 1 [n]`, `apply 1 [n]` | the oldest n (else all) writes become durable, entries are applied |
-//! | `persist 1`, `install 1` | the engine persists what it applied; swaps to a staged snapshot |
+//! | `persist 1`, `install 1` | checkpoints the applied state; installs a staged snapshot |
 //! | `propose 1 a b`, `read 1`, `read 1 lease` | commands as one batch; a linearizable read |
 //! | `clock 2 25000` | member 2's clock runs that many parts per million faster, from the start on |
 //! | `change 1 add 4`, `promote 4 lag=0`, `demote 3`, `remove 3`, `swap 4 3`, `rename 3 x` | with `expect=term.index` |
@@ -24,12 +24,12 @@
 //! | `transfer 1 2`, `gone 2 1` | member 1 hands over to 2; member 2 lost its connection to 1 |
 //! | `dropped 1 2` | the transport of member 1 had no room for an append to 2 |
 //! | `crash 1 [n]`, `start 1 [setting=value..]` | the oldest n writes survive the crash |
-//! | `full 3`, `room 3` | member 3 takes no snapshot, and takes them again |
+//! | `full 3`, `room 3` | member 3 has no space for a snapshot; it has space again |
 //! | `wipe 1` | the disk of a member that is down is emptied |
 //! | `cut 1 2`, `cut 1->2`, `isolate 1`, `heal` | links that lose everything |
 //! | `block 1->2` | the link loses only appends, until `heal` |
 //! | `stall 1`, `fail 1` | a flush hangs, a write fails |
-//! | `show`, `log 1`, `config 1`, `progress 1`, `inbox` | prints |
+//! | `show`, `log 1`, `config 1`, `progress 1`, `inbox` | prints that part of the current state |
 //! | `trace on`, `trace off` | prints messages and writes too, not only events and answers |
 
 use std::fmt::Write as _;
