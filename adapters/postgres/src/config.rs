@@ -10,10 +10,14 @@ use anyhow::{Context, Result, ensure};
 use quorate_client::ClientConfig;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::SslNegotiation;
+
+use crate::url::{DatabaseUrl, TlsMode};
 
 /// Coordinators wait ten seconds for a vote.
 const TIMEOUT_MAX: Duration = Duration::from_secs(8);
+/// The value of `sslrootcert` that selects the CAs of the operating system.
+const SYSTEM_ROOTS: &str = "system";
 
 #[derive(Deserialize, Debug)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -41,7 +45,7 @@ pub struct ListenerTls {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DatabaseConfig {
     #[serde(deserialize_with = "connection_string")]
-    pub url: tokio_postgres::Config,
+    pub url: DatabaseUrl,
     pub password_file: Option<PathBuf>,
     pub tls: Option<DatabaseTls>,
     pub connections: Option<NonZeroU16>,
@@ -56,9 +60,15 @@ pub struct DatabaseConfig {
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseTls {
-    pub ca: PathBuf,
+    pub ca: Option<PathBuf>,
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
+}
+
+#[derive(PartialEq, Eq)]
+pub enum TrustedRoots<'a> {
+    File(&'a Path),
+    System,
 }
 
 #[derive(Deserialize, Clone, Copy, Default, Debug)]
@@ -116,12 +126,10 @@ fn duration<'de, D: Deserializer<'de>>(input: D) -> Result<Duration, D::Error> {
     quorate_duration::parse(&String::deserialize(input)?).map_err(D::Error::custom)
 }
 
-fn connection_string<'de, D: Deserializer<'de>>(input: D) -> Result<tokio_postgres::Config, D::Error> {
+fn connection_string<'de, D: Deserializer<'de>>(input: D) -> Result<DatabaseUrl, D::Error> {
     // The message omits the value, which may contain a password.
-    String::deserialize(input)?.trim().parse().map_err(|error: tokio_postgres::Error| {
-        let cause = anyhow::Error::new(error);
-        D::Error::custom(format!("url: {cause:#}: write postgres://USER@HOST/DATABASE, and set TLS in database.tls"))
-    })
+    let parsed = String::deserialize(input)?.trim().parse::<DatabaseUrl>();
+    parsed.map_err(|error| D::Error::custom(format!("url: {error:#}: write postgres://USER@HOST/DATABASE")))
 }
 
 impl AdapterConfig {
@@ -132,9 +140,7 @@ impl AdapterConfig {
     }
 
     fn parse(text: &str) -> Result<AdapterConfig> {
-        // Unlike a typed map, a Value rejects duplicate keys.
-        serde_yaml_ng::from_str::<serde_yaml_ng::Value>(text)?;
-        let config: AdapterConfig = serde_yaml_ng::from_str(text)?;
+        let config: AdapterConfig = quorate_yaml::from_str(text)?;
         config.validate()?;
         config.database.validate()?;
         Ok(config)
@@ -173,13 +179,43 @@ impl AdapterConfig {
             paths.extend([&mut tls.ca, &mut tls.cert, &mut tls.key]);
         }
         if let Some(tls) = &mut self.database.tls {
-            paths.extend([&mut tls.ca].into_iter().chain(&mut tls.cert).chain(&mut tls.key));
+            paths.extend(tls.ca.iter_mut().chain(&mut tls.cert).chain(&mut tls.key));
         }
+        let url = &mut self.database.url;
+        let ca = url.sslrootcert.iter_mut().filter(|path| path.as_os_str() != SYSTEM_ROOTS);
+        paths.extend(ca.chain(&mut url.sslcert).chain(&mut url.sslkey));
         paths.into_iter().for_each(|path| *path = base.join(&path));
     }
 }
 
 impl DatabaseConfig {
+    /// `database.tls` always makes TLS mandatory. Otherwise the defaults are libpq's.
+    pub fn tls_mode(&self) -> TlsMode {
+        match (self.url.sslmode, &self.tls) {
+            (None | Some(TlsMode::Allow | TlsMode::Prefer), Some(_)) => TlsMode::VerifyFull,
+            (Some(mode), _) => mode,
+            (None, None) if self.trusted_roots() == Some(TrustedRoots::System) => TlsMode::VerifyFull,
+            (None, None) => TlsMode::Prefer,
+        }
+    }
+
+    pub fn trusted_roots(&self) -> Option<TrustedRoots<'_>> {
+        match &self.url.sslrootcert {
+            Some(path) if path.as_os_str() == SYSTEM_ROOTS => Some(TrustedRoots::System),
+            Some(path) => Some(TrustedRoots::File(path)),
+            None => self.tls.as_ref()?.ca.as_deref().map(TrustedRoots::File),
+        }
+    }
+
+    /// The paths of the client certificate and its key.
+    pub fn client_certificate(&self) -> (Option<&Path>, Option<&Path>) {
+        let tls = self.tls.as_ref();
+        (
+            self.url.sslcert.as_deref().or(tls.and_then(|tls| tls.cert.as_deref())),
+            self.url.sslkey.as_deref().or(tls.and_then(|tls| tls.key.as_deref())),
+        )
+    }
+
     fn validate(&self) -> Result<()> {
         for (field, value) in [("lockTimeout", self.lock_timeout), ("statementTimeout", self.statement_timeout)] {
             ensure!(
@@ -187,14 +223,51 @@ impl DatabaseConfig {
                 "database.{field} is {value:?}: set 1ms to {TIMEOUT_MAX:?}"
             );
         }
-        ensure!(self.url.get_user().is_some(), "database.url has no user: write postgres://USER@HOST/DATABASE");
-        let mode = self.url.get_ssl_mode();
+        let url = &self.url.parameters;
+        ensure!(url.get_user().is_some(), "database.url has no user: write postgres://USER@HOST/DATABASE");
+        let (names, addresses, ports) = (url.get_hosts().len(), url.get_hostaddrs().len(), url.get_ports().len());
+        let hosts = names.max(addresses);
+        ensure!(hosts > 0, "database.url has no host: write postgres://USER@HOST/DATABASE");
+        ensure!(
+            [names, addresses].iter().all(|count| [0, hosts].contains(count)) && [0, 1, hosts].contains(&ports),
+            "database.url has {names} host, {addresses} hostaddr and {ports} port values: give one of each for every host"
+        );
+        self.validate_tls()
+    }
+
+    fn validate_tls(&self) -> Result<()> {
+        let (url, mode, roots) = (&self.url, self.tls_mode(), self.trusted_roots());
         if let Some(tls) = &self.tls {
-            ensure!(mode != SslMode::Disable, "database.url has sslmode=disable: remove it or database.tls");
-            ensure!(tls.cert.is_some() == tls.key.is_some(), "database.tls: set both cert and key, or neither");
-        } else {
-            ensure!(mode != SslMode::Require, "database.url has sslmode=require: set database.tls.ca");
+            ensure!(mode != TlsMode::Disable, "database.url has sslmode=disable: remove it or database.tls");
+            for (parameter, in_url, field, in_file) in [
+                ("sslrootcert", &url.sslrootcert, "ca", &tls.ca),
+                ("sslcert", &url.sslcert, "cert", &tls.cert),
+                ("sslkey", &url.sslkey, "key", &tls.key),
+            ] {
+                ensure!(
+                    in_url.is_none() || in_file.is_none(),
+                    "database.url has {parameter}: remove it or database.tls.{field}"
+                );
+            }
         }
+        let (cert, key) = self.client_certificate();
+        ensure!(
+            cert.is_some() == key.is_some(),
+            "database: set both tls.cert and tls.key (sslcert and sslkey), or neither"
+        );
+        ensure!(
+            mode < TlsMode::VerifyCa || roots.is_some(),
+            "database: the server's certificate cannot be verified without a CA: set database.tls.ca, or add \
+             sslrootcert=system or sslmode=require to database.url"
+        );
+        ensure!(
+            mode == TlsMode::VerifyFull || roots != Some(TrustedRoots::System),
+            "database.url has sslrootcert=system, and public CAs issue certificates to anyone: set sslmode=verify-full"
+        );
+        ensure!(
+            mode >= TlsMode::Require || url.parameters.get_ssl_negotiation() != SslNegotiation::Direct,
+            "database.url has sslnegotiation=direct: set sslmode to require, verify-ca or verify-full"
+        );
         Ok(())
     }
 }
@@ -211,8 +284,13 @@ mod tests {
         AdapterConfig::parse(VALID).unwrap();
         for (from, to, expected) in [
             ("127.0.0.1", "0.0.0.0", "set tls, a loopback address"),
-            ("h/d", "h/d?sslmode=require", "set database.tls.ca"),
-            ("h/d", "h/d?sslmode=verify-full", "set TLS in database.tls"),
+            ("h/d", "h/d?sslmode=verify-ca", "set database.tls.ca"),
+            ("h/d", "h/d?sslmode=verify", "is not disable, allow"),
+            ("h/d", "h/d?sslmode=require&sslrootcert=system", "set sslmode=verify-full"),
+            ("h/d", "h/d?sslrootcert=a\n  tls: {ca: b}", "remove it or database.tls.ca"),
+            ("h/d", "h/d?sslcert=a", "set both"),
+            ("h/d", "h/d?sslnegotiation=direct", "set sslmode to require"),
+            ("@h/d", "@/d", "has no host"),
             ("h/d", "h/d\n  lockTimeout: 0s", "database.lockTimeout is 0ns"),
             ("h/d", "h/d\n  connections: 0", "database.connections"),
             ("u:hunter2@", "", "has no user"),
@@ -222,6 +300,21 @@ mod tests {
         ] {
             let message = format!("{:#}", AdapterConfig::parse(&VALID.replace(from, to)).unwrap_err());
             assert!(message.contains(expected) && !message.contains("hunter2"), "{to}: {message}");
+        }
+    }
+
+    #[test]
+    fn the_tls_mode_follows_libpq_and_database_tls_never_allows_plain_text() {
+        for (suffix, mode) in [
+            ("", TlsMode::Prefer),
+            ("?sslmode=require", TlsMode::Require),
+            ("?sslrootcert=system", TlsMode::VerifyFull),
+            ("\n  tls: {ca: a}", TlsMode::VerifyFull),
+            ("?sslmode=prefer\n  tls: {ca: a}", TlsMode::VerifyFull),
+            ("?sslmode=verify-ca\n  tls: {ca: a}", TlsMode::VerifyCa),
+        ] {
+            let config = AdapterConfig::parse(&VALID.replace("h/d", &format!("h/d{suffix}"))).unwrap();
+            assert_eq!(config.database.tls_mode(), mode, "{suffix}");
         }
     }
 

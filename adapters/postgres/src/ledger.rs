@@ -3,25 +3,37 @@
 //! The primary key of `quorate.outcomes` serializes everything that concerns one transaction. Prepare inserts the row
 //! "committed" *inside* the prepared transaction, so the row appears exactly when the work does. An abort inserts the row
 //! "aborted". That insert waits for any Prepare still running, even one whose adapter has died, and excludes all later ones.
+//! A Prepare also holds an advisory lock, by which an abort finds and terminates its backend if it does not end soon.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use prost::Message;
-use quorate_patterns::TransactionId;
+use quorate_patterns::{AbortKind, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
+use tokio::time::{Instant, sleep};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::Type;
 
 use crate::config::AdapterConfig;
-use crate::database::AdapterError::{self, Rejected, Unavailable};
-use crate::database::{DatabaseSession, SessionPool};
+use crate::connector::Connector;
+use crate::database::{DatabaseSession, RESET_ROLE};
+use crate::error::AdapterError::{self, Rejected, Unavailable};
+use crate::pool::SessionPool;
 use crate::statements::{self, StatementCall};
 
 const DEFAULT_CONNECTIONS: u16 = 16;
-const CONTROL_CONNECTIONS: u16 = 4;
+const CONTROL_CONNECTIONS: u16 = 3;
+/// How often an abort checks whether the Prepare that it waits for has ended.
+const ABORT_POLL: Duration = Duration::from_millis(5);
+/// How long an abort lets a Prepare run on. Most end within this time, which is cheaper than replacing their connection.
+const ABORT_GRACE: Duration = Duration::from_millis(50);
+/// After this time an abort fails, and the coordinator repeats it.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long after an abort further aborts are considered likely.
+const RECENT_ABORT: Duration = Duration::from_secs(1);
 
 /// Deletes a batch of old outcomes, and the votes of finished transactions.
 const PRUNE: &str = "
@@ -35,6 +47,7 @@ const PRUNE: &str = "
     DELETE FROM quorate.votes WHERE gid NOT IN (SELECT gid FROM pg_prepared_xacts)";
 
 type Result<T> = std::result::Result<T, AdapterError>;
+type SqlResult<T> = std::result::Result<T, tokio_postgres::Error>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum StoredOutcome {
@@ -52,22 +65,37 @@ pub struct Ledger {
     work: SessionPool,
     /// Separate, so that statements waiting for a lock cannot starve the decision that releases it.
     control: SessionPool,
+    /// For queries that write nothing, and so keep working while all other sessions wait for a synchronous standby.
+    reader: Arc<SessionPool>,
+    last_abort: Mutex<Option<Instant>>,
 }
 
 impl Ledger {
     pub fn new(config: &Arc<AdapterConfig>) -> Ledger {
-        let work = SessionPool::new(config, config.database.connections.map_or(DEFAULT_CONNECTIONS, u16::from));
-        Ledger { config: config.clone(), work, control: SessionPool::new(config, CONTROL_CONNECTIONS) }
+        let connector = Connector::new(config);
+        let reader = Arc::new(SessionPool::new(&connector, 1, None));
+        let connections = config.database.connections.map_or(DEFAULT_CONNECTIONS, u16::from);
+        Ledger {
+            config: config.clone(),
+            work: SessionPool::new(&connector, connections, Some(&reader)),
+            control: SessionPool::new(&connector, CONTROL_CONNECTIONS, Some(&reader)),
+            reader,
+            last_abort: Mutex::default(),
+        }
+    }
+
+    pub fn has_recent_abort(&self) -> bool {
+        self.last_abort.lock().unwrap_or_else(PoisonError::into_inner).is_some_and(|at| at.elapsed() < RECENT_ABORT)
     }
 
     pub async fn identity(&self) -> Result<pb::ClusterHistory> {
-        self.control.run(async |session| Ok(session.identity)).await
+        self.reader.run(async |session| Ok(session.identity)).await
     }
 
     pub async fn check_statements(&self) -> Result<()> {
         for (name, statement) in &self.config.statements {
-            let parsed = self.work.run(async |session| statements::parse(&session.client, &statement.sql).await).await;
-            parsed.map_err(|error| error.in_statement(name))?;
+            let parsed = self.work.run(async |session| statements::parse(session.client(), &statement.sql).await).await;
+            parsed.map_err(|error| error.in_statement(name, b""))?;
         }
         Ok(())
     }
@@ -87,7 +115,7 @@ impl Ledger {
             }
             let vote = self.execute(session, id, &calls).await;
             if let Err(Rejected(_)) = vote {
-                session.client.batch_execute("ROLLBACK").await.map_err(retry)?;
+                session.client().batch_execute("ROLLBACK").await.map_err(retry)?;
                 // A schema change may have altered parameter types.
                 session.parsed.clear();
             }
@@ -105,48 +133,45 @@ impl Ledger {
         id: TransactionId,
         calls: &[StatementCall],
     ) -> Result<pb::Reads> {
-        let database = &self.config.database;
+        let (database, gid) = (&self.config.database, gid(session, id));
         let begin = format!(
-            "BEGIN ISOLATION LEVEL {}; SET LOCAL lock_timeout = {}; SET LOCAL statement_timeout = {}",
+            "BEGIN ISOLATION LEVEL {}; SET LOCAL lock_timeout = {}; SET LOCAL statement_timeout = {};
+            SELECT pg_advisory_xact_lock_shared(hashtextextended('{gid}', 0))",
             database.isolation.sql(),
             database.lock_timeout.as_millis(),
             database.statement_timeout.as_millis()
         );
-        session.client.batch_execute(&begin).await?;
+        session.client().batch_execute(&begin).await?;
         let claim = "INSERT INTO quorate.outcomes SELECT $1, $2, true
             WHERE NOT EXISTS (SELECT FROM quorate.horizons WHERE coordinator = $1 AND number >= $2)
             ON CONFLICT DO NOTHING RETURNING 1";
         if query_by_id(session, claim, id).await?.is_none() {
-            return Err(Rejected(format!("transaction {id} has already ended in this database")));
+            let why = format!("transaction {id} has already ended in this database");
+            return Err(AdapterError::rejected(AbortKind::Unavailable, why));
         }
         let reads = pb::Reads { kvs: statements::execute(session, calls).await?, ..Default::default() };
-        let gid = gid(session, id);
-        session.client.batch_execute(&format!("PREPARE TRANSACTION '{gid}'")).await?;
+        // The current role becomes the owner of the prepared transaction. Deferred triggers must still run as any role that a
+        // statement has set, so they are fired first.
+        let prepare = format!("SET CONSTRAINTS ALL IMMEDIATE; {RESET_ROLE}; PREPARE TRANSACTION '{gid}'");
+        session.client().batch_execute(&prepare).await?;
         let store = "INSERT INTO quorate.votes VALUES ($1, $2) ON CONFLICT (gid) DO UPDATE SET reads = $2";
-        session.client.query_typed(store, &[(&gid, Type::TEXT), (&reads.encode_to_vec(), Type::BYTEA)]).await?;
+        session.client().query_typed(store, &[(&gid, Type::TEXT), (&reads.encode_to_vec(), Type::BYTEA)]).await?;
         Ok(reads)
     }
 
     /// Succeeds only if the decision is durable.
     pub async fn decide(&self, id: TransactionId, to: pb::ClusterHistory, commit: bool) -> Result<()> {
+        if !commit {
+            *self.last_abort.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
         let apply = async |session: &mut DatabaseSession| {
             if commit {
                 check_addressee(session, to)?;
-            }
-            if is_prepared(session, id).await? {
-                let verb = if commit { "COMMIT" } else { "ROLLBACK" };
-                match session.client.batch_execute(&format!("{verb} PREPARED '{}'", gid(session, id))).await {
-                    Ok(()) if commit => return Ok(()),
-                    Err(error) if error.code() != Some(&SqlState::UNDEFINED_OBJECT) => return Err(retry(error)),
-                    // Another adapter may have finished it first.
-                    _ => {}
+                if finish_prepared(session, id, "COMMIT").await.map_err(cannot_finish)? {
+                    return Ok(());
                 }
-            }
-            if !commit {
-                let tombstone = "INSERT INTO quorate.outcomes SELECT $1, $2, false
-                    WHERE NOT EXISTS (SELECT FROM quorate.horizons WHERE coordinator = $1 AND number >= $2)
-                    ON CONFLICT DO NOTHING";
-                query_by_id(session, tombstone, id).await?;
+            } else {
+                abort(session, id).await.map_err(cannot_finish)?;
             }
             let stored = stored_outcome(session, id).await?;
             if stored == StoredOutcome::None {
@@ -171,7 +196,7 @@ impl Ledger {
             let history = Some(session.identity);
             Ok(pb::InspectResponse { history, commit, share: share.into(), ..Default::default() })
         };
-        self.control.run(read).await
+        self.reader.run(read).await
     }
 
     /// This participant's prepared transactions and their ages, oldest first.
@@ -184,14 +209,94 @@ impl Ledger {
                 let id = row.get::<_, &str>(0).strip_prefix(&prefix)?.parse().ok()?;
                 Some((id, Duration::try_from_secs_f64(row.get(1)).unwrap_or_default()))
             };
-            Ok(session.client.query_typed(sql, &[]).await?.iter().filter_map(parse).collect())
+            Ok(session.client().query_typed(sql, &[]).await?.iter().filter_map(parse).collect())
         };
-        self.control.run(list).await
+        self.reader.run(list).await
     }
 
     pub async fn prune(&self) -> Result<()> {
-        self.control.run(async |session| Ok(session.client.batch_execute(PRUNE).await?)).await
+        self.control.run(async |session| Ok(session.client().batch_execute(PRUNE).await?)).await
     }
+}
+
+/// Commits or rolls back a prepared transaction. Returns false if it is not prepared.
+async fn finish_prepared(session: &DatabaseSession, id: TransactionId, verb: &str) -> SqlResult<bool> {
+    // Only the owner can finish it. That is another role if the adapter's login has changed, or if release 0.3 prepared it.
+    let find = "SELECT CASE WHEN owner <> current_user THEN format('SET ROLE %I', owner) END
+        FROM pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
+    let (client, gid) = (session.client(), gid(session, id));
+    let Some(row) = client.query_typed_opt(find, &[(&gid, Type::TEXT)]).await? else { return Ok(false) };
+    let set_role: Option<&str> = row.get(0);
+    if let Some(set_role) = set_role {
+        client.batch_execute(set_role).await?;
+    }
+    let finished = client.batch_execute(&format!("{verb} PREPARED '{gid}'")).await;
+    if set_role.is_some() {
+        client.batch_execute(RESET_ROLE).await?;
+    }
+    match finished {
+        // Another adapter finished it first.
+        Err(error) if error.code() == Some(&SqlState::UNDEFINED_OBJECT) => Ok(false),
+        finished => finished.map(|()| true),
+    }
+}
+
+/// Rolls the transaction back, whether it is prepared or still running in any adapter, and records the abort.
+async fn abort(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
+    let began = Instant::now();
+    let mut terminate_at = began + ABORT_GRACE;
+    // A Prepare keeps the lock on its row when it becomes a prepared transaction, so the insert must not simply wait for it.
+    let busy = [SqlState::LOCK_NOT_AVAILABLE, SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE];
+    loop {
+        match try_abort(session, id).await {
+            Err(error) if error.code().is_some_and(|code| busy.contains(code)) && began.elapsed() < ABORT_TIMEOUT => {}
+            result => return result,
+        }
+        if Instant::now() >= terminate_at {
+            if let Err(error) = terminate_prepare(session, id).await {
+                tracing::warn!(%id, "cannot interrupt the statements of an aborted transaction: {}", retry(error));
+            }
+            terminate_at = Instant::now() + ABORT_GRACE;
+        }
+        sleep(ABORT_POLL).await;
+    }
+}
+
+async fn try_abort(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
+    finish_prepared(session, id, "ROLLBACK").await?;
+    let (coordinator, number) = (id.coordinator, id.number.cast_signed());
+    let tombstone = format!(
+        "SET LOCAL lock_timeout = {};
+        INSERT INTO quorate.outcomes SELECT '{coordinator}', {number}, false
+        WHERE NOT EXISTS (SELECT FROM quorate.horizons WHERE coordinator = '{coordinator}' AND number >= {number})
+        ON CONFLICT DO NOTHING",
+        ABORT_POLL.as_millis()
+    );
+    session.client().batch_execute(&tombstone).await
+}
+
+/// Terminates the backends that are running the transaction's Prepare.
+///
+/// The signal can reach a backend that has moved on to another transaction. Termination then only makes that Prepare fail. A query
+/// cancellation would be unsafe: it ends the wait for synchronous standbys and reports success.
+async fn terminate_prepare(session: &DatabaseSession, id: TransactionId) -> SqlResult<()> {
+    let terminate = format!(
+        "SET LOCAL ROLE NONE;
+        SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid)
+        WHERE locktype = 'advisory' AND objsubid = 1 AND ((classid::int8 << 32) | objid::int8) = hashtextextended('{}', 0)
+            AND datname = current_database() AND usename = session_user",
+        gid(session, id)
+    );
+    session.client().batch_execute(&terminate).await
+}
+
+fn cannot_finish(error: tokio_postgres::Error) -> AdapterError {
+    if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        return retry(error);
+    }
+    let remedy =
+        "the adapter's role needs access to its tables, and must be a member of the owner in pg_prepared_xacts";
+    Unavailable(format!("{}: {remedy}", retry(error)))
 }
 
 fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()> {
@@ -202,10 +307,11 @@ fn confirm(id: TransactionId, stored: StoredOutcome, commit: bool) -> Result<()>
         // A coordinator repeats a commit only to participants that voted yes, and those end only as decided.
         StoredOutcome::Pruned => return Ok(()),
     };
-    Err(Rejected(format!(
+    let why = format!(
         "transaction {id} cannot be {}: in this database it is {found}: compare the data, then resolve it with --gone",
         outcome_name(commit)
-    )))
+    );
+    Err(AdapterError::rejected(AbortKind::Unspecified, why))
 }
 
 fn check_addressee(session: &DatabaseSession, to: pb::ClusterHistory) -> Result<()> {
@@ -213,7 +319,8 @@ fn check_addressee(session: &DatabaseSession, to: pb::ClusterHistory) -> Result<
         return Ok(());
     }
     let (own, other) = (session.identity.cluster_id, to.cluster_id);
-    Err(Rejected(format!("the request is for participant {other:x}, but this database is {own:x}")))
+    let why = format!("the request is for participant {other:x}, but this database is {own:x}");
+    Err(AdapterError::rejected(AbortKind::Unavailable, why))
 }
 
 /// Identifiers are global to a server, so they include the participant. They contain no characters that need quoting.
@@ -228,12 +335,12 @@ fn retry(error: tokio_postgres::Error) -> AdapterError {
 
 async fn query_by_id(session: &DatabaseSession, sql: &str, id: TransactionId) -> Result<Option<Row>> {
     let (coordinator, number) = (id.coordinator.to_string(), id.number.cast_signed());
-    session.client.query_typed_opt(sql, &[(&coordinator, Type::TEXT), (&number, Type::INT8)]).await.map_err(retry)
+    session.client().query_typed_opt(sql, &[(&coordinator, Type::TEXT), (&number, Type::INT8)]).await.map_err(retry)
 }
 
 async fn is_prepared(session: &DatabaseSession, id: TransactionId) -> Result<bool> {
     let sql = "SELECT 1 FROM pg_prepared_xacts WHERE gid = $1 AND database = current_database()";
-    Ok(session.client.query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?.is_some())
+    Ok(session.client().query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?.is_some())
 }
 
 async fn stored_outcome(session: &DatabaseSession, id: TransactionId) -> Result<StoredOutcome> {
@@ -250,7 +357,8 @@ async fn stored_outcome(session: &DatabaseSession, id: TransactionId) -> Result<
 /// A no vote leaves the transaction prepared: the coordinator may already have counted a yes.
 async fn stored_vote(session: &DatabaseSession, id: TransactionId) -> Result<pb::Reads> {
     let sql = "SELECT reads FROM quorate.votes WHERE gid = $1";
-    let row = session.client.query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?;
+    let row = session.client().query_typed_opt(sql, &[(&gid(session, id), Type::TEXT)]).await?;
     let reads = row.and_then(|row| pb::Reads::decode(row.get::<_, &[u8]>(0)).ok());
-    reads.ok_or_else(|| Rejected("the adapter or database was interrupted while preparing: run it again".to_owned()))
+    let why = "the adapter or database was interrupted while preparing: run it again";
+    reads.ok_or_else(|| AdapterError::rejected(AbortKind::Unavailable, why))
 }

@@ -4,15 +4,19 @@
 //! [`ledger`] implements the protocol; `docs/develop/participants.md` specifies it.
 
 mod config;
+mod connector;
 mod database;
+mod error;
 mod ledger;
 mod parameters;
+mod pool;
 mod recovery;
 mod server;
 mod service;
 mod statements;
 mod text;
 mod tls;
+mod url;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

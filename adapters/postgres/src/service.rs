@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_patterns::TransactionId;
+use quorate_patterns::{AbortCause, AbortKind, AbortReason, TransactionId};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_server::Participant;
 use tonic::{Request, Response, Status};
 
-use crate::database::AdapterError;
+use crate::error::AdapterError;
 use crate::ledger::Ledger;
 
 const NO_THREE_PHASE: &str = "the PostgreSQL adapter does not support THREE_PHASE: use TWO_PHASE";
@@ -22,7 +22,7 @@ impl From<AdapterError> for Status {
         tracing::warn!("{error}");
         match error {
             AdapterError::Unavailable(message) => Status::unavailable(message),
-            AdapterError::Rejected(message) => Status::failed_precondition(message),
+            AdapterError::Rejected(why) => Status::failed_precondition(why.message),
         }
     }
 }
@@ -35,6 +35,13 @@ fn addressee(to: Option<pb::ClusterHistory>) -> Result<pb::ClusterHistory, Statu
     to.ok_or_else(|| Status::invalid_argument("to is required: set it to the response of Identify"))
 }
 
+fn no_vote(why: AbortReason) -> pb::PrepareResponse {
+    let AbortCause { kind, participant, statement, sqlstate, key } = *why.cause.unwrap_or_default();
+    let cause =
+        pb::AbortCause { kind: kind as i32, participant, retryable: kind.is_retryable(), statement, sqlstate, key };
+    pb::PrepareResponse { reason: why.message, abort_cause: Some(cause), ..Default::default() }
+}
+
 #[tonic::async_trait]
 impl Participant for PostgresParticipant {
     async fn identify(&self, _: Request<pb::IdentifyRequest>) -> Reply<pb::ClusterHistory> {
@@ -44,14 +51,19 @@ impl Participant for PostgresParticipant {
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Reply<pb::PrepareResponse> {
         let request = request.into_inner();
         let (id, to) = (transaction_id(&request.id)?, addressee(request.to)?);
+        // A transaction that holds rows while it waits for a key can deadlock with the key's holder, and the coordinator cannot
+        // see that cycle. Under contention, most transactions abort in a cluster and need not lock any rows.
+        if request.may_defer && (request.waits || self.0.has_recent_abort()) {
+            return Ok(Response::new(pb::PrepareResponse { deferred: true, ..Default::default() }));
+        }
         let vote = if request.acceptors.is_empty() {
             self.0.prepare(id, to, &request).await
         } else {
-            Err(AdapterError::Rejected(NO_THREE_PHASE.to_owned()))
+            Err(AdapterError::rejected(AbortKind::InvalidShare, NO_THREE_PHASE))
         };
         Ok(Response::new(match vote {
             Ok(reads) => pb::PrepareResponse { yes: true, reads: Some(reads), ..Default::default() },
-            Err(AdapterError::Rejected(reason)) => pb::PrepareResponse { reason, ..Default::default() },
+            Err(AdapterError::Rejected(why)) => no_vote(why),
             Err(error) => return Err(error.into()),
         }))
     }

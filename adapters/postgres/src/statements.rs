@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use quorate_patterns::AbortKind;
 use quorate_proto::etcdserverpb::RequestOp;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::KeyValue;
@@ -13,8 +14,8 @@ use serde_json::value::RawValue;
 use tokio_postgres::{Client, Statement};
 
 use crate::config::NamedStatement;
-use crate::database::AdapterError::{self, Rejected};
 use crate::database::DatabaseSession;
+use crate::error::AdapterError;
 use crate::parameters;
 
 /// The coordinator stores the results of all participants in one log entry.
@@ -29,25 +30,30 @@ pub struct StatementCall {
     parameters: Vec<Box<RawValue>>,
 }
 
+fn invalid(message: impl Into<String>) -> AdapterError {
+    AdapterError::rejected(AbortKind::InvalidShare, message)
+}
+
 pub fn calls(
     known: &BTreeMap<String, NamedStatement>,
     request: &PrepareRequest,
 ) -> Result<Vec<StatementCall>, AdapterError> {
-    let usage = || Rejected(USAGE.to_owned());
+    let usage = || invalid(USAGE);
     let share = request.share.as_ref().filter(|share| share.compare.is_empty()).ok_or_else(usage)?;
     let call = |operation: &RequestOp| {
         let Some(Request::RequestPut(put)) = &operation.request else { return Err(usage()) };
         let key = String::from_utf8_lossy(&put.key);
         let name = key.split_once('#').map_or(&*key, |(name, _)| name);
-        let invalid = |why: String| Rejected(why).in_statement(name);
-        let statement = known.get(name).ok_or_else(|| invalid("not in the adapter's configuration".to_owned()))?;
+        let in_call = |error: AdapterError| error.in_statement(name, &put.key);
+        let statement = known.get(name).ok_or_else(|| in_call(invalid("not in the adapter's configuration")))?;
         if let Some(roles) = &statement.roles
             && !roles.iter().any(|role| request.caller_roles.iter().any(|held| held == role))
         {
-            return Err(invalid(format!("permission denied: the caller needs one of the roles {roles:?}")));
+            let why = format!("permission denied: the caller needs one of the roles {roles:?}");
+            return Err(in_call(AdapterError::rejected(AbortKind::PermissionDenied, why)));
         }
         let parameters = serde_json::from_slice(if put.value.is_empty() { b"[]" } else { &put.value })
-            .map_err(|error| invalid(format!("the parameters must be a JSON array: {error}")))?;
+            .map_err(|error| in_call(invalid(format!("the parameters must be a JSON array: {error}"))))?;
         let (sql, rows) = (statement.sql.clone(), statement.rows);
         Ok(StatementCall { key: put.key.clone(), name: name.to_owned(), sql, rows, parameters })
     };
@@ -60,7 +66,9 @@ pub async fn parse(client: &Client, sql: &str) -> Result<Statement, AdapterError
     let plain = client.prepare(sql).await?;
     // The grammar of PREPARE excludes COMMIT and the other commands that could escape the transaction.
     client.prepare(&format!("PREPARE probe AS {sql}")).await.map_err(|error| match error.into() {
-        Rejected(_) => Rejected("use one SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES command".to_owned()),
+        AdapterError::Rejected(why) if !why.kind().is_retryable() => {
+            invalid("use one SELECT, INSERT, UPDATE, DELETE, MERGE or VALUES command")
+        }
         other => other,
     })?;
     if plain.columns().is_empty() {
@@ -74,7 +82,7 @@ pub async fn parse(client: &Client, sql: &str) -> Result<Statement, AdapterError
 pub async fn execute(session: &mut DatabaseSession, calls: &[StatementCall]) -> Result<Vec<KeyValue>, AdapterError> {
     let (mut results, mut budget) = (Vec::new(), RESULT_BYTES_MAX);
     for call in calls {
-        let rows = call.run(session, &mut budget).await.map_err(|error| error.in_statement(&call.name))?;
+        let rows = call.run(session, &mut budget).await.map_err(|error| error.in_statement(&call.name, &call.key))?;
         results.extend(rows.map(|json| KeyValue { key: call.key.clone(), value: json.into(), ..Default::default() }));
     }
     Ok(results)
@@ -83,24 +91,28 @@ pub async fn execute(session: &mut DatabaseSession, calls: &[StatementCall]) -> 
 impl StatementCall {
     async fn run(&self, session: &mut DatabaseSession, budget: &mut usize) -> Result<Option<String>, AdapterError> {
         if !session.parsed.contains_key(&self.name) {
-            session.parsed.insert(self.name.clone(), parse(&session.client, &self.sql).await?);
+            let statement = parse(session.client(), &self.sql).await?;
+            session.parsed.insert(self.name.clone(), statement);
         }
         let statement = &session.parsed[&self.name];
         let returns_rows = !statement.columns().is_empty();
-        let parameters = parameters::bind(&self.parameters, statement.params()).map_err(Rejected)?;
-        let mut stream = pin!(session.client.query_raw(statement, parameters).await?);
+        let parameters = parameters::bind(&self.parameters, statement.params()).map_err(invalid)?;
+        let mut stream = pin!(session.client().query_raw(statement, parameters).await?);
         let mut rows = Vec::new();
         while let Some(row) = stream.try_next().await? {
             if returns_rows {
                 let json: String = row.try_get(0)?;
-                let too_large = || Rejected(format!("the results exceed {RESULT_BYTES_MAX} bytes: return fewer rows"));
+                let too_large = || invalid(format!("the results exceed {RESULT_BYTES_MAX} bytes: return fewer rows"));
                 *budget = budget.checked_sub(json.len() + 1).ok_or_else(too_large)?;
                 rows.push(json);
             }
         }
         let count = stream.rows_affected().unwrap_or_default();
         match self.rows {
-            Some(expected) if expected != count => Err(Rejected(format!("affected {count} rows, expected {expected}"))),
+            Some(expected) if expected != count => {
+                let why = format!("affected {count} rows, expected {expected}");
+                Err(AdapterError::rejected(AbortKind::RowCountMismatch, why))
+            }
             _ => Ok(returns_rows.then(|| format!("[{}]", rows.join(",")))),
         }
     }

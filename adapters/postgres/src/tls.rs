@@ -4,40 +4,49 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+use quorate_trust::{ClientVerifier, ServerCheck, ServerVerifier, TrustStore, normalize_pem, parse_certificates};
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, InconsistentKeys, ServerConfig};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::extensions::GeneralName;
 
-use crate::config::{DatabaseTls, ListenerTls};
+use crate::config::{DatabaseConfig, ListenerTls, TrustedRoots};
+use crate::text::read_bytes;
+use crate::url::TlsMode;
 
 pub fn acceptor(tls: &ListenerTls) -> Result<TlsAcceptor> {
-    let provider = Arc::new(default_provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots(&tls.ca)?.into(), provider.clone()).build()?;
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let mut config = ServerConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(certificates(&tls.cert)?, private_key(&tls.key)?)
-        .context("tls.cert and tls.key are not a usable pair")?;
+        .with_client_cert_verifier(Arc::new(ClientVerifier::new(roots(&tls.ca)?)))
+        .with_cert_resolver(identity(&tls.cert, &tls.key)?);
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config).into())
 }
 
-/// Without `tls`, the connector trusts no server.
-pub fn connector(tls: Option<&DatabaseTls>) -> Result<MakeRustlsConnect> {
+/// As in libpq, the certificate chain is verified whenever a CA is configured, and the host name only in `verify-full`.
+pub fn connector(database: &DatabaseConfig) -> Result<MakeRustlsConnect> {
+    let mode = database.tls_mode();
+    let check = if mode == TlsMode::VerifyFull { ServerCheck::FullWithCommonName } else { ServerCheck::ChainOnly };
+    let verifier = match database.trusted_roots().filter(|_| mode != TlsMode::Disable) {
+        Some(TrustedRoots::File(path)) => ServerVerifier::new(roots(path)?, check),
+        Some(TrustedRoots::System) => ServerVerifier::new(TrustStore::system(), check),
+        None => ServerVerifier::new(TrustStore::default(), ServerCheck::None),
+    };
     let builder = ClientConfig::builder_with_provider(default_provider().into())
         .with_safe_default_protocol_versions()?
-        .with_root_certificates(tls.map_or(Ok(RootCertStore::empty()), |tls| roots(&tls.ca))?);
-    Ok(MakeRustlsConnect::new(match tls {
-        Some(DatabaseTls { cert: Some(cert), key: Some(key), .. }) => builder
-            .with_client_auth_cert(certificates(cert)?, private_key(key)?)
-            .context("database.tls.cert and database.tls.key are not a usable pair")?,
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match database.client_certificate() {
+        (Some(cert), Some(key)) if mode != TlsMode::Disable => builder.with_client_cert_resolver(identity(cert, key)?),
         _ => builder.with_no_client_auth(),
-    }))
+    };
+    // A server requires this protocol name with sslnegotiation=direct.
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    Ok(MakeRustlsConnect::new(config))
 }
 
 /// Checks that a verified certificate is a coordinator's. The same CA usually issues application certificates too.
@@ -59,26 +68,21 @@ pub fn authorize(tls: &ListenerTls, certificate: &CertificateDer<'_>) -> Result<
     Ok(())
 }
 
-/// Accepts indented PEM, and files that were concatenated without a newline.
-fn pem(path: &Path) -> Result<Vec<u8>> {
-    let text = crate::text::read(path)?.replace("----------", "-----\n-----");
-    Ok(text.lines().flat_map(|line| line.trim().bytes().chain(*b"\n")).collect())
-}
-
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem(path)?).collect();
-    parsed.ok().filter(|all| !all.is_empty()).with_context(|| format!("{} is not a PEM certificate", path.display()))
+    parse_certificates(&read_bytes(path)?).with_context(|| format!("{} is not a PEM certificate", path.display()))
 }
 
-fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_slice(&pem(path)?)
-        .with_context(|| format!("{} is not an unencrypted PEM private key", path.display()))
+fn identity(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>> {
+    let unusable = || format!("{} is not an unencrypted PEM private key", key.display());
+    let der = PrivateKeyDer::from_pem_slice(&normalize_pem(&read_bytes(key)?)).with_context(unusable)?;
+    let signer = default_provider().key_provider.load_private_key(der).with_context(unusable)?;
+    let identity = CertifiedKey::new(certificates(cert)?, signer);
+    // Other errors are ignored, because rustls cannot parse X.509 v1 certificates, which the peer may accept.
+    let is_mismatch = identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into());
+    ensure!(!is_mismatch, "{} is not the key of {}", key.display(), cert.display());
+    Ok(Arc::new(identity.into()))
 }
 
-fn roots(path: &Path) -> Result<RootCertStore> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots.add(certificate).with_context(|| format!("{} has an invalid CA certificate", path.display()))?;
-    }
-    Ok(roots)
+fn roots(path: &Path) -> Result<TrustStore> {
+    TrustStore::new(certificates(path)?).with_context(|| format!("{} has an invalid CA certificate", path.display()))
 }

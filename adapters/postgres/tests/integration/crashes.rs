@@ -106,6 +106,7 @@ fn a_restored_coordinator_leaves_the_decision_to_the_administrator() {
     let member = &mut shop.cluster.members[0];
     std::fs::remove_dir_all(&member.data_dir).unwrap();
     member.flags.push(format!("--restore-from={}", backup.display()));
+    member.flags.push("--confirm-participants".to_owned());
     member.start();
     member.wait_ready();
     assert_eq!(shop.run(&["resolve", id, "abort"]).unwrap(), format!("{id} aborted"));

@@ -2,13 +2,13 @@
 
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::inspect_response::ShareState;
-use quorate_testbed::wait_for;
-use tonic::{Code, Status};
+use quorate_testbed::{Testbed, wait_for};
+use tonic::Status;
 
 use crate::relay::Step;
-use crate::shop::{Shop, assert_contains, share};
+use crate::shop::{Shop, assert_contains, sale, share};
 
-fn request(shop: &Shop, number: u64) -> pb::PrepareRequest {
+pub fn request(shop: &Shop, number: u64) -> pb::PrepareRequest {
     let to = Some(shop.call(shop.participant().identify(pb::IdentifyRequest {})).unwrap());
     let share = Some(share("billing", &[("charge", r#"["alice",1]"#)]));
     pb::PrepareRequest { id: format!("1f.1.{number}"), to, share, ..Default::default() }
@@ -72,24 +72,49 @@ fn repeated_late_and_contradictory_messages_change_nothing() {
 }
 
 #[test]
-fn an_abort_waits_for_the_prepare_of_a_dead_adapter() {
-    let mut shop = Shop::open();
-    let (mut participant, request) = (shop.participant(), request(&shop, 1));
-    let delayed = shop.relay.pause_at(Step::Before("PREPARE TRANSACTION"), || {
-        shop.runtime.spawn(async move { participant.prepare(request).await });
+fn an_abort_releases_the_rows_of_a_running_prepare() {
+    let mut shop = Shop::without_adapter(Testbed::start(1, &[]));
+    shop.config["statements"]["hang"] = serde_json::json!({"sql": "SELECT pg_sleep(600)::text"});
+    shop.config["database"]["statementTimeout"] = "8s".into();
+    shop.restart_adapter();
+    let assert_released = |shop: &Shop, number| {
+        decide(shop, number, false).unwrap();
+        assert_eq!(shop.postgres.sql("SELECT balance FROM accounts FOR UPDATE NOWAIT"), "100");
+        assert_contains(&prepare(shop, number).reason, "already ended");
+    };
+
+    // A statement is still running.
+    let (mut participant, mut hanging) = (shop.participant(), request(&shop, 1));
+    hanging.share = Some(share("billing", &[("charge", r#"["alice",1]"#), ("hang", "[]")]));
+    shop.runtime.spawn(async move { participant.prepare(hanging).await });
+    let sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    wait_for("the statement to start", || (shop.postgres.sql(sleepers) == "1").then_some(()));
+    assert_released(&shop, 1);
+
+    // The adapter has died, and its last command is still on the way to the server.
+    let (mut participant, delayed) = (shop.participant(), request(&shop, 2));
+    let pause = shop.relay.pause_at(Step::Before("PREPARE TRANSACTION"), || {
+        shop.runtime.spawn(async move { participant.prepare(delayed).await });
     });
     shop.restart_adapter();
-    assert_eq!(decide(&shop, 1, false).unwrap_err().code(), Code::Unavailable);
-    drop(delayed);
-    wait_for("the abort", || decide(&shop, 1, false).ok());
+    assert_released(&shop, 2);
+    drop(pause);
     assert_eq!(shop.postgres.prepared(), 0);
+
+    // A transaction that may wait for keys locks no rows until the other participants have voted.
+    let waiting = pb::PrepareRequest { may_defer: true, waits: true, ..request(&shop, 3) };
+    assert!(shop.call(shop.participant().prepare(waiting)).unwrap().deferred);
+    assert_eq!(inspect(&shop, 3), (ShareState::Absent, None));
+    assert_eq!(shop.execute(pb::ExecuteRequest { lock_wait_ms: 5_000, ..sale("apple") }).unwrap().message, "");
+    assert_eq!(shop.settled_sales(), ["apple"]);
 }
 
 #[test]
 fn lock_waits_end_and_do_not_block_decisions() {
     let mut shop = Shop::open();
     assert!(prepare(&shop, 1).yes);
-    assert_contains(&prepare(&shop, 2).reason, "lock timeout");
+    let cause = prepare(&shop, 2).abort_cause.unwrap();
+    assert_eq!((cause.kind(), cause.retryable, &*cause.sqlstate), (pb::abort_cause::Kind::Conflict, true, "55P03"));
 
     shop.config["database"]["connections"] = 1.into();
     shop.config["database"]["lockTimeout"] = "8s".into();

@@ -10,6 +10,36 @@ use serde_json::json;
 
 use crate::shop::{Shop, assert_contains, sale};
 
+/// The server accepts only TLS. The host name `elsewhere` is not in its certificate.
+fn check_modes(shop: &mut Shop, authority: &TestAuthority, stranger: &TestAuthority) {
+    let (original, client) = (shop.config["database"].clone(), authority.issue("client"));
+    shop.config["database"]["tls"].take();
+    for (mode, ca, error) in [
+        ("disable", None, Some("no encryption")),
+        ("allow", None, None),
+        ("prefer", None, None),
+        ("require", None, None),
+        ("require", Some(stranger), Some("invalid peer certificate")),
+        ("verify-ca", Some(authority), None),
+        ("verify-full", Some(authority), Some("invalid peer certificate")),
+    ] {
+        let url = format!(
+            "user=shop dbname=postgres host=elsewhere hostaddr=127.0.0.1 port={} sslmode={mode} sslrootcert='{}' \
+             sslcert='{}' sslkey='{}'",
+            shop.postgres.port,
+            ca.map(TestAuthority::ca).unwrap_or_default().display(),
+            client.cert.display(),
+            client.key.display()
+        );
+        shop.config["database"]["url"] = url.into();
+        match (shop.run(&["list"]), error) {
+            (Err(message), Some(expected)) => assert_contains(&message, expected),
+            (result, _) => assert_eq!(result.is_ok(), error.is_none(), "{mode}: {result:?}"),
+        }
+    }
+    shop.config["database"] = original;
+}
+
 #[test]
 fn both_sides_are_verified() {
     let (authority, stranger) = (TestAuthority::generate(), TestAuthority::generate());
@@ -33,6 +63,8 @@ fn both_sides_are_verified() {
     fs::write(shop.cluster.dir().join("password"), "wrong").unwrap();
     assert_contains(&shop.run(&["check"]).unwrap_err(), "password authentication failed");
     fs::write(shop.cluster.dir().join("password"), "\u{feff}pass word\r\n").unwrap();
+
+    check_modes(&mut shop, &authority, &stranger);
 
     let trusted = shop.cluster.dir().join("trusted.pem");
     fs::copy(stranger.ca(), &trusted).unwrap();
