@@ -22,6 +22,7 @@ Benchmarks:
   archive        The cost and lag of log archiving, and the speed of replay
   clients        The put rate of the Rust and Go clients
   transactions   Range reads while transactions across clusters write to their keys
+  contention     The commit rate of competing transactions with PostgreSQL, compared with two clusters
   failover       The write outage when a leader is killed, moved or stopped, compared with etcd; needs root
 
 Flags that this command handles:

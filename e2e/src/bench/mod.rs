@@ -6,6 +6,7 @@ mod backup;
 mod beside;
 mod clients;
 mod cluster;
+mod contention;
 mod control_plane;
 mod costs;
 pub mod load;
@@ -60,6 +61,8 @@ enum Subject {
     Auth(auth::AuthBenchOptions),
     /// The put rate of the Rust and Go clients, compared with a plain stub and with etcd's client
     Clients(clients::ClientBenchOptions),
+    /// The commit rate of transactions that compete for one key and one PostgreSQL row, compared with two clusters
+    Contention(contention::ContentionOptions),
     /// Large lists, sorted scans, many watchers and memory per key, compared with etcd
     ControlPlane(control_plane::ControlPlaneOptions),
     /// The latency of range reads while transactions across clusters write to their keys
@@ -92,6 +95,7 @@ pub fn run(args: &BenchmarkArgs) -> Result<()> {
         Some(Subject::Backup(options)) => backup::run(options, programs),
         Some(Subject::Auth(options)) => auth::run(options, programs),
         Some(Subject::Clients(options)) => clients::run(options, programs),
+        Some(Subject::Contention(options)) => contention::run(options, programs),
         Some(Subject::ControlPlane(options)) => control_plane::run(options, programs),
         Some(Subject::Transactions(options)) => transactions::run(options, programs),
         None if args.costs.redraw => costs::redraw(&args.costs),

@@ -23,6 +23,10 @@ impl BenchPrograms {
         self.0.join("quorate-backup")
     }
 
+    pub fn postgres_adapter(&self) -> PathBuf {
+        self.0.join("quorate-postgres")
+    }
+
     /// The load generator and the relay, which run in processes of their own.
     pub fn e2e(&self) -> PathBuf {
         self.0.join("quorate-e2e")

@@ -27,8 +27,8 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 const KEYS: usize = 200;
 const OPEN_MAX: usize = KEYS / 2;
 const READER_PAUSE: Duration = Duration::from_millis(20);
-const START_LIMIT: Duration = Duration::from_secs(60);
-const START_POLL: Duration = Duration::from_millis(200);
+pub(super) const START_LIMIT: Duration = Duration::from_secs(60);
+pub(super) const START_POLL: Duration = Duration::from_millis(200);
 
 #[derive(Args, Debug)]
 pub struct TransactionBenchOptions {
@@ -67,12 +67,13 @@ pub fn run(options: &TransactionBenchOptions, programs: &BenchPrograms) -> Resul
     block_in_place(|| Handle::current().block_on(measure(options, &clusters)))
 }
 
-fn channel(url: &str) -> Result<Channel> {
+pub(super) fn channel(url: &str) -> Result<Channel> {
     Ok(Endpoint::from_shared(url.to_owned())?.connect_lazy())
 }
 
 async fn measure(options: &TransactionBenchOptions, clusters: &[BenchCluster]) -> Result<()> {
-    introduce(clusters).await?;
+    let urls = clusters.iter().map(|cluster| cluster.endpoints.join(","));
+    introduce(clusters, NAMES.into_iter().zip(urls)).await?;
     let coordinator = TransactionsClient::new(channel(&clusters[0].endpoints[0])?);
     poll::until("the first transaction", START_LIMIT, START_POLL, async || {
         ensure!(execute(coordinator.clone(), Protocol::ThreePhase, 0).await.is_some(), "it did not commit");
@@ -97,9 +98,12 @@ async fn measure(options: &TransactionBenchOptions, clusters: &[BenchCluster]) -
     Ok(())
 }
 
-async fn introduce(clusters: &[BenchCluster]) -> Result<()> {
-    let settings =
-        clusters.iter().zip(NAMES).map(|(one, name)| (format!("participant/{name}"), one.endpoints.join(",")));
+/// Gives each cluster the names and URLs of the participants.
+pub(super) async fn introduce(
+    clusters: &[BenchCluster],
+    participants: impl IntoIterator<Item = (&str, String)>,
+) -> Result<()> {
+    let settings = participants.into_iter().map(|(name, urls)| (format!("participant/{name}"), urls));
     let request = ConfigureRequest { settings: settings.collect() };
     for cluster in clusters {
         let mut admin = AdminClient::new(channel(&cluster.members[0].admin_url)?);
