@@ -85,6 +85,9 @@ pub enum ActError {
     /// The step failed or its outcome is unknown. The loop reports this in the status and observes again after a delay.
     #[error("{0}")]
     Failed(String),
+    /// Like `Failed`, for a volume whose storage class does not allow expansion. The planner may replace the volume instead.
+    #[error("{0}")]
+    NotExpandable(String),
 }
 
 /// Reads a platform's objects, to which the loop adds the members' reports. It never fails as a whole, but lists unreadable parts in the

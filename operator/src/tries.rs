@@ -31,6 +31,7 @@ struct Try {
     vain: u32,
     done: u32,
     why: String,
+    is_not_expandable: bool,
     at: Instant,
 }
 
@@ -53,10 +54,11 @@ impl Tries {
         let (step, tries) = (step.without_versions(), self.0.entry(uid.to_owned()).or_default());
         tries.retain(|tried| now.duration_since(tried.at) < FORGOTTEN_AFTER);
         let known = tries.iter().position(|tried| tried.step == step).map(|at| tries.remove(at));
-        let mut tried = known.unwrap_or(Try { step, vain: 0, done: 0, why: String::new(), at: now });
+        let mut tried =
+            known.unwrap_or(Try { step, vain: 0, done: 0, why: String::new(), is_not_expandable: false, at: now });
         match outcome {
             Err(ActError::Conflict(_)) => return tries.push(tried),
-            Err(ActError::Failed(why)) => (tried.vain, tried.why) = (tried.vain + 1, why.clone()),
+            Err(error) => (tried.vain, tried.why) = (tried.vain + 1, error.to_string()),
             Ok(()) => {
                 tried.done += 1;
                 tried.vain = tried.done.saturating_sub(DONE_MAX);
@@ -68,6 +70,7 @@ impl Tries {
             }
         }
         tried.at = now;
+        tried.is_not_expandable = matches!(outcome, Err(ActError::NotExpandable(_)));
         tries.push(tried);
         let surplus = tries.len().saturating_sub(TRIES_MAX);
         tries.drain(..surplus);
@@ -76,7 +79,13 @@ impl Tries {
     /// The steps that are currently backing off.
     pub fn put_off(&self, uid: &str, now: Instant) -> Vec<PutOff> {
         let tries = self.0.get(uid).into_iter().flatten().filter(|tried| tried.is_put_off(now));
-        tries.map(|tried| PutOff { step: tried.step.clone(), why: tried.why.clone() }).collect()
+        tries
+            .map(|tried| PutOff {
+                step: tried.step.clone(),
+                why: tried.why.clone(),
+                is_not_expandable: tried.is_not_expandable,
+            })
+            .collect()
     }
 
     pub fn forget(&mut self, uid: &str) {

@@ -36,7 +36,10 @@ impl DeletionPolicy {
 pub(crate) fn plan_deletion(policy: &DeletionPolicy, observed: &Observation, now_ms: u64) -> Plan {
     let records: BTreeMap<&str, &MemberRecord> = observed.records.iter().map(|r| (r.name.as_str(), r)).collect();
     let next = decide(policy, observed, &records, now_ms);
-    let upcoming = if policy.orphans(observed) { Vec::new() } else { remaining(policy, observed, &records) };
+    let mut upcoming = if policy.orphans(observed) { Vec::new() } else { remaining(policy, observed, &records) };
+    if let (Decision::Wait(waiting @ Waiting::TransactionsOpen { .. }), Some(first)) = (&next, upcoming.first_mut()) {
+        first.waits = Some(waiting.clone());
+    }
     let report = Report { operation: Some(Operation::Delete), ..Report::default() };
     Plan { next, upcoming, report }
 }

@@ -6,7 +6,7 @@ use super::manual_requests::other_down;
 use super::repair::doomed;
 use super::rollout::restart;
 use crate::model::intent::Intent;
-use crate::model::member::{MemberRecord, NOT_EXPANDABLE, Volume, volume_ref};
+use crate::model::member::{MemberRecord, Volume, volume_ref};
 use crate::model::observation::Observation;
 use crate::model::report::{Decision, Operation, Waiting};
 use crate::model::step::{ObjectStep, Step};
@@ -108,7 +108,7 @@ pub(crate) fn await_growth(pass: &mut Pass<'_>, _: ConfirmedLeader<'_>) -> Next 
 
 /// The API server refused to expand the claim because of its storage class.
 pub(crate) fn cannot_expand(pass: &Pass<'_>, volume: &Volume) -> bool {
-    let mut refused = pass.view.observed.put_off.iter().filter(|tried| tried.why.contains(NOT_EXPANDABLE));
+    let mut refused = pass.view.observed.put_off.iter().filter(|tried| tried.is_not_expandable);
     volume.size_bytes < pass.cluster.storage.size_bytes
 && refused.any(|tried| matches!(&tried.step, Step::Object(ObjectStep::GrowVolume { volume: of, .. }) if of.uid == volume.uid))
 }

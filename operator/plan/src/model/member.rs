@@ -4,8 +4,6 @@ use std::fmt;
 
 use quorate_api::TlsMode;
 
-/// Part of the reason for a refused `GrowVolume` that no retry can change.
-pub const NOT_EXPANDABLE: &str = "the storage class cannot expand volumes";
 /// The scheduler's reason for a pod that fits no node.
 pub const UNSCHEDULABLE: &str = "Unschedulable";
 /// Replaces that reason if the pod's volume excludes some nodes.

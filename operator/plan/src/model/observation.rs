@@ -41,6 +41,8 @@ pub struct Observation {
 pub struct PutOff {
     pub step: Step,
     pub why: String,
+    /// The step was a `GrowVolume` that the storage class does not allow, so no retry can succeed.
+    pub is_not_expandable: bool,
 }
 
 /// The state of the certificates. It contains no secrets.

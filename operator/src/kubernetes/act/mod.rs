@@ -19,8 +19,8 @@ use kube::core::Status;
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate_api::{ConsistentCluster, names};
 use quorate_plan::{
-    ClusterId, ClusterIdentity, ConfigId, Deletion, Eviction, Intent, MemberId, NOT_EXPANDABLE, ObjectStep, RecordFor,
-    RecordRef, RetireReason, StartAs, ValidatedCluster, VolumeRef,
+    ClusterId, ClusterIdentity, ConfigId, Deletion, Eviction, Intent, MemberId, ObjectStep, RecordFor, RecordRef,
+    RetireReason, StartAs, ValidatedCluster, VolumeRef,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -86,11 +86,13 @@ impl KubernetesPlatform {
                     "spec": {"resources": {"requests": {"storage": size}}},
                 });
                 act.patch_volume(volume, grown).await.map_err(|error| match error {
-                    // The API server's message names the claim, but the user edited the spec.
-                    ActError::Failed(why) if why.contains("support resize") => ActError::Failed(format!(
-"spec.storage.size is {size}, but {NOT_EXPANDABLE}; with spec.storage.changePolicy Replace, members move to new volumes")),
-ActError::Failed(why) => ActError::Failed(format!("spec.storage.size is {size}: {why}")),
-news @ ActError::Conflict(_) => news,
+                    // The API server gives this refusal no code of its own. Its message names the claim, but the user edited the spec.
+                    ActError::Failed(why) if why.contains("support resize") => ActError::NotExpandable(format!(
+                        "spec.storage.size is {size}, but the storage class cannot expand volumes; with \
+                         spec.storage.changePolicy Replace, members move to new volumes"
+                    )),
+                    ActError::Failed(why) => ActError::Failed(format!("spec.storage.size is {size}: {why}")),
+                    other => other,
                 })
             }
             ObjectStep::ReleaseVolume { volume } => {
