@@ -15,6 +15,7 @@ use quorate_datadir::versions;
 use quorate_member::{CallError, MemberInput, Proposal, decode_proposal};
 use quorate_proto::quorate::v1::LogMark;
 use quorate_raft::types::{ConfigId, Entry, Index, Membership, Payload, SnapshotMeta, Term, Time, Token};
+use quorate_state::request::provenance::{ChangeAuthor, TimeMark};
 use quorate_state::{
     Applied, ClusterVersion, Command, KeyValue, Machine, RestoreCommand, StateTurn, StateWriter, View,
 };
@@ -219,6 +220,7 @@ impl Applier {
                         return;
                     }
                 }
+                let author = ChangeAuthor::of(&command, turn.machine().catalog());
                 let mut applied = turn.apply(index, term, Some(&command));
                 if matches!(command.without_caller(), Command::Restore(RestoreCommand::Install { .. }))
                     && applied.outcome.is_ok()
@@ -231,6 +233,7 @@ impl Applier {
                     self.shared.audit.note_hash(index, turn.machine().state_hash());
                 }
                 if !applied.events.is_empty() {
+                    self.shared.journal.lock().timeline.record_author(applied.revision, &author);
                     let events = std::mem::take(&mut applied.events);
                     self.shared.key_changes.note(&events);
                     self.changes.extend(events.iter().map(|event| event.kv.clone()));
@@ -319,6 +322,8 @@ impl Applier {
         let replaced = turn.replace(machine);
         let overview = turn.publish().overview;
         self.shared.revision_told.store(overview.revision(), Ordering::Relaxed);
+        let installed = TimeMark { revision: overview.revision(), applied_us: journal::unix_us(), complete_us: 0 };
+        self.shared.journal.lock().timeline.record_time(installed);
         // Freeing a large state is slow.
         beside(move || drop(replaced));
         self.term = meta.term;

@@ -9,7 +9,9 @@ use std::time::SystemTime;
 
 use quorate_proto::quorate::v1::LogMark;
 use quorate_raft::types::{Entry, Index, Time};
+use quorate_state::request::provenance::TimeMark;
 
+use super::timeline::RevisionTimeline;
 use crate::system::clock;
 
 /// 3 MiB.
@@ -43,6 +45,7 @@ pub(crate) struct ApplyJournal {
     bytes: usize,
     bytes_max: usize,
     retain_until_us: u64,
+    pub timeline: RevisionTimeline,
 }
 
 fn memory_of(entry: &Entry) -> usize {
@@ -58,6 +61,7 @@ impl ApplyJournal {
     pub(super) fn begin(&mut self, now: Time, applied: Index, complete_us: u64, entries: &[Entry]) {
         if let Some(last) = self.marks.back_mut().filter(|last| last.index == applied) {
             last.complete_us = complete_us;
+            self.timeline.confirm(complete_us);
         }
         if now.0 >= self.retain_until_us {
             (self.entries, self.bytes) = (VecDeque::new(), 0);
@@ -77,6 +81,8 @@ impl ApplyJournal {
             self.marks.pop_front();
         }
         self.marks.push_back(mark);
+        let LogMark { revision, committed_us, complete_us, .. } = mark;
+        self.timeline.record_time(TimeMark { revision, applied_us: committed_us, complete_us });
     }
 
     pub(crate) fn marks(&self, first: Index, last: Index) -> Vec<LogMark> {

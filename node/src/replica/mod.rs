@@ -14,5 +14,6 @@ mod shared;
 pub(crate) mod status;
 #[cfg(test)]
 mod tests;
+pub(crate) mod timeline;
 mod transaction_news;
 pub(crate) mod waiters;

@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 mod archive;
 pub(crate) mod fault_admin;
+mod history;
 pub(crate) mod register;
 mod restore;
 pub(crate) mod transactions;

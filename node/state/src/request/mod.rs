@@ -5,5 +5,6 @@
 pub mod access;
 pub mod delegation;
 pub mod holds;
+pub mod provenance;
 pub mod query;
 pub mod validation;

@@ -33,7 +33,7 @@ impl Default for Scans {
 
 impl Api {
     /// Runs `work` immediately if it is brief, and otherwise on a scan thread.
-    pub(super) async fn scan<T: Send + 'static>(
+    pub(crate) async fn scan<T: Send + 'static>(
         &self,
         is_brief: bool,
         work: impl FnOnce(&Api) -> Result<T, Status> + Send + 'static,

@@ -1,0 +1,120 @@
+//! `quorate.v1.History`: past changes of keys, with the times and users that this member remembers.
+
+use bytes::Bytes;
+use quorate_proto::mvccpb::{self, event::EventType};
+use quorate_proto::quorate::v1::history_server::History;
+use quorate_proto::quorate::v1::{ChangesRequest, ChangesResponse, LogHistory, RevisionAtTime, RevisionChanges};
+use quorate_state::catalog::Table;
+use quorate_state::request::query::ReadQuery;
+use quorate_state::{Event, EventKind, KeyRange, Range, View};
+use tonic::{Request, Response, Status};
+
+use crate::api::Api;
+use crate::api::request::{convert, status};
+use crate::api::response::kv::KvResponder;
+
+/// A page ends with the event that reaches this size.
+const PAGE_BYTES: usize = 1 << 20;
+/// An upper bound on the encoding of an event without its keys and values.
+const EVENT_OVERHEAD_BYTES: usize = 96;
+
+#[tonic::async_trait]
+impl History for Api {
+    async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<ChangesResponse>, Status> {
+        let responder = KvResponder::new(request.extensions())?;
+        let (metadata, _, request) = request.into_parts();
+        // Like any read of a past revision, this one does not wait for prepared transactions.
+        let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
+        let range = Range { range: keys, revision: 1, ..Range::default() };
+        let view = self.view_for_query(&metadata, false, ReadQuery::Range(&range)).await?;
+        range.validate().map_err(status::of_state)?;
+        let reading = self.scan(false, move |api| {
+            responder.reserve(PAGE_BYTES)?;
+            let mut page = if request.start_revision > 0 {
+                page_of(&view, &range.range, &request)?
+            } else {
+                ChangesResponse { locked_keys: locked_keys(&view, &range.range), ..ChangesResponse::default() }
+            };
+            api.describe_changes(&view, request.time_us, &mut page);
+            Ok(page)
+        });
+        reading.await.map(Response::new)
+    }
+}
+
+impl Api {
+    /// Adds the position of `view`, and the times and authors of the revisions in `page`.
+    fn describe_changes(&self, view: &View, time_us: u64, page: &mut ChangesResponse) {
+        let (source, cluster_id) = (view.image_source(), self.handle().identity().cluster_id);
+        page.history = Some(LogHistory { cluster_id, incarnation: source.incarnation, dataset_id: source.dataset_id });
+        (page.revision, page.compact_revision) = (view.revision(), view.compact_revision());
+        // The apply thread needs the journal too, so each lookup holds the lock only briefly.
+        let journal = &self.handle().shared.journal;
+        page.timed_revision = journal.lock().timeline.first_known_revision().unwrap_or(view.revision() + 1);
+        let at_time = if time_us > 0 { journal.lock().timeline.revision_at(time_us) } else { None };
+        page.at_time = at_time.map(|(revision, uncertainty_us)| RevisionAtTime {
+            revision: revision.min(view.revision()),
+            uncertainty_us,
+        });
+        for changes in &mut page.revisions {
+            let journal = journal.lock();
+            (changes.earliest_us, changes.applied_us) = journal.timeline.time_bounds(changes.revision);
+            if let Some(author) = journal.timeline.author(changes.revision) {
+                (changes.cause, changes.user) = (author.cause as i32, author.user.clone());
+            }
+        }
+    }
+}
+
+fn locked_keys(view: &View, keys: &KeyRange) -> Vec<Bytes> {
+    let mut bytes = 0;
+    let locked = view.catalog().scan(Table::TransactionLocks, &keys.key).map(|(key, _)| key);
+    let page = locked.take_while(|key| {
+        bytes += key.len() + EVENT_OVERHEAD_BYTES;
+        keys.contains(key) && bytes <= PAGE_BYTES
+    });
+    page.map(Bytes::copy_from_slice).collect()
+}
+
+/// The events of one page. They begin after the compact revision, because the values that it replaced are gone.
+fn page_of(view: &View, keys: &KeyRange, request: &ChangesRequest) -> Result<ChangesResponse, Status> {
+    let start = request.start_revision.max(view.compact_revision() + 1);
+    let end = if request.end_revision > 0 { request.end_revision } else { view.revision() };
+    let found = view.events(keys, start, PAGE_BYTES / EVENT_OVERHEAD_BYTES).map_err(status::of_state)?;
+    let mut page = ChangesResponse { next_revision: found.next_revision, ..ChangesResponse::default() };
+    let mut bytes = 0;
+    for events in found.events.chunk_by(|a, b| a.revision() == b.revision()) {
+        let revision = events[0].revision();
+        if revision > end {
+            break;
+        }
+        let skip = if revision == request.start_revision { request.skip } else { 0 };
+        let mut changes = RevisionChanges { revision, ..RevisionChanges::default() };
+        for (position, event) in (0..).zip(events).skip_while(|(position, _)| *position < skip) {
+            if bytes >= PAGE_BYTES {
+                (page.next_revision, page.next_skip) = (revision, position);
+                page.revisions.extend((!changes.events.is_empty()).then_some(changes));
+                return Ok(page);
+            }
+            let event = wire_event(view, event, request.with_values);
+            let sizes = event.kv.iter().chain(&event.prev_kv).map(|kv| kv.key.len() + kv.value.len());
+            bytes += sizes.sum::<usize>() + EVENT_OVERHEAD_BYTES;
+            changes.events.push(event);
+        }
+        page.revisions.extend((!changes.events.is_empty()).then_some(changes));
+    }
+    Ok(page)
+}
+
+fn wire_event(view: &View, event: &Event, with_values: bool) -> mvccpb::Event {
+    let kind = if event.kind == EventKind::Delete { EventType::Delete } else { EventType::Put };
+    let mut kv = convert::kv(&event.kv);
+    let mut previous = None;
+    if with_values {
+        // `View::prev_kv` omits the previous version of a key that one transaction deleted and created again.
+        previous = view.get_at(&kv.key, kv.mod_revision - 1).ok().flatten();
+    } else {
+        kv.value = Bytes::new();
+    }
+    mvccpb::Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous.as_deref().map(convert::kv) }
+}
