@@ -5,6 +5,7 @@
 //! was archived without interruption. Objects of different timelines are never combined.
 
 mod base;
+mod changes;
 mod cut;
 mod error;
 mod format;
@@ -15,6 +16,7 @@ mod segment;
 mod target;
 
 pub use base::{BaseLoader, BaseManifest, BasePart};
+pub use changes::{ChangePage, ChangeQuery, ChangeReplay};
 pub use cut::{CutSource, SettledCluster, consistent_cut};
 pub use error::ArchiveError;
 pub use format::{decode_object, encode_object};

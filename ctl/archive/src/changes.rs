@@ -1,0 +1,208 @@
+//! Extracts the changes of a range of keys from the archive, for `quoratectl history` and `undo`.
+//!
+//! A log entry does not say which keys it changed: that depends on the state to which it was applied. The entries are therefore
+//! replayed from a base, and their events are released only after the replayed state has matched the recorded hash.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::mvccpb::{self, event::EventType};
+use quorate_proto::quorate::v1::{CommittedEntry, LogMark, RevisionAtTime, RevisionChanges};
+use quorate_state::request::provenance::ChangeAuthor;
+use quorate_state::{KeyRange, KeyValue, Machine};
+
+use crate::error::{ArchiveError, damaged};
+use crate::listing::ArchiveListing;
+use crate::name::ArchiveObjectKind;
+use crate::replay::{check_mark, check_version, command_of};
+use crate::segment::LogSegment;
+use crate::target::RestoreTarget;
+
+/// A page of the changes that a base contains ends with the revision that reaches this number of events.
+const STORED_EVENTS_PER_PAGE: usize = 4_096;
+
+/// The changes to read. Queries and pages are encoded as protobuf, so that another process can read the archive.
+#[derive(Clone, PartialEq, Message)]
+pub struct ChangeQuery {
+    /// The name of the history's folder.
+    #[prost(string, tag = "1")]
+    pub history: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub range_end: Bytes,
+    /// If this is 0, the result is a single page that describes the archive and has no changes.
+    #[prost(int64, tag = "4")]
+    pub first_revision: i64,
+    #[prost(int64, tag = "5")]
+    pub last_revision: i64,
+    #[prost(bool, tag = "6")]
+    pub with_values: bool,
+    /// If the archive ends before this revision, the reader waits briefly for the archiver.
+    #[prost(int64, tag = "7")]
+    pub awaited_revision: i64,
+    /// The time that the description resolves to a revision, in Unix microseconds.
+    #[prost(uint64, tag = "8")]
+    pub time_us: u64,
+}
+
+/// Every change in a span of revisions. Pages ascend, and leave out the revisions that the archive lacks.
+#[derive(Clone, PartialEq, Message)]
+pub struct ChangePage {
+    /// 0 if the page covers no revision.
+    #[prost(int64, tag = "1")]
+    pub first_revision: i64,
+    /// In a description, the last revision in the archive.
+    #[prost(int64, tag = "2")]
+    pub last_revision: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub revisions: Vec<RevisionChanges>,
+    #[prost(string, repeated, tag = "4")]
+    pub warnings: Vec<String>,
+    #[prost(message, optional, tag = "5")]
+    pub at_time: Option<RevisionAtTime>,
+    /// In a description, the histories of the same data from before a restore, newest first.
+    #[prost(string, repeated, tag = "6")]
+    pub earlier_histories: Vec<String>,
+}
+
+impl ArchiveListing {
+    /// The revisions from which a replay can supply the changes in `first..=last`, in ascending order. The first is the revision
+    /// before `first`. The others have a base, at which a replay continues after a gap. A base beyond `last` is included, because it
+    /// contains the changes that the cluster had not compacted.
+    pub fn change_starts(&self, first: i64, last: i64) -> Vec<i64> {
+        let bases = self.names.iter().filter(|name| name.kind == ArchiveObjectKind::Base);
+        let mut starts: Vec<i64> = bases.map(|base| base.revision).filter(|revision| *revision >= first).collect();
+        starts.push(first - 1);
+        starts.sort_unstable();
+        starts.dedup();
+        starts.truncate(starts.partition_point(|start| *start < last) + 1);
+        starts
+    }
+
+    /// The last revision that a replay from `start` may report. After the cluster's volumes were rolled back, a newer window has
+    /// different changes under the same revisions, and takes precedence.
+    pub fn superseded_after(&self, start: i64) -> i64 {
+        let windows = self.windows();
+        let newer = windows.iter().rev().take_while(|window| !window.contains(RestoreTarget::Revision(start)));
+        newer.map(|window| window.from_revision).min().unwrap_or(i64::MAX)
+    }
+}
+
+/// A replay that reports the changes of a range of keys.
+#[derive(Debug)]
+pub struct ChangeReplay {
+    machine: Machine,
+    keys: KeyRange,
+    with_values: bool,
+    /// The first revision that has not been reported.
+    next: i64,
+    last: i64,
+    /// No entry after the applied ones was acknowledged before this time.
+    complete_us: u64,
+}
+
+impl ChangeReplay {
+    /// `machine` is the state of a base, and `mark` is the mark of that base.
+    pub fn new(machine: Machine, mark: &LogMark, query: &ChangeQuery) -> ChangeReplay {
+        ChangeReplay {
+            machine,
+            keys: KeyRange::new(query.key.clone(), query.range_end.clone()),
+            with_values: query.with_values,
+            next: query.first_revision,
+            last: query.last_revision,
+            complete_us: mark.complete_us,
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.next > self.last
+    }
+
+    /// The next page of the changes that the base itself contains. Their times and users are unknown.
+    pub fn next_stored(&mut self) -> Option<ChangePage> {
+        let view = self.machine.view();
+        // The values that the compact revision replaced are gone, so its changes cannot be undone.
+        self.next = self.next.max(view.compact_revision() + 1);
+        if self.next > self.last.min(view.revision()) {
+            return None;
+        }
+        let found = view.events(&self.keys, self.next, STORED_EVENTS_PER_PAGE).ok()?;
+        let revisions = found.events.chunk_by(|a, b| a.revision() == b.revision()).map(|events| {
+            let revision = events[0].revision();
+            let previous = |key: &[u8]| view.get_at(key, revision - 1).ok().flatten();
+            let events = events.iter().map(|event| self.wire_event(&event.kv, previous(&event.kv.key))).collect();
+            RevisionChanges { revision, events, ..RevisionChanges::default() }
+        });
+        let revisions = revisions.collect();
+        self.page_until(found.next_revision - 1, revisions)
+    }
+
+    /// Applies a checked segment and returns its changes. Segments must be ordered by their first index.
+    ///
+    /// # Errors
+    /// The segment leaves a gap or does not produce the recorded state.
+    pub fn push(&mut self, segment: &LogSegment) -> Result<Option<ChangePage>, ArchiveError> {
+        let applied = self.machine.applied_index();
+        if segment.start.index > applied {
+            return Err(ArchiveError::Gap { revision: self.machine.revision() });
+        }
+        let mut entries = segment.entries.iter().filter(|entry| entry.index > applied).peekable();
+        let mut revisions = Vec::new();
+        for mark in [&segment.start].into_iter().chain(&segment.marks).filter(|mark| mark.index >= applied) {
+            while let Some(entry) = entries.next_if(|entry| entry.index <= mark.index) {
+                revisions.extend(self.apply(entry, mark)?);
+            }
+            check_mark(&self.machine, mark)?;
+            self.complete_us = self.complete_us.max(mark.complete_us);
+        }
+        Ok(self.page_until(self.machine.revision(), revisions))
+    }
+
+    /// `mark` is the first mark at or after the entry.
+    fn apply(&mut self, entry: &CommittedEntry, mark: &LogMark) -> Result<Option<RevisionChanges>, ArchiveError> {
+        if entry.term < self.machine.overview().applied_term() {
+            return Err(damaged(format!("the term decreases at log entry {}", entry.index)));
+        }
+        let command = command_of(entry)?;
+        let author = command.as_ref().map(|command| ChangeAuthor::of(command, self.machine.catalog()));
+        let applied = self.machine.apply(entry.index, entry.term, command.as_ref());
+        check_version(&self.machine)?;
+        let Some(author) = author.filter(|_| applied.revision >= self.next) else { return Ok(None) };
+        let events = applied.events.into_iter().filter(|event| self.keys.contains(&event.kv.key));
+        let events: Vec<_> = events.map(|event| self.wire_event(&event.kv, event.replaced)).collect();
+        Ok((!events.is_empty()).then(|| RevisionChanges {
+            revision: applied.revision,
+            earliest_us: self.complete_us,
+            applied_us: mark.committed_us,
+            cause: author.cause as i32,
+            user: Bytes::copy_from_slice(&author.user),
+            events,
+        }))
+    }
+
+    fn page_until(&mut self, revision: i64, mut revisions: Vec<RevisionChanges>) -> Option<ChangePage> {
+        let (first_revision, last_revision) = (self.next, revision.min(self.last));
+        if last_revision < first_revision {
+            return None;
+        }
+        self.next = last_revision + 1;
+        revisions.retain(|changes| changes.revision <= last_revision);
+        Some(ChangePage { first_revision, last_revision, revisions, ..ChangePage::default() })
+    }
+
+    fn wire_event(&self, version: &KeyValue, previous: Option<Arc<KeyValue>>) -> mvccpb::Event {
+        let wire = |kv: &KeyValue| mvccpb::KeyValue {
+            key: kv.key.clone(),
+            value: if self.with_values { kv.value.clone() } else { Bytes::new() },
+            create_revision: kv.create_revision,
+            mod_revision: kv.mod_revision,
+            version: kv.version,
+            lease: kv.lease,
+        };
+        let kind = if version.is_tombstone() { EventType::Delete } else { EventType::Put };
+        let prev_kv = previous.as_deref().filter(|_| self.with_values).map(wire);
+        mvccpb::Event { r#type: kind.into(), kv: Some(wire(version)), prev_kv }
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads the changes of a range of keys from the log archive.
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use quorate_archive::{
+    ArchiveListing, ArchiveName, BaseLoader, BasePart, ChangePage, ChangeQuery, ChangeReplay, RestoreTarget,
+};
+use quorate_proto::quorate::v1::{LogMark, RevisionAtTime};
+use quorate_state::request::provenance::{TimeMark, revision_at};
+use tokio::sync::mpsc::Sender;
+use tokio::time::{Instant, sleep};
+
+use super::folder::ArchiveFolder;
+use crate::error::FailureReason::{Failed, Interrupted, InvalidConfiguration, LogGap};
+use crate::error::{RepositoryError, Result};
+use crate::manifest::HistoryId;
+use crate::store::{CONCURRENCY, Repository};
+
+/// How long a reader waits for a revision that is not archived yet. It exceeds the default of `--max-lag`.
+const ARCHIVER_WAIT: Duration = Duration::from_secs(12);
+const ARCHIVER_POLL: Duration = Duration::from_millis(500);
+
+/// Whether the error concerns one object, so that other parts of the archive may still be readable.
+fn is_local(error: &RepositoryError) -> bool {
+    error.is_unreadable_object() || error.reason == LogGap
+}
+
+async fn send(pages: &Sender<ChangePage>, page: ChangePage) -> Result<()> {
+    pages.send(page).await.map_err(|_| Interrupted.error("the changes are no longer being read"))
+}
+
+async fn warn(pages: &Sender<ChangePage>, warning: String) -> Result<()> {
+    send(pages, ChangePage { warnings: vec![warning], ..ChangePage::default() }).await
+}
+
+impl Repository {
+    /// Sends the changes that `query` selects to `pages`, oldest first. A part of the archive that is missing or unreadable is
+    /// skipped with a warning. The replay holds the whole state in memory.
+    pub async fn archived_changes(&self, query: &ChangeQuery, pages: Sender<ChangePage>) -> Result<()> {
+        let history: HistoryId = query.history.parse().map_err(|why: String| InvalidConfiguration.error(why))?;
+        let folder = ArchiveFolder { repository: self.clone(), history };
+        let listing = folder.list_with(query.awaited_revision).await?;
+        if query.first_revision == 0 {
+            return send(&pages, folder.describe(&listing, query.time_us).await?).await;
+        }
+        let Some(end) = listing.last_revision() else {
+            return warn(&pages, format!("the repository has no log archive of history {history}")).await;
+        };
+        let (mut next, last) = (query.first_revision, query.last_revision.min(end));
+        for start in listing.change_starts(next, last) {
+            if next <= last && start >= next - 1 {
+                let last_revision = last.min(listing.superseded_after(start));
+                let part = ChangeQuery { first_revision: next, last_revision, ..query.clone() };
+                next = folder.send_changes(&listing, start, &part, &pages).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ArchiveFolder {
+    /// Lists the archive, after waiting a limited time for the archiver to store `revision`.
+    async fn list_with(&self, revision: i64) -> Result<ArchiveListing> {
+        let deadline = Instant::now() + ARCHIVER_WAIT;
+        loop {
+            let listing = self.list().await?;
+            if listing.last_revision().is_none_or(|end| end >= revision) || Instant::now() >= deadline {
+                return Ok(listing);
+            }
+            sleep(ARCHIVER_POLL).await;
+        }
+    }
+
+    async fn describe(&self, listing: &ArchiveListing, time_us: u64) -> Result<ChangePage> {
+        let mut earlier = self.repository.histories().await?;
+        earlier.retain(|other| {
+            other.dataset_id == self.history.dataset_id && other.incarnation < self.history.incarnation
+        });
+        earlier.sort_by_key(|other| std::cmp::Reverse(other.incarnation));
+        Ok(ChangePage {
+            last_revision: listing.last_revision().unwrap_or_default(),
+            at_time: self.revision_at(listing, time_us).await?,
+            earlier_histories: earlier.iter().map(HistoryId::to_string).collect(),
+            ..ChangePage::default()
+        })
+    }
+
+    /// Resolves a time from the marks of the segments around it, without a replay.
+    async fn revision_at(&self, listing: &ArchiveListing, time_us: u64) -> Result<Option<RevisionAtTime>> {
+        let Some(plan) = listing.plans(RestoreTarget::Time(time_us)).ok().and_then(|mut plans| plans.next()) else {
+            return Ok(None);
+        };
+        let time_mark = |mark: &LogMark| TimeMark {
+            revision: mark.revision,
+            applied_us: mark.committed_us,
+            complete_us: mark.complete_us,
+        };
+        let mut marks = vec![self.base(plan.base).await?.mark];
+        let first = plan.segments.iter().rposition(|name| name.time_us <= time_us).unwrap_or_default();
+        for name in &plan.segments[first..] {
+            let (segment, known) = (self.segment(*name).await?, marks[marks.len() - 1].index);
+            marks.extend([segment.start].into_iter().chain(segment.marks).filter(|mark| mark.index >= known));
+            let resolved = revision_at(marks.iter().map(time_mark), time_us);
+            if resolved.is_some_and(|(revision, _)| revision < name.revision) {
+                break;
+            }
+        }
+        let resolved = revision_at(marks.iter().map(time_mark), time_us);
+        Ok(resolved.map(|(revision, uncertainty_us)| RevisionAtTime { revision, uncertainty_us }))
+    }
+
+    /// Replays from the nearest readable base at or before `start`, up to the first gap. Returns the first revision that was not sent.
+    async fn send_changes(
+        &self,
+        listing: &ArchiveListing,
+        start: i64,
+        query: &ChangeQuery,
+        pages: &Sender<ChangePage>,
+    ) -> Result<i64> {
+        let mut next = query.first_revision;
+        for plan in listing.plans(RestoreTarget::Revision(start)).into_iter().flatten() {
+            let replay = match self.load_for_changes(plan.base, query).await {
+                Err(error) if is_local(&error) => {
+                    warn(pages, format!("a base of the archive is unreadable: {error}")).await?;
+                    continue;
+                }
+                loaded => loaded?,
+            };
+            match self.replay_changes(replay, plan.segments, pages, &mut next).await {
+                Err(error) if is_local(&error) => {
+                    warn(pages, format!("a part of the archive is skipped: {error}")).await?
+                }
+                replayed => replayed?,
+            }
+            break;
+        }
+        Ok(next)
+    }
+
+    async fn load_for_changes(&self, name: ArchiveName, query: &ChangeQuery) -> Result<ChangeReplay> {
+        let (manifest, mut loader, query) = (self.base(name).await?, BaseLoader::default(), query.clone());
+        for number in 0..manifest.parts {
+            let BasePart { chunks } = self.get(name.part(number)).await?;
+            chunks.iter().try_for_each(|chunk| loader.push(chunk))?;
+        }
+        crate::blocking(move || Ok(ChangeReplay::new(loader.finish(&manifest.mark)?, &manifest.mark, &query))).await
+    }
+
+    /// Advances `next` past each page that it sends.
+    async fn replay_changes(
+        &self,
+        mut replay: ChangeReplay,
+        segments: Vec<ArchiveName>,
+        pages: &Sender<ChangePage>,
+        next: &mut i64,
+    ) -> Result<()> {
+        while let Some(page) = replay.next_stored() {
+            *next = page.last_revision + 1;
+            send(pages, page).await?;
+        }
+        // Each download is a separate task, so that its request does not time out while a page waits for its reader.
+        let download = |name| {
+            let folder = self.clone();
+            tokio::spawn(async move { folder.segment(name).await })
+        };
+        let mut segments = stream::iter(segments).map(download).buffered(CONCURRENCY);
+        while !replay.is_done()
+            && let Some(downloaded) = segments.next().await
+        {
+            let segment = downloaded.map_err(|error| Failed.error(error.to_string()))??;
+            let page;
+            (page, replay) = crate::blocking(move || Ok((replay.push(&segment)?, replay))).await?;
+            if let Some(page) = page {
+                *next = page.last_revision + 1;
+                send(pages, page).await?;
+            }
+        }
+        Ok(())
+    }
+}
