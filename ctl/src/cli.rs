@@ -8,12 +8,20 @@ use clap::{CommandFactory, Parser, Subcommand};
 use quorate_client::Outcome;
 use serde_json::json;
 
+use crate::changes::archive::{ReadArchiveArgs, RemoteArchive};
 use crate::invocation::Invocation;
 use crate::output::{FormatParser, OutputFailed};
-use crate::{ConnectionArgs, OutputFormat, backup, cluster, history, kv, lease, lock, register, settings, tx, watch};
+use crate::undo::PartlyUndone;
+use crate::usage::UsageError;
+use crate::{
+    ConnectionArgs, KeyHistoryArgs, OutputFormat, UndoArgs, backup, check_history, cluster, kv, lease, lock, register,
+    settings, tx, watch,
+};
 
+const EXIT_USAGE: u8 = 2;
 pub(crate) const EXIT_UNKNOWN: u8 = 3;
 const EXIT_APPLIED: u8 = 4;
+const EXIT_PARTLY_UNDONE: u8 = 5;
 
 const HELP: &str = "\
 Exit status:
@@ -23,6 +31,7 @@ Exit status:
   3  the request may have been applied
   4  the request was applied, but its replication policy was not met, its result was lost,
      or a participant had not applied it when the wait ended
+  5  undo wrote only some of the keys
 backup, check-history, and lock or elect with a command have their own statuses.";
 
 /// Read, write and manage a Quorate cluster
@@ -44,6 +53,9 @@ pub struct Quoratectl {
     pub connection: ConnectionArgs,
     #[command(subcommand)]
     command: CtlCommand,
+    /// Where `history` and `undo` read the archive if no repository is given.
+    #[arg(skip)]
+    pub remote_archive: Option<Box<dyn RemoteArchive>>,
 }
 
 #[derive(Subcommand, Debug)]
@@ -58,6 +70,13 @@ enum CtlCommand {
     Txn(kv::TxnArgs),
     /// Print changes as they happen
     Watch(watch::WatchArgs),
+    /// Show who changed a key or prefix, and when
+    History(Box<KeyHistoryArgs>),
+    /// Undo a mistaken write while the cluster serves
+    Undo(Box<UndoArgs>),
+    /// Read changes from the log archive on behalf of the kubectl plugin
+    #[command(hide = true)]
+    ReadArchive(Box<ReadArchiveArgs>),
     /// Manage leases
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
@@ -79,29 +98,40 @@ enum CtlCommand {
     #[command(subcommand)]
     Backup(Box<backup::BackupCommand>),
     /// Check a recorded history for consistency violations
-    CheckHistory(history::HistoryArgs),
+    CheckHistory(check_history::HistoryArgs),
     /// Print a shell completion script
     Completion { shell: clap_complete::Shell },
 }
 
 impl Quoratectl {
+    pub fn history(args: KeyHistoryArgs, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+        Quoratectl { write_out, connection, command: CtlCommand::History(Box::new(args)), remote_archive: None }
+    }
+
+    pub fn undo(args: UndoArgs, connection: ConnectionArgs, write_out: OutputFormat) -> Quoratectl {
+        Quoratectl { write_out, connection, command: CtlCommand::Undo(Box::new(args)), remote_archive: None }
+    }
+
     /// Runs the command and reports any error on standard error.
     pub async fn run(self) -> ExitCode {
         let invocation = Invocation::new(self.connection, self.write_out);
-        let result = Box::pin(self.command.run(&invocation)).await;
+        let result = Box::pin(self.command.run(&invocation, self.remote_archive.as_deref())).await;
         invocation.close().await;
         result.unwrap_or_else(|error| report(&error, self.write_out))
     }
 }
 
 impl CtlCommand {
-    async fn run(self, invocation: &Invocation) -> Result<ExitCode> {
+    async fn run(self, invocation: &Invocation, remote: Option<&dyn RemoteArchive>) -> Result<ExitCode> {
         match self {
             CtlCommand::Get(args) => args.run(invocation).await?,
             CtlCommand::Put(args) => args.run(invocation).await?,
             CtlCommand::Del(args) => args.run(invocation).await?,
             CtlCommand::Txn(args) => return args.run(invocation).await,
             CtlCommand::Watch(args) => args.run(invocation).await?,
+            CtlCommand::History(args) => Box::pin(args.run(invocation, remote)).await?,
+            CtlCommand::Undo(args) => Box::pin(args.run(invocation, remote)).await?,
+            CtlCommand::ReadArchive(args) => Box::pin(args.run()).await?,
             CtlCommand::Lease(command) => command.run(invocation).await?,
             CtlCommand::Lock(args) => return args.run(invocation).await,
             CtlCommand::Elect(args) => return args.run(invocation).await,
@@ -124,27 +154,35 @@ impl CtlCommand {
 fn report(error: &anyhow::Error, format: OutputFormat) -> ExitCode {
     let failed_call = error.downcast_ref::<quorate_client::Error>();
     let succeeded = failed_call.and_then(quorate_client::Error::succeeded);
+    let is_usage = error.downcast_ref::<UsageError>().is_some();
     let (reason, outcome) = match (failed_call, error.downcast_ref()) {
         (Some(error), _) => (error.reason().as_str(), error.outcome()),
         // A reader such as `head` has seen enough.
         (_, Some(OutputFailed(cause))) if cause.kind() == ErrorKind::BrokenPipe => return ExitCode::SUCCESS,
         (_, Some(_)) => ("RESPONSE_LOST", Outcome::Applied),
-        (None, None) => ("OTHER", Outcome::NotApplied),
+        (None, None) => (if is_usage { "USAGE" } else { "OTHER" }, Outcome::NotApplied),
     };
+    let is_partial = error.downcast_ref::<PartlyUndone>().is_some();
     quorate_process::note(&match format {
         OutputFormat::Simple => format!("quoratectl: {error:#}"),
         OutputFormat::Json => {
-            let mut json = json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome.as_str()});
+            let outcome = if is_partial { "PARTLY_APPLIED" } else { outcome.as_str() };
+            let mut json = json!({"error": format!("{error:#}"), "reason": reason, "outcome": outcome});
             if let Some(succeeded) = succeeded {
                 json["succeeded"] = succeeded.into();
             }
             if let Some(revision) = failed_call.and_then(quorate_client::Error::revision) {
                 json["revision"] = revision.into();
             }
+            if let Some(cause) = failed_call.and_then(quorate_client::Error::abort_cause) {
+                json["abort_cause"] = tx::abort_cause_json(cause);
+            }
             json.to_string()
         }
     });
     match outcome {
+        _ if is_usage => EXIT_USAGE.into(),
+        _ if is_partial => EXIT_PARTLY_UNDONE.into(),
         // A script must not take the writes of the `else` branch for those that it asked for.
         _ if succeeded == Some(false) => ExitCode::FAILURE,
         Outcome::NotApplied => ExitCode::FAILURE,

@@ -8,6 +8,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use quorate_client::{Client, Consistency, Keys, OnTimeout, Replication, SessionToken};
 
+use crate::usage::UsageError;
+
 /// Far above any member's request limit. It stops an endless input from exhausting memory.
 const STDIN_BYTES_MAX: u64 = 256 << 20;
 
@@ -57,7 +59,7 @@ impl ReadGuarantees {
     }
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct FenceArg {
     /// Write only while this lock is held. `lock` and `elect` set the variable for their command
     #[arg(long, env = "QUORATE_FENCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -79,6 +81,16 @@ enum TimeoutAction {
 #[derive(Args, Debug)]
 pub(crate) struct WriteGuarantees {
     #[command(flatten)]
+    policy: WritePolicy,
+    /// Apply the write at most once even if this command is run again
+    #[arg(long, value_name = "LEASE.NUMBER")]
+    request_id: Option<String>,
+}
+
+// The guarantees that can apply to more than one write.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct WritePolicy {
+    #[command(flatten)]
     fence: FenceArg,
     /// Replicas to wait for: MAJORITY, ALL, 'ANY n (DOMAINS)' or 'FIRST n (DOMAINS)'
     #[arg(long, value_name = "POLICY")]
@@ -89,20 +101,23 @@ pub(crate) struct WriteGuarantees {
     /// Whether a write stays after that time
     #[arg(long, value_name = "ACTION", ignore_case = true)]
     on_timeout: Option<TimeoutAction>,
-    /// Apply the write at most once even if this command is run again
-    #[arg(long, value_name = "LEASE.NUMBER")]
-    request_id: Option<String>,
 }
 
 impl WriteGuarantees {
+    pub fn apply(&self, client: &Client) -> Client {
+        let client = self.policy.apply(client);
+        self.request_id.as_ref().map(|id| client.with_request_id(id)).unwrap_or(client)
+    }
+}
+
+impl WritePolicy {
     pub fn apply(&self, client: &Client) -> Client {
         let on_timeout = self.on_timeout.map(|action| match action {
             TimeoutAction::Report => OnTimeout::Report,
             TimeoutAction::Rollback => OnTimeout::Rollback,
         });
         let replication = Replication { policy: self.ack.clone(), timeout: self.ack_timeout, on_timeout };
-        let client = self.fence.apply(client).with_replication(replication);
-        self.request_id.as_ref().map(|id| client.with_request_id(id)).unwrap_or(client)
+        self.fence.apply(client).with_replication(replication)
     }
 }
 
@@ -144,7 +159,7 @@ pub(crate) fn value_or_stdin(value: Option<OsString>) -> Result<Vec<u8>> {
     // An unset shell variable or a failed producer must not erase the value.
     ensure!(
         !value.is_empty(),
-        "VALUE is missing: pass it as an argument or on standard input, or '' for an empty value"
+        UsageError::new("VALUE is missing: pass it as an argument or on standard input, or '' for an empty value")
     );
     ensure!((value.len() as u64) < STDIN_BYTES_MAX, "standard input is too large for a value");
     Ok(value)

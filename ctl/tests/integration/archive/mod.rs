@@ -2,10 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
+mod buckets;
 mod cut;
 mod faults;
 mod lost;
 mod restore;
+mod undo;
 mod with_backups;
 
 use std::io::{Read, Write};
@@ -90,6 +92,8 @@ impl ArchiveRig {
         let log = self.dir.path().join(format!("{port}.log"));
         let mut command = self
             .command(&format!("archive --endpoints {} --listen-status 127.0.0.1:{port} {flags}", endpoints.join(",")));
+        // An idle archiver extends its window only rarely, which would delay `catch_up`.
+        command.args((!flags.contains("--idle-every")).then_some("--idle-every=0s"));
         let child = command.stdout(Stdio::null()).stderr(std::fs::File::create(&log).unwrap()).spawn().unwrap();
         ArchiverProcess { child, port, log }
     }

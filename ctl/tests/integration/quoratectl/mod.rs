@@ -4,6 +4,7 @@ mod commands;
 mod locks;
 mod reference;
 mod tx_watch;
+mod undo;
 
 use std::path::Path;
 use std::process::Command;

@@ -1,0 +1,338 @@
+//! Decides what an undo does with each key. This module does no I/O.
+//!
+//! The ledger follows the changes from the mistake up to the present. It contains nothing that the history lacks, so a command that
+//! is run again reaches the same decisions, except that it finds its own earlier writes and leaves those keys alone.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use quorate_client::{Event, KeyValue};
+use quorate_proto::quorate::v1::RevisionChanges;
+use quorate_proto::quorate::v1::revision_changes::Cause;
+
+/// The changes to undo.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Mistake {
+    /// All changes in these revisions, or only their deletions.
+    Revisions { revisions: RangeInclusive<i64>, only_deletions: bool },
+    /// The first write after this revision. The keys that only later writes changed are conflicts.
+    NextWrite { after: i64 },
+    /// The deletions of every write that deleted a permanent key of this revision. They end when a deleted key is put back, which is
+    /// how an undo begins. With `keeps_newer_values`, a key gets the value that was deleted instead of its value at that revision.
+    Deletions { after: i64, keeps_newer_values: bool },
+}
+
+impl Mistake {
+    pub fn first_revision(&self) -> i64 {
+        match self {
+            Mistake::Revisions { revisions, .. } => *revisions.start(),
+            Mistake::NextWrite { after } | Mistake::Deletions { after, .. } => after + 1,
+        }
+    }
+}
+
+/// What an undo can write back. The revisions and the version of a key are new after every write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Contents {
+    pub value: Bytes,
+    pub lease: i64,
+}
+
+impl Contents {
+    /// `None` for a deletion.
+    fn of(kv: &KeyValue) -> Option<Contents> {
+        (kv.version > 0).then(|| Contents { value: kv.value.clone(), lease: kv.lease })
+    }
+}
+
+/// A contender for a lock has the key `NAME/LEASE`. Shared locks and semaphores add a suffix that begins with a dot.
+fn is_lock_key(key: &[u8], lease: i64) -> bool {
+    let name = key
+        .iter()
+        .rposition(|byte| *byte == b'/')
+        .and_then(|slash| key[slash + 1..].split(|byte| *byte == b'.').next());
+    lease != 0 && name == Some(format!("{lease:x}").as_bytes())
+}
+
+#[derive(Clone, Default, Debug)]
+struct KeyRecord {
+    before: Option<Contents>,
+    current: Option<Contents>,
+    /// The revision of the last change. For an existing key, it is the key's `mod_revision`.
+    changed_at: i64,
+    /// Whether the mistake changed this key.
+    is_mistaken: bool,
+    /// Whether the last change is not part of the mistake.
+    changed_later: bool,
+    /// The write that this command has sent, until the next change of the key shows whether it took effect.
+    sent: Option<Option<Contents>>,
+    written_at: Option<i64>,
+}
+
+impl KeyRecord {
+    fn change(&mut self, revision: i64, contents: Option<Contents>, is_mistake: bool) {
+        if self.sent.take().is_some_and(|sent| sent == contents) {
+            self.written_at = Some(revision);
+        }
+        (self.current, self.changed_at, self.changed_later) = (contents, revision, !is_mistake);
+        self.is_mistaken |= is_mistake;
+    }
+
+    /// Whether an undo could have written `contents`, with or without the key's lease.
+    fn is_put_back_by(&self, contents: &Option<Contents>) -> bool {
+        let without_lease = self.before.clone().map(|before| Contents { lease: 0, ..before });
+        *contents != self.current && (*contents == self.before || *contents == without_lease)
+    }
+
+    fn decide(&self, key: &[u8], choices: &UndoChoices) -> PlannedKey {
+        let mut target = self.before.clone();
+        let has_lease_ended = target.as_ref().is_some_and(|target| choices.ended_leases.contains(&target.lease));
+        if let Some(target) = target.as_mut().filter(|_| has_lease_ended && choices.without_lease) {
+            target.lease = 0;
+        }
+        let decision = if self.written_at.is_some() {
+            Decision::Written
+        } else if self.current == target || self.current == self.before {
+            if self.is_mistaken && self.changed_later { Decision::AlreadyUndone } else { Decision::Unchanged }
+        } else if self.before.iter().chain(&self.current).any(|contents| is_lock_key(key, contents.lease)) {
+            Decision::Lock
+        } else if self.belongs_to_other_lease() {
+            Decision::Leased
+        } else if self.changed_later && self.changed_at > choices.overwrite_until {
+            Decision::Conflict
+        } else if has_lease_ended && !choices.without_lease {
+            Decision::LeaseEnded
+        } else {
+            Decision::Write
+        };
+        let (current, changed_at) = (self.current.clone(), self.changed_at);
+        PlannedKey {
+            key: Bytes::copy_from_slice(key),
+            decision,
+            target,
+            current,
+            changed_at,
+            is_mistaken: self.is_mistaken,
+        }
+    }
+
+    /// Whether a write would take the key away from the owner of its present lease, who may use the key as a lock or a registration.
+    /// A permanent key that the mistake itself attached to a lease is not protected, because the lease would delete it.
+    fn belongs_to_other_lease(&self) -> bool {
+        let Some(current) = self.current.as_ref().filter(|current| current.lease != 0) else { return false };
+        self.before
+            .as_ref()
+            .is_none_or(|before| before.lease != current.lease && (before.lease != 0 || self.changed_later))
+    }
+}
+
+/// The options and facts that decisions need in addition to the history.
+#[derive(Clone, Default, Debug)]
+pub(super) struct UndoChoices {
+    /// Later changes up to this revision are overwritten. 0 keeps all of them.
+    pub overwrite_until: i64,
+    /// Whether keys whose lease has ended come back without a lease.
+    pub without_lease: bool,
+    pub ended_leases: BTreeSet<i64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Decision {
+    Write,
+    /// This command has written the key.
+    Written,
+    /// A later write, such as an interrupted undo, has already put the key back.
+    AlreadyUndone,
+    /// The changes since the mistake cancel out.
+    Unchanged,
+    /// The key was changed by a write that is not part of the mistake.
+    Conflict,
+    /// The key is a contender for a lock or an election. Writing it would take the lock from its holder or block the next one.
+    Lock,
+    /// The key now belongs to another lease.
+    Leased,
+    /// The key had a lease that has ended, so it would be gone even without the mistake.
+    LeaseEnded,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct PlannedKey {
+    pub key: Bytes,
+    pub decision: Decision,
+    /// `None` deletes the key.
+    pub target: Option<Contents>,
+    pub current: Option<Contents>,
+    pub changed_at: i64,
+    pub is_mistaken: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct UndoLedger {
+    pub mistake: Mistake,
+    keys: BTreeMap<Bytes, KeyRecord>,
+    /// The first and the last revision with a change that belongs to the mistake, and the number of such revisions.
+    pub mistaken_revisions: Option<RangeInclusive<i64>>,
+    pub mistaken_writes: usize,
+    pub includes_transaction: bool,
+    /// The number of deleted keys that come back with a value from after the last good revision.
+    pub newer_values: usize,
+    /// The first revision that put a key of the mistake back. An earlier attempt at this undo may have begun there.
+    undo_began_at: Option<i64>,
+    is_sealed: bool,
+}
+
+impl UndoLedger {
+    pub fn new(mistake: Mistake) -> UndoLedger {
+        UndoLedger {
+            mistake,
+            keys: BTreeMap::new(),
+            mistaken_revisions: None,
+            mistaken_writes: 0,
+            includes_transaction: false,
+            newer_values: 0,
+            undo_began_at: None,
+            is_sealed: false,
+        }
+    }
+
+    /// Ends the mistake, so that nothing that happens after the preview can add a write to the undo.
+    pub fn seal(&mut self) {
+        self.is_sealed = true;
+    }
+
+    /// Follows one complete revision. Revisions must ascend.
+    pub fn apply(&mut self, changes: &RevisionChanges) {
+        let (revision, is_suspect, mut has_mistake) = (changes.revision, self.is_suspect(changes), false);
+        for event in &changes.events {
+            if let Some(kv) = &event.kv {
+                has_mistake |=
+                    self.apply_change(revision, is_suspect, kv, event.prev_kv.as_ref().and_then(Contents::of));
+            }
+        }
+        if has_mistake {
+            let first = self.mistaken_revisions.as_ref().map_or(revision, |known| *known.start());
+            self.mistaken_revisions = Some(first..=revision);
+            self.mistaken_writes += 1;
+            self.includes_transaction |= changes.cause() == Cause::Transaction;
+        }
+    }
+
+    /// Whether changes of this write can belong to the mistake.
+    fn is_suspect(&self, changes: &RevisionChanges) -> bool {
+        let deletes_original_key = |event: &Event| {
+            let Some((kv, previous)) = event.kv.as_ref().zip(event.prev_kv.as_ref()) else { return false };
+            let is_original =
+                self.keys.get(&kv.key).is_none_or(|record| !record.is_mistaken && record.before.is_some());
+            kv.version == 0 && previous.lease == 0 && is_original
+        };
+        match &self.mistake {
+            _ if self.is_sealed => false,
+            Mistake::Revisions { revisions, .. } => revisions.contains(&changes.revision),
+            Mistake::NextWrite { .. } => self.mistaken_writes == 0,
+            Mistake::Deletions { .. } => {
+                self.undo_began_at.is_none() && changes.events.iter().any(deletes_original_key)
+            }
+        }
+    }
+
+    /// Returns whether the change belongs to the mistake.
+    fn apply_change(&mut self, revision: i64, is_suspect: bool, kv: &KeyValue, previous: Option<Contents>) -> bool {
+        let (contents, known) = (Contents::of(kv), self.keys.get(&kv.key));
+        // After `observe`, the ledger can be ahead of the history.
+        if known.is_some_and(|record| revision <= record.changed_at) {
+            return false;
+        }
+        let (is_eligible, keeps_newer_value) = match self.mistake {
+            Mistake::Revisions { only_deletions, .. } => (contents.is_none() || !only_deletions, true),
+            Mistake::NextWrite { .. } => (true, false),
+            Mistake::Deletions { keeps_newer_values, .. } => {
+                (contents.is_none() && known.is_none_or(|record| !record.is_mistaken), keeps_newer_values)
+            }
+        };
+        let is_mistake = is_suspect && is_eligible;
+        let is_open_ended = !matches!(self.mistake, Mistake::Revisions { .. });
+        if known.is_none() && !is_mistake && (self.is_sealed || !is_open_ended) {
+            return false;
+        }
+        let new_record = || KeyRecord { before: previous.clone(), ..KeyRecord::default() };
+        let record = self.keys.entry(kv.key.clone()).or_insert_with(new_record);
+        if is_mistake && record.changed_later && keeps_newer_value {
+            // A valid write preceded this mistaken deletion, so its value is the one to bring back.
+            self.newer_values += usize::from(is_open_ended && record.before != previous);
+            record.before = previous;
+        }
+        // With an open end, a deletion proves nothing: an application may have consumed a key that the first write created.
+        let is_put_back = record.is_put_back_by(&contents) && (contents.is_some() || !is_open_ended);
+        if is_mistake {
+            self.undo_began_at = None;
+        } else if record.is_mistaken && is_put_back {
+            self.undo_began_at.get_or_insert(revision);
+        }
+        record.change(revision, contents, is_mistake);
+        is_mistake
+    }
+
+    pub fn mistaken_keys(&self) -> usize {
+        self.keys.values().filter(|record| record.is_mistaken).count()
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+    }
+
+    /// Catches up across a gap in the history. `existing` has the ledger's keys that existed at `revision` or later.
+    pub fn observe(&mut self, existing: &BTreeMap<Bytes, KeyValue>, revision: i64) {
+        for (key, record) in &mut self.keys {
+            let found = existing.get(key);
+            let contents = found.and_then(Contents::of);
+            if contents != record.current || found.is_some_and(|kv| kv.mod_revision != record.changed_at) {
+                record.change(found.map_or(revision, |kv| kv.mod_revision), contents, false);
+            } else if found.is_none() {
+                // A deletion in another history can have a revision that this cluster has not reached.
+                record.changed_at = record.changed_at.min(revision);
+            }
+        }
+    }
+
+    /// The revision up to which `--overwrite` without a value replaces later changes. It stops where an earlier attempt began, so
+    /// that repeating the command never overwrites a write that followed that attempt.
+    pub fn default_overwrite_limit(&self, current_revision: i64) -> i64 {
+        self.undo_began_at.map_or(current_revision, |revision| current_revision.min(revision - 1))
+    }
+
+    /// The leases that the changed keys had before the mistake.
+    pub fn needed_leases(&self) -> BTreeSet<i64> {
+        let changed = self.keys.values().filter(|record| record.before != record.current);
+        changed
+            .filter_map(|record| record.before.as_ref())
+            .map(|before| before.lease)
+            .filter(|lease| *lease != 0)
+            .collect()
+    }
+
+    /// The decision for every key, in key order.
+    pub fn plan(&self, choices: &UndoChoices) -> Vec<PlannedKey> {
+        self.keys.iter().map(|(key, record)| record.decide(key, choices)).collect()
+    }
+
+    /// Whether the key has not changed since `planned` was decided.
+    pub fn is_current(&self, planned: &PlannedKey) -> bool {
+        self.keys.get(&planned.key).is_some_and(|record| record.changed_at == planned.changed_at)
+    }
+
+    /// Records that a write is about to be sent. The history then shows whether it took effect, even if its response is lost.
+    pub fn expect(&mut self, planned: &PlannedKey) {
+        if let Some(record) = self.keys.get_mut(&planned.key) {
+            record.sent = Some(planned.target.clone());
+        }
+    }
+
+    /// The revision at which this command wrote the key.
+    pub fn written_at(&self, key: &[u8]) -> Option<i64> {
+        self.keys.get(key)?.written_at
+    }
+}

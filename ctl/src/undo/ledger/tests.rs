@@ -1,0 +1,194 @@
+//! Each script is a sequence of revisions from 2 on, separated by `;`. In a revision, `k=v` puts a key, `k=v@7` puts it with
+//! lease 7, and `-k` deletes it.
+
+use super::Decision::{AlreadyUndone, Conflict, LeaseEnded, Leased, Lock, Unchanged, Write};
+use super::*;
+use crate::undo::search::MistakeSearch;
+
+const AFTER_FIRST_WRITE: Mistake = Mistake::NextWrite { after: 2 };
+
+#[derive(Clone, Default)]
+struct Store {
+    keys: BTreeMap<Bytes, KeyValue>,
+    history: Vec<RevisionChanges>,
+}
+
+impl Store {
+    fn of(script: &str) -> Store {
+        let mut store = Store::default();
+        script.split(';').for_each(|revision| store.run(revision));
+        store
+    }
+
+    fn revision(&self) -> i64 {
+        self.history.last().map_or(1, |changes| changes.revision)
+    }
+
+    fn run(&mut self, words: &str) {
+        let bytes = |text: &str| Bytes::from(text.to_owned());
+        self.write(words.split_whitespace().map(|word| match word.split_once('=') {
+            Some((key, rest)) => {
+                let (value, lease) = rest.split_once('@').unwrap_or((rest, "0"));
+                (bytes(key), Some(Contents { value: bytes(value), lease: lease.parse().unwrap() }))
+            }
+            None => (bytes(&word[1..]), None),
+        }));
+    }
+
+    fn write(&mut self, writes: impl IntoIterator<Item = (Bytes, Option<Contents>)>) {
+        let (revision, mut events) = (self.revision() + 1, Vec::new());
+        for (key, contents) in writes {
+            let prev_kv = self.keys.remove(&key);
+            let mut kv = KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() };
+            if let Some(Contents { value, lease }) = contents {
+                kv = KeyValue { value, lease, version: 1, ..kv };
+                self.keys.insert(key, kv.clone());
+            } else if prev_kv.is_none() {
+                continue;
+            }
+            events.push(Event { kv: Some(kv), prev_kv, ..Event::default() });
+        }
+        self.history.push(RevisionChanges { revision, events, ..RevisionChanges::default() });
+    }
+
+    fn search(&self, mistake: &Mistake, overwrites: bool) -> UndoLedger {
+        let mut search = MistakeSearch::new(mistake, overwrites);
+        let relevant = self.history.iter().filter(|changes| changes.revision >= mistake.first_revision());
+        relevant.for_each(|changes| search.apply(changes));
+        search.finish()
+    }
+
+    fn ledger(&self, mistake: &Mistake) -> UndoLedger {
+        self.search(mistake, false)
+    }
+
+    /// Makes the first `count` writes of an undo in one revision.
+    fn undo(&mut self, mistake: &Mistake, overwrites: bool, count: usize) {
+        let ledger = self.search(mistake, overwrites);
+        let overwrite_until = if overwrites { ledger.default_overwrite_limit(self.revision()) } else { 0 };
+        let queue =
+            crate::undo::batch::write_queue(&ledger.plan(&UndoChoices { overwrite_until, ..UndoChoices::default() }));
+        self.write(queue.into_iter().take(count).map(|write| (write.key, write.target)));
+    }
+
+    fn contents(&self) -> String {
+        let pairs = self.keys.values().map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
+        pairs.collect::<Vec<_>>().join(" ")
+    }
+}
+
+fn revisions(revisions: RangeInclusive<i64>) -> Mistake {
+    Mistake::Revisions { revisions, only_deletions: false }
+}
+
+/// The decisions in key order.
+fn decisions(ledger: &UndoLedger, choices: &UndoChoices) -> Vec<Decision> {
+    ledger.plan(choices).iter().map(|planned| planned.decision).collect()
+}
+
+fn undone(script: &str, mistake: &Mistake, overwrites: bool) -> String {
+    let mut store = Store::of(script);
+    store.undo(mistake, overwrites, usize::MAX);
+    store.contents()
+}
+
+#[test]
+fn keys_that_changed_after_the_mistake_are_conflicts() {
+    let script = "a=1 b=1 c=1 d=1 e=1 h=1; -a -b -c d=x e=x f=x g=x h=1; b=2 c=2 g=2 new=2; -c e=1";
+    let expected = [Write, Conflict, Conflict, Write, AlreadyUndone, Write, Conflict, Unchanged];
+    assert_eq!(decisions(&Store::of(script).ledger(&revisions(3..=3)), &UndoChoices::default()), expected);
+    assert_eq!(undone(script, &revisions(3..=3), false), "a=1 b=2 d=1 e=1 g=2 h=1 new=2");
+    assert_eq!(undone(script, &revisions(3..=3), true), "a=1 b=1 d=1 e=1 h=1 new=2");
+}
+
+#[test]
+fn a_range_is_undone_as_a_whole_or_only_in_its_deletions() {
+    let script = "a=1 b=1 c=1; -a; c=2 new=2; a=2; -a; -b";
+    assert_eq!(undone(script, &revisions(3..=7), false), "a=1 b=1 c=1");
+    assert_eq!(
+        undone(script, &Mistake::Revisions { revisions: 3..=7, only_deletions: true }, false),
+        "a=2 b=1 c=2 new=2"
+    );
+}
+
+#[test]
+fn without_an_end_the_deletions_are_undone_and_the_traffic_around_them_is_kept() {
+    let script = "a=1 b=1 beat=1 c=1 released=1@7; beat=2; beat=1; b=2; job=2 new=2; -job; -released; -a -b -new; -c; c=2 later=2";
+    assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 beat=1 c=2 later=2 new=2");
+    assert_eq!(Store::of(script).ledger(&AFTER_FIRST_WRITE).newer_values, 2);
+    assert_eq!(undone(script, &AFTER_FIRST_WRITE, true), "a=1 b=1 beat=1 c=1 released=1");
+}
+
+#[test]
+fn without_an_end_the_next_write_is_undone_if_it_changed_more_keys_than_were_deleted() {
+    let script = "a=1 b=1 c=1 d=1; a=x b=x c=x wrong=x; b=2 new=2; -c; -d";
+    assert_eq!(undone(script, &AFTER_FIRST_WRITE, false), "a=1 b=2 new=2");
+    assert_eq!(undone(script, &AFTER_FIRST_WRITE, true), "a=1 b=1 c=1 d=1");
+}
+
+#[test]
+fn a_deletion_from_a_history_with_higher_revisions_does_not_hide_new_writes() {
+    let mut ledger = Store::of("a=1; b=1; b=2; b=3; -a").ledger(&revisions(6..=6));
+    ledger.observe(&BTreeMap::new(), 1);
+    ledger.apply(&Store::of("a=2").history[0]);
+    assert_eq!(decisions(&ledger, &UndoChoices::default()), [Conflict]);
+}
+
+#[test]
+fn locks_and_the_keys_of_other_leases_are_never_written() {
+    let script = "alive=1@7 ended=1@8 leader=1@7 lock/7=@7 permanent=1 pool/7.max2=@7; \
+                  -alive -ended -leader -lock/7 -pool/7.max2 lock/9=@9 permanent=1@9 registered=1@9; leader=2@9";
+    let ledger = Store::of(script).ledger(&revisions(3..=3));
+    assert_eq!(ledger.needed_leases(), BTreeSet::from([7, 8]));
+    let mut choices = UndoChoices { overwrite_until: 4, without_lease: false, ended_leases: BTreeSet::from([8]) };
+    assert_eq!(decisions(&ledger, &choices), [Write, LeaseEnded, Leased, Lock, Lock, Write, Lock, Leased]);
+    choices.without_lease = true;
+    let leases = ledger
+        .plan(&choices)
+        .into_iter()
+        .filter(|planned| planned.decision == Write)
+        .map(|write| write.target.unwrap().lease);
+    assert_eq!(Vec::from_iter(leases), [7, 0, 0]);
+}
+
+#[test]
+fn across_a_gap_the_current_keys_reveal_conflicts() {
+    let mut ledger = Store::of("a=1 b=1 c=1 d=1; -a -b c=x d=x").ledger(&revisions(3..=3));
+    let now = Store::of("a=1 b=1 c=1 d=1; -a -b c=x d=x; b=2; -c; b=3");
+    ledger.observe(&now.keys, 4);
+    now.history[3..].iter().for_each(|changes| ledger.apply(changes));
+    assert_eq!(decisions(&ledger, &UndoChoices::default()), [Write, Conflict, Conflict, Write]);
+    assert_eq!(ledger.plan(&UndoChoices::default())[1].changed_at, 6);
+}
+
+#[test]
+fn a_resumed_undo_keeps_every_write_that_followed_its_first_attempt() {
+    let mistakes = [revisions(3..=4), AFTER_FIRST_WRITE];
+    let later_writes =
+        ["a", "b", "c", "d", "e", "f", "g"].into_iter().flat_map(|key| [(key, Some("later")), (key, None)]);
+    for (key, value) in later_writes {
+        for (mistake, overwrites, done) in interruptions(&mistakes) {
+            let mut store = Store::of("a=1 b=1 c=1 d=1 e=1; -a b=x f=x; -c -d; d=2");
+            let mut expected = store.clone();
+            expected.undo(mistake, overwrites, usize::MAX);
+            store.undo(mistake, overwrites, done);
+            if value.is_none() && !store.keys.contains_key(key.as_bytes()) {
+                continue;
+            }
+            let later = value.map_or_else(|| format!("-{key}"), |value| format!("{key}={value}"));
+            expected.run(&later);
+            store.run(&later);
+            store.undo(mistake, overwrites, usize::MAX);
+            assert_eq!(
+                store.contents(),
+                expected.contents(),
+                "{mistake:?}, overwrite {overwrites}, {done} writes, then {later}"
+            );
+        }
+    }
+}
+
+/// Every combination of a mistake, `--overwrite`, and the number of writes before an interruption.
+fn interruptions(mistakes: &[Mistake]) -> impl Iterator<Item = (&Mistake, bool, usize)> {
+    mistakes.iter().flat_map(|mistake| (1..=6).flat_map(move |done| [(mistake, false, done), (mistake, true, done)]))
+}

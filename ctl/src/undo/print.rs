@@ -1,0 +1,184 @@
+//! The preview and the result of an undo, as text and as JSON.
+
+use serde_json::{Value, json};
+
+use super::batch::write_queue;
+use super::execute::UndoRun;
+use super::ledger::{Contents, Decision, PlannedKey};
+use crate::changes::text;
+use crate::output::{base64, hex};
+
+/// Without `--all`, the text lists this many keys of each kind.
+const LISTED_KEYS: usize = 10;
+
+/// The decisions that leave a key different from its earlier state, each with its name in JSON and its heading.
+const KEPT: [(Decision, &str, &str); 4] = [
+    (Decision::Conflict, "conflicts", "Conflicts, kept because a write outside the mistake changed them"),
+    (Decision::Lock, "locks", "Skipped because they belong to a lock or an election"),
+    (Decision::Leased, "leased", "Skipped because they now belong to another lease"),
+    (Decision::LeaseEnded, "lease_ended", "Skipped because their lease has ended (--without-lease brings them back)"),
+];
+
+pub(super) fn with_decision(plan: &[PlannedKey], decision: Decision) -> impl Iterator<Item = &PlannedKey> {
+    plan.iter().filter(move |planned| planned.decision == decision)
+}
+
+fn action(planned: &PlannedKey) -> &'static str {
+    match (&planned.current, &planned.target) {
+        (None, _) => "create",
+        (Some(_), Some(_)) => "revert",
+        (Some(_), None) => "delete",
+    }
+}
+
+fn contents_text(contents: &Option<Contents>) -> String {
+    match contents {
+        None => "(absent)".to_owned(),
+        Some(Contents { value, lease: 0 }) => text::value(value),
+        Some(Contents { value, lease }) => format!("{} with lease {lease:x}", text::value(value)),
+    }
+}
+
+fn key_line(planned: &PlannedKey) -> String {
+    let (key, now, before) =
+        (text::printable(&planned.key), contents_text(&planned.current), contents_text(&planned.target));
+    if planned.decision == Decision::Write {
+        format!("  {key}: {now} -> {before}")
+    } else {
+        format!("  {key}: {now} since revision {}, was {before}", planned.changed_at)
+    }
+}
+
+fn section<'a>(heading: &str, keys: impl Iterator<Item = &'a PlannedKey>, lists_all: bool) -> Vec<String> {
+    let keys: Vec<_> = keys.collect();
+    let listed = if lists_all { keys.len() } else { keys.len().min(LISTED_KEYS) };
+    let heading = (!keys.is_empty()).then(|| format!("{heading}: {}", text::count(keys.len(), "key")));
+    let rest = (listed < keys.len()).then(|| format!("  and {} more (--all lists them)", keys.len() - listed));
+    heading.into_iter().chain(keys[..listed].iter().map(|planned| key_line(planned))).chain(rest).collect()
+}
+
+fn key_json(planned: &PlannedKey) -> Value {
+    let contents = |contents: &Option<Contents>| {
+        contents
+            .as_ref()
+            .map(|known| json!({"value": base64(&known.value), "lease": (known.lease != 0).then(|| hex(known.lease))}))
+    };
+    json!({
+        "key": base64(&planned.key), "current": contents(&planned.current), "before": contents(&planned.target),
+        "changed_at": planned.changed_at,
+    })
+}
+
+/// The keys that are kept or skipped, and the number of keys that were already back.
+fn kept_json(plan: &[PlannedKey]) -> Value {
+    let mut json = json!({"already_undone": with_decision(plan, Decision::AlreadyUndone).count()});
+    for (decision, name, _) in KEPT {
+        json[name] = with_decision(plan, decision).map(key_json).collect();
+    }
+    json
+}
+
+/// A sentence with a leading space, or nothing if every key is back.
+fn kept_summary(plan: &[PlannedKey]) -> String {
+    match KEPT.iter().map(|(decision, ..)| with_decision(plan, *decision).count()).sum() {
+        0 => String::new(),
+        count => format!(" Not undone: {} listed above.", text::count(count, "key")),
+    }
+}
+
+pub(super) fn preview_text(run: &UndoRun, plan: &[PlannedKey], lists_all: bool) -> Vec<String> {
+    let mut lines = Vec::from_iter(run.ledger.mistaken_revisions.as_ref().map(|revisions| {
+        let (writes, keys) = (run.ledger.mistaken_writes, plan.iter().filter(|planned| planned.is_mistaken).count());
+        let (writes, keys) = (text::count(writes, "write"), text::count(keys, "key"));
+        format!("The mistake: {writes} in {} changed {keys}.", text::named_revisions(revisions))
+    }));
+    if run.ledger.newer_values > 0 {
+        lines.push(format!(
+            "The value that was deleted is newer than the last good point for {}. That value comes back, unless you add --until.",
+            text::count(run.ledger.newer_values, "key")
+        ));
+    }
+    for verb in ["create", "revert", "delete"] {
+        let keys = with_decision(plan, Decision::Write).filter(|planned| action(planned) == verb);
+        lines.extend(section(&format!("To {verb}"), keys, lists_all));
+    }
+    for (decision, _, heading) in KEPT {
+        lines.extend(section(heading, with_decision(plan, decision), lists_all));
+    }
+    if let Some(latest) = with_decision(plan, Decision::Conflict).map(|planned| planned.changed_at).max() {
+        lines.push(format!("To replace the conflicts too, add --overwrite={latest}"));
+    }
+    match with_decision(plan, Decision::AlreadyUndone).count() {
+        0 => {}
+        count => lines.push(format!("Already undone: {}", text::count(count, "key"))),
+    }
+    lines.push(match run.limit.batch_count(write_queue(plan)) {
+        0 => format!("Nothing to write.{}", kept_summary(plan)),
+        1 => "The undo is planned as one transaction.".to_owned(),
+        count => format!("The undo takes {count} transactions, so clients will see it partly done."),
+    });
+    lines
+}
+
+pub(super) fn preview_json(run: &UndoRun, plan: &[PlannedKey]) -> Value {
+    let (mut json, revisions) = (kept_json(plan), run.ledger.mistaken_revisions.as_ref());
+    json["type"] = "preview".into();
+    json["revision"] = revisions.map(|revisions| *revisions.start()).into();
+    json["last_revision"] = revisions.map(|revisions| *revisions.end()).into();
+    json["transactions"] = run.limit.batch_count(write_queue(plan)).into();
+    for verb in ["create", "revert", "delete"] {
+        json[verb] =
+            with_decision(plan, Decision::Write).filter(|planned| action(planned) == verb).map(key_json).collect();
+    }
+    json
+}
+
+/// `previewed` and `plan` are the decisions before and after the writes, for the same keys.
+pub(super) fn result(
+    run: &UndoRun,
+    previewed: &[PlannedKey],
+    plan: &[PlannedKey],
+    lists_all: bool,
+) -> (Vec<String>, Value) {
+    let written: Vec<i64> = plan.iter().filter_map(|planned| run.ledger.written_at(&planned.key)).collect();
+    let revisions = written.iter().min().zip(written.iter().max()).map(|(first, last)| *first..=*last);
+    let [remaining, earlier] =
+        [Decision::Write, Decision::AlreadyUndone].map(|decision| with_decision(plan, decision).count());
+    let is_atomic = run.transactions <= 1 && remaining + earlier == 0;
+
+    let overtaken = previewed.iter().zip(plan).filter(|(before, after)| {
+        before.decision == Decision::Write && KEPT.iter().any(|(decision, ..)| *decision == after.decision)
+    });
+    let mut lines = section(
+        "Kept because they or their lease changed after the preview",
+        overtaken.map(|(_, after)| after),
+        lists_all,
+    );
+    lines.extend(section("Not written", with_decision(plan, Decision::Write), lists_all));
+    lines.push(match &revisions {
+        None => format!("No key was written.{}", kept_summary(plan)),
+        Some(revisions) => {
+            let how = match run.transactions {
+                _ if is_atomic => "The undo was atomic.".to_owned(),
+                count @ 2.. => format!("The undo was not atomic: it took {count} transactions."),
+                _ if remaining > 0 => "The undo is incomplete.".to_owned(),
+                _ => format!(
+                    "The undo was not atomic: other writes had already put back {}.",
+                    text::count(earlier, "key")
+                ),
+            };
+            let kept = kept_summary(plan);
+            format!("Wrote {} in {}. {how}{kept}", text::count(written.len(), "key"), text::named_revisions(revisions))
+        }
+    });
+
+    let mut json = kept_json(plan);
+    json["type"] = "result".into();
+    json["written"] = written.len().into();
+    json["remaining"] = remaining.into();
+    json["transactions"] = run.transactions.into();
+    json["atomic"] = is_atomic.into();
+    json["revision"] = revisions.as_ref().map(|revisions| *revisions.start()).into();
+    json["last_revision"] = revisions.as_ref().map(|revisions| *revisions.end()).into();
+    (lines, json)
+}

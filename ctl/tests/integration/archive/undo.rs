@@ -1,0 +1,80 @@
+//! `history` and `undo` for revisions that only the archive has.
+
+use std::process::Command;
+
+use quorate_client::{Client, Keys, Txn};
+use quorate_testbed::Testbed;
+use serde_json::Value;
+
+use super::{ArchiveRig, all_keys, connect, put};
+
+/// Runs `quoratectl` with the rig's repository. Returns the printed objects, or else the error output.
+fn quoratectl(rig: &ArchiveRig, cluster: &Testbed, words: &str) -> Result<Vec<Value>, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quoratectl"));
+    command.env_clear().envs(rig.env.clone()).env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","));
+    let output = command.args(words.split_whitespace()).args(["-w", "json"]).output().unwrap();
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    Ok(String::from_utf8(output.stdout).unwrap().lines().map(|line| serde_json::from_str(line).unwrap()).collect())
+}
+
+async fn contents(client: &Client) -> String {
+    let pairs =
+        all_keys(client).await.into_iter().map(|kv| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii()));
+    pairs.collect::<Vec<_>>().join(" ")
+}
+
+#[tokio::test]
+async fn compacted_deletions_are_found_and_undone_also_after_a_restore() {
+    let (rig, mut cluster) = (ArchiveRig::new(), Testbed::start(1, &[]));
+    let client = connect(&cluster).await;
+    // Revisions 2 and 3 precede the archive, so only its base has them.
+    client
+        .txn(Txn::new().put("a/1", "1").put("a/2", "2").put("a/3", "3").put("b/1", "1").put("c/1", "1"))
+        .await
+        .unwrap();
+    client.delete("c/1").await.unwrap();
+    let archiver = rig.archive(&cluster.endpoints(), "--max-lag 1s");
+    let history = archiver.catch_up()["history"].as_str().unwrap().to_owned();
+    let before = jiff::Timestamp::now();
+    client.delete(Keys::prefix("a/")).await.unwrap();
+    client.delete("b/1").await.unwrap();
+    put(&client, "a/2").await;
+    archiver.catch_up();
+    archiver.terminate();
+    quoratectl(&rig, &cluster, "compact 6").unwrap();
+    // The restart discards the times that the member remembers.
+    cluster.members[0].kill();
+    cluster.members[0].start();
+    cluster.members[0].wait_ready();
+    let client = connect(&cluster).await;
+    put(&client, "a/4").await;
+
+    let rows = quoratectl(&rig, &cluster, "history a/ --prefix").unwrap();
+    let summary = rows.iter().map(|row| (row["revision"].as_i64().unwrap(), row["deleted"].as_i64().unwrap()));
+    assert_eq!(Vec::from_iter(summary), [(7, 0), (6, 0), (4, 3), (2, 0)]);
+    assert!(
+        rows[2]["time"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap() >= before && rows[3]["time"].is_null(),
+        "{rows:?}"
+    );
+    let rows = quoratectl(&rig, &cluster, "history a/ --prefix --limit 1").unwrap();
+    assert_eq!(
+        Vec::from_iter(rows.iter().map(|row| row["revision"].as_i64().unwrap())),
+        [7, 4],
+        "the deletion is beyond the limit"
+    );
+    let refused = quoratectl(&rig, &cluster, "undo a/ --prefix --revision 4 --yes --no-archive").unwrap_err();
+    assert!(refused.contains("revision 4 are not available"), "{refused}");
+    quoratectl(&rig, &cluster, &format!("undo a/ --prefix --to-time {before} --yes")).unwrap();
+    quoratectl(&rig, &cluster, "undo c/1 --revision 3 --yes").unwrap();
+    assert_eq!(contents(&client).await, "a/1=1 a/2=a/2 a/3=3 a/4=a/4 c/1=1");
+
+    let restored = rig.restore("");
+    let refused = quoratectl(&rig, &restored, "undo b/1 --revision 5 --yes").unwrap_err();
+    assert!(refused.contains(&format!("--history {history}")), "{refused}");
+    let printed =
+        quoratectl(&rig, &restored, &format!("undo a/ --prefix --revision 4 --yes --history {history}")).unwrap();
+    assert_eq!((&printed[1]["written"], printed[1]["conflicts"].as_array().unwrap().len()), (&Value::from(2), 1));
+    assert_eq!(contents(&connect(&restored).await).await, "a/1=1 a/2=a/2 a/3=3");
+}

@@ -1,0 +1,179 @@
+//! `history` and `undo` against a running cluster.
+
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use std::collections::BTreeMap;
+use std::process::{Command, Stdio};
+
+use quorate_client::{Client, ClientConfig, Keys, Txn};
+use quorate_proto::authpb::{Permission, permission};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_testbed::Testbed;
+
+use super::{PROGRAM, check};
+
+async fn connect(cluster: &Testbed) -> Client {
+    Client::connect(ClientConfig::new(cluster.endpoints())).await.unwrap()
+}
+
+#[test]
+fn a_mistake_is_found_previewed_and_undone() {
+    let steps = [
+        ("quoratectl txn put a/1=1 put a/2=2 put a/3=3 put a/4=4 && date -u +%FT%T.%NZ > time", 0, "SUCCESS\n"),
+        ("quoratectl del a/ --prefix && quoratectl put a/2 new && quoratectl put a/3 new", 0, "4\nOK\nOK\n"),
+        ("quoratectl del a/3 && quoratectl put a/5 new", 0, "1\nOK\n"),
+        ("quoratectl history a/ --prefix | grep '^3 '", 0, "4 deleted                           a/*"),
+        ("quoratectl history a/ --prefix | tail -1", 0, "run undo with --revision 3"),
+        ("quoratectl history a/2 | cut -d= -s -f2", 0, " \"new\"\n \"2\"\n"),
+        ("quoratectl history a/ --prefix --since $(<time) --until 3 -w json | wc -l", 0, "1\n"),
+        ("quoratectl history a/2 --since 9 --until 3", 2, "later than --until"),
+        ("quoratectl undo a/ --revision 3 --yes", 1, "add --prefix"),
+        ("quoratectl undo a/ --prefix --revision 99 --yes", 2, "the newest is 7"),
+        ("quoratectl undo a/ --prefix --to-time 2999-01-01T00:00:00Z --yes", 2, "in the future"),
+        ("quoratectl undo a/ --prefix --to-time 2001-01-01T00:00:00Z --yes", 1, "use --revision"),
+        ("quoratectl undo a/ --prefix --revision 3", 2, "add --yes"),
+        ("quoratectl undo a/ --prefix --revision 3 --yes > /dev/full", 1, "nothing was written"),
+        ("quoratectl undo a/ --prefix --revision 3 --dry-run", 0, "a/3: (absent) since revision 6, was \"3\""),
+        ("quoratectl undo a/ --prefix --to-time $(<time) --yes", 0, "Wrote 2 keys in revision 8. The undo was atomic."),
+        ("quoratectl get a/ --prefix --print-value-only", 0, "1\nnew\n4\nnew\n"),
+        (
+            "quoratectl undo a/ --prefix --revision 3 --yes",
+            0,
+            "Already undone: 2 keys\nNothing to write. Not undone: 2 keys",
+        ),
+        ("quoratectl put a/1 later && quoratectl undo a/ --prefix --revision 3 --overwrite --yes", 0, "Wrote 2 keys"),
+        ("quoratectl get a/ --prefix --print-value-only", 0, "later\n2\n3\n4\nnew\n"),
+        // Revisions 11 to 14. The lease is alive at the first undo, and has ended at the second.
+        ("quoratectl lease grant 10m > id && quoratectl put l/a v --lease $(<id)", 0, "OK\n"),
+        ("quoratectl put l/$(<id) '' --lease $(<id) && quoratectl del l/ --prefix", 0, "OK\n2\n"),
+        ("quoratectl undo l/ --prefix --revision 13 --yes", 0, "belong to a lock or an election: 1 key"),
+        ("quoratectl lease timetolive --keys $(<id) | tail -n +2", 0, "l/a\n"),
+        ("quoratectl lease revoke $(<id) && quoratectl history l/a --limit 1", 0, "deleted (lease revoked)"),
+        ("quoratectl undo l/a --revision 15 --yes", 0, "their lease has ended"),
+        ("quoratectl undo l/a --revision 15 --yes --without-lease && quoratectl get l/a", 0, "atomic.\nl/a\nv"),
+        // Revision 17 is compacted after its changes were saved.
+        (
+            "quoratectl del a/ --prefix && quoratectl undo a/ --prefix --revision 17 --dry-run --changes-file f",
+            0,
+            "5 keys",
+        ),
+        (
+            "quoratectl put a/1 kept && quoratectl compact 18 && quoratectl undo a/ --prefix --revision 17 --yes",
+            1,
+            "--repository",
+        ),
+        ("quoratectl undo l/ --prefix --revision 17 --yes --changes-file f", 2, "name a new file"),
+        ("quoratectl undo a/ --prefix --revision 17 --yes --changes-file f", 0, "Wrote 4 keys"),
+        ("quoratectl get a/ --prefix --print-value-only", 0, "kept\n2\n3\n4\nnew\n"),
+    ];
+    check(&Testbed::start(1, &[]), &steps);
+}
+
+#[test]
+fn an_undo_obeys_request_limits_replication_policies_and_the_quota() {
+    const UNDO: &str = "quoratectl undo a/ --prefix --revision 33 --yes";
+    let missing_replica = "--ack 'ANY 1 (z)' --ack-timeout 10ms";
+    let steps = [
+        ("for n in $(seq 10 39); do quoratectl put a/$n $(printf %0300d $n); done | uniq", 0, "OK\n"),
+        ("quoratectl put a/large $(printf %04080d 0) && quoratectl del a/ --prefix", 0, "OK\n31\n"),
+        (&format!("{UNDO} --ack SOME"), 1, "SOME"),
+        (&format!("{UNDO} {missing_replica} --on-timeout rollback"), 1, "rolled back"),
+        ("quoratectl get a/ --prefix --count-only", 0, "0\n"),
+        (&format!("{UNDO} {missing_replica} --batch-keys 2 -w json"), 5, r#""reason":"NOT_REPLICATED""#),
+        ("quoratectl get a/ --prefix --count-only", 0, "2\n"),
+        (&format!("{UNDO} --ack ALL"), 5, "Not written: 1 key\n  a/large"),
+        ("quoratectl get a/ --prefix --count-only", 0, "30\n"),
+        ("quoratectl del a/1 --prefix -w json | grep -o '\"revision\":[0-9]*' | cut -d: -f2 > deletion", 0, ""),
+        (
+            "while quoratectl put full $(printf %04000d 0); do :; done; quoratectl undo a/ --prefix --revision $(<deletion) --yes",
+            1,
+            "raise the quota",
+        ),
+    ];
+    check(&Testbed::start(1, &["--max-request-bytes=4096", "--max-txn-ops=6", "--quota-backend-bytes=100000"]), &steps);
+}
+
+#[tokio::test]
+async fn history_names_users_and_both_commands_obey_permissions() {
+    let cluster = Testbed::start(1, &["--bcrypt-cost=4"]);
+    let mut auth = AuthClient::new(connect(&cluster).await.connection());
+    for (name, access) in
+        [("root", None), ("writer", Some(permission::Type::Readwrite)), ("reader", Some(permission::Type::Read))]
+    {
+        auth.user_add(pb::AuthUserAddRequest { name: name.into(), password: "p".into(), ..Default::default() })
+            .await
+            .unwrap();
+        if let Some(access) = access {
+            auth.role_add(pb::AuthRoleAddRequest { name: name.into() }).await.unwrap();
+            let perm = Some(Permission { perm_type: access.into(), key: "a/".into(), range_end: "a0".into() });
+            auth.role_grant_permission(pb::AuthRoleGrantPermissionRequest { name: name.into(), perm }).await.unwrap();
+        }
+        auth.user_grant_role(pb::AuthUserGrantRoleRequest { user: name.into(), role: name.into() }).await.unwrap();
+    }
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+    let steps = [
+        ("quoratectl --user root:p txn put a/1=v put b/1=secret", 0, "SUCCESS\n"),
+        // With a rollback policy, the entry that executes the write does not name its user.
+        ("quoratectl --user writer:p del a/ --prefix --ack ALL --on-timeout rollback", 0, "1\n"),
+        (
+            "quoratectl --user reader:p history a/ --prefix | awk '/^[0-9]/ {print $1, $3, $6}'",
+            0,
+            "3 writer a/1\n2 root a/1\n",
+        ),
+        ("quoratectl --user reader:p history '' --prefix", 1, "permission denied"),
+        ("quoratectl history a/1", 1, "user name is empty"),
+        ("quoratectl --user writer:p undo b/1 --revision 2 --dry-run", 1, "permission denied"),
+        ("quoratectl --user reader:p undo a/ --prefix --revision 3 --yes", 1, "permission denied"),
+        ("quoratectl --user writer:p undo a/ --prefix --revision 3 --yes", 0, "Wrote 1 key in revision 4"),
+    ];
+    check(&cluster, &steps);
+}
+
+#[tokio::test]
+async fn an_undo_that_is_killed_repeatedly_completes_and_keeps_later_writes() {
+    let cluster = Testbed::start(1, &[]);
+    let client = connect(&cluster).await;
+    // The deleted values exceed one page of the History service.
+    let mut expected: BTreeMap<_, _> =
+        (100..220).map(|number| (format!("a/{number}"), format!("{number:10000}"))).collect();
+    client.txn(expected.iter().fold(Txn::new(), |txn, (key, value)| txn.put(key, value))).await.unwrap();
+    client.delete(Keys::prefix("a/")).await.unwrap();
+    let undo = |mistake: &str| {
+        let mut command = Command::new(PROGRAM);
+        command
+            .env_clear()
+            .env("ETCDCTL_ENDPOINTS", &cluster.members[0].client_url)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        command.args(["undo", "a/", "--prefix", "--yes", "--batch-keys=2", "--overwrite", mistake]).spawn().unwrap()
+    };
+    for round in 0..10 {
+        let mut restored = client.watch(Keys::prefix("a/")).await.unwrap();
+        let mut process = undo(["--revision=3", "--to-revision=2"][round % 2]);
+        let key = loop {
+            let exited = process.try_wait().unwrap();
+            match tokio::time::timeout(std::time::Duration::from_millis(200), restored.next()).await {
+                Ok(event) => break Some(String::from_utf8(event.unwrap().kv.unwrap().key.to_vec()).unwrap()),
+                Err(_) if exited.is_some() => break None,
+                Err(_) => {}
+            }
+        };
+        process.kill().unwrap();
+        process.wait().unwrap();
+        let Some(key) = key else { break };
+        // One key that the undo has written is deleted, and one that it has probably not reached is written.
+        client.delete(&key).await.unwrap();
+        expected.remove(&key);
+        let unreached = format!("a/{}", 219 - round);
+        client.put(&unreached, "later").await.unwrap();
+        expected.insert(unreached, "later".to_owned());
+    }
+    assert!(undo("--revision=3").wait().unwrap().success(), "the last attempt failed");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let found = client.range(Keys::prefix("a/")).await.unwrap().kvs;
+    assert!(
+        found.iter().map(|kv| (text(&kv.key), text(&kv.value))).eq(expected),
+        "a key is missing, or a later write was overwritten"
+    );
+}
