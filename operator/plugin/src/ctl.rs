@@ -16,11 +16,19 @@ use crate::connect::Connection;
 use crate::etcdctl::running_members;
 use crate::forward::{ForwardFailure, forward};
 use crate::port::MemberPort;
+use crate::undo::ClusterArchiver;
 
 /// # Errors
 /// No member is running, or the certificate cannot be read. The command reports its own errors.
 pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Result<ExitCode> {
-    let mut command = Quoratectl::parse_from(std::iter::once(&"quoratectl".into()).chain(args));
+    run_command(connect, cluster, Quoratectl::parse_from(std::iter::once(&"quoratectl".into()).chain(args))).await
+}
+
+/// Like [`run`], for a command that is already parsed.
+///
+/// # Errors
+/// See [`run`].
+pub async fn run_command(connect: &ConnectArgs, cluster: &str, mut command: Quoratectl) -> Result<ExitCode> {
     let target = &mut command.connection;
     let connection = Connection::open(connect).await?;
     let (found, members) = running_members(&connection, cluster).await?;
@@ -44,6 +52,7 @@ pub async fn run(connect: &ConnectArgs, cluster: &str, args: &[OsString]) -> Res
         let local = forward(pods.clone(), names::pod(member), port.number, failed.clone()).await?;
         target.endpoints.push(format!("{scheme}://{local}"));
     }
+    command.remote_archive = Some(Box::new(ClusterArchiver { connection, cluster: cluster.to_owned() }));
     let status = command.run().await;
     if let Some(reason) = failed.take() {
         quorate_process::note(&reason);

@@ -22,5 +22,6 @@ mod port;
 pub mod recover;
 pub mod screen;
 pub mod transactions;
+pub mod undo;
 pub mod user_request;
 pub mod wait;
