@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_client::{Client, Error, Isolation};
+use quorate_client::{Client, Error, Isolation, Reason};
 use quorate_proto::quorate::v1 as pb;
 use tonic::{Code, Status, Streaming};
 
@@ -54,7 +54,7 @@ fn is_interruption(status: &Status) -> bool {
         // tonic reports a stream that ends inside a message as an internal error.
         Code::Internal => true,
         // The member installed a snapshot, or this reader fell behind. After a restore, IDs name other transactions.
-        Code::Aborted => !status.message().contains("the cluster was restored"),
+        Code::Aborted => Error::from(status.clone()).reason() != Reason::Restored,
         _ => Error::from(status.clone()).is_transient(),
     }
 }

@@ -16,6 +16,7 @@ use quorate_proto::quorate::v1::transactions_client::TransactionsClient;
 use crate::invocation::Invocation;
 use crate::options::FenceArg;
 use crate::{OutputFormat, operations};
+pub(crate) use print::abort_cause_json;
 
 const EXECUTE_HELP: &str = "
   call STATEMENT=JSON      run a named statement in a PostgreSQL participant

@@ -52,6 +52,13 @@ fn lines(transaction: &pb::Transaction) -> Vec<String> {
     lines
 }
 
+pub(crate) fn abort_cause_json(cause: &pb::AbortCause) -> Value {
+    json!({
+        "kind": cause.kind().as_str_name(), "participant": cause.participant, "retryable": cause.retryable,
+        "statement": cause.statement, "sqlstate": cause.sqlstate, "key": base64(&cause.key),
+    })
+}
+
 fn to_json(transaction: &pb::Transaction) -> Value {
     let participant = |one: &pb::ParticipantResult| {
         json!({
@@ -62,7 +69,7 @@ fn to_json(transaction: &pb::Transaction) -> Value {
     json!({
         "id": transaction.id, "state": transaction.state().as_str_name(), "message": transaction.message,
         "outcome": transaction_outcome(transaction).as_str(), "age_ms": transaction.age_ms,
-        "all_applied": all_applied(transaction),
+        "all_applied": all_applied(transaction), "abort_cause": transaction.abort_cause.as_ref().map(abort_cause_json),
         "participants": transaction.participants.iter().map(participant).collect::<Value>(),
     })
 }

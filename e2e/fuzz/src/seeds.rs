@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use bytes::{Bytes, BytesMut};
 use quorate_log::format::{MetaSlot, SegmentHeader, encode_record};
 use quorate_log::{Boot, Lineage};
-use quorate_patterns::{Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
+use quorate_patterns::{
+    AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId,
+};
 use quorate_raft::types::{
     ConfigId, Entry, HardState, LogPosition, MemberId, MemberInfo, Membership, Payload, Record, SnapshotMeta,
 };
@@ -208,6 +210,7 @@ fn commands() -> Vec<Command> {
             write: Box::new(Command::Put(Put { key: Bytes::from_static(b"key"), ..Put::default() })),
         },
         Command::Audit { round: 7 },
+        Command::Restore(quorate_state::RestoreCommand::Open { upload: 7, ttl: 60 }),
         Command::Configure(vec![quorate_state::SettingChange::new("failure-domain/7", Some("zone-a"))]),
         Command::RegisterEpoch { follows: 0, epoch: Bytes::from_static(b"epoch") },
     ]
@@ -260,7 +263,8 @@ fn transactions() -> Vec<Command> {
         TransactionCommand::Commit(message),
         step(CoordinatorStep::Decide { results: vec![Bytes::from_static(b"r")] }),
         step(CoordinatorStep::Finish { revisions: vec![5] }),
-        step(CoordinatorStep::Abort { why: "a".into() }),
+        step(CoordinatorStep::Abort { why: AbortReason { message: "a".into(), cause: None } }),
+        step(CoordinatorStep::Abort { why: AbortReason::new(AbortKind::Conflict, "a").with_key(&"k".into()) }),
     ];
     all.into_iter().map(Command::Transaction).collect()
 }

@@ -22,8 +22,8 @@ use quorate_patterns::doubt::{ASK_EVERY_MS, DoubtMove, after_asking};
 use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
 use quorate_patterns::visibility::WriterReport;
 use quorate_patterns::{
-    Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, ParticipantState, Protocol, Question,
-    Takeover, TakeoverMove, TransactionId, TransactionRecord, Vote, WaitGraph,
+    AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, Enlisted, Fate, NoVote, ParticipantState, Protocol,
+    Question, Takeover, TakeoverMove, TransactionId, TransactionRecord, Vote, WaitGraph,
 };
 use quorate_raft::types::{MemberId, Term, Token};
 use quorate_state::request::holds::HoldUpdate;
@@ -537,7 +537,8 @@ impl Federation {
                 Ok(Response::Transaction { answer, .. }) => Some(answer),
                 // The coordinator counts a denial as a vote against.
                 Err(StateError::Auth(denied)) => {
-                    Some(TransactionAnswer::Voted(Err(NoVote::Refused(denied.message().to_owned()))))
+                    let why = AbortReason::new(AbortKind::PermissionDenied, denied.message());
+                    Some(TransactionAnswer::Voted(Err(NoVote::Refused(why))))
                 }
                 Ok(_) | Err(_) => None,
             }),
@@ -565,10 +566,11 @@ impl Federation {
         match errand {
             Errand::Question { number, ask } => {
                 let word = word_of(answer)?;
+                // A database may ask to be prepared last. A discarded vote is harmless, because Prepare can be repeated.
+                let word = if ask.may_defer && random % 16 == 0 { ParticipantWord::Deferred } else { word };
                 let Some(driven) = leader.drives.get_mut(&number) else { return Ok(()) };
                 if let Some(victim) = driven.drive.hear(ask, word, &mut leader.waits, now_ms, random) {
-                    let step = CoordinatorStep::Abort { why: victim.why };
-                    let command = TransactionCommand::Step { number: victim.id.number, step };
+                    let command = TransactionCommand::Step { number: victim.id.number, step: victim.abort_step() };
                     self.count("transactions that gave way");
                     self.write((from, by), (place(victim.id.coordinator), None), Errand::Nothing, command);
                 }
@@ -874,7 +876,7 @@ fn word_of(answer: Option<TransactionAnswer>) -> Result<ParticipantWord, BrokenP
     Ok(match answer {
         Some(TransactionAnswer::Voted(Ok(_))) => ParticipantWord::Voted(Vote::Yes(Bytes::new())),
         Some(TransactionAnswer::Voted(Err(NoVote::Waiting { holder, .. }))) => ParticipantWord::Behind(holder),
-        Some(TransactionAnswer::Voted(Err(why))) => ParticipantWord::Voted(Vote::No(why.to_string())),
+        Some(TransactionAnswer::Voted(Err(why))) => ParticipantWord::Voted(Vote::No(why.into())),
         Some(TransactionAnswer::Ended(Ok(revision))) => ParticipantWord::Done(revision),
         Some(TransactionAnswer::Ended(Err(why))) => return Err(BrokenPromise(format!("I19 {why}"))),
         Some(TransactionAnswer::Acceptor(Ok(answer))) => ParticipantWord::Acceptor(answer),

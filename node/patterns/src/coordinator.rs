@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::abort::{AbortCause, AbortKind, AbortReason};
 use crate::consensus::{AcceptorAnswer, is_majority};
 use crate::id::{ClusterHistory, TransactionId};
 
@@ -30,7 +31,7 @@ pub enum TransactionState {
     Aborted = 7,
     /// Three-phase commit only: participants are asked to accept the decision to commit.
     PreCommitting = 8,
-    /// A majority of them has accepted it durably: that is the decision.
+    /// A majority of the participants has durably accepted the commit, which is the decision.
     PreCommitted = 9,
 }
 
@@ -108,11 +109,13 @@ pub struct TransactionRecord {
     /// The client's idempotency key, which makes retries safe.
     pub client_id: Option<u128>,
     pub participants: Vec<Enlisted>,
-    /// The reason for an abort.
+    /// The message that explains an abort or an imposed decision.
     pub why: String,
+    /// The cause of an abort. It is not stored below cluster version 0.4, or in backups.
+    pub cause: Option<Box<AbortCause>>,
 }
 
-/// A step of the record, by compare-and-set on its state.
+/// A state transition of the record. It takes effect only if the record is in a state that allows it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum CoordinatorStep {
     /// Starts the voting phase.
@@ -128,7 +131,7 @@ pub enum CoordinatorStep {
     /// Records that all participants have applied the decision, at these revisions.
     Finish { revisions: Vec<i64> },
     /// Aborts the transaction. Valid only while votes are being collected.
-    Abort { why: String },
+    Abort { why: AbortReason },
     /// Records a decision that the protocol can no longer reach. See [`crate::resolution`].
     Impose { commits: bool, why: String },
     /// Stops waiting for the named participants to apply the decision.
@@ -182,10 +185,10 @@ impl TransactionRecord {
             }
             CoordinatorStep::PreCommit => self.state = PreCommitting,
             CoordinatorStep::Learn { commits: true } => self.state = PreCommitted,
-            CoordinatorStep::Learn { commits: false } => {
-                self.state = Aborting;
-                "the participants have aborted it without the coordinator".clone_into(&mut self.why);
-            }
+            CoordinatorStep::Learn { commits: false } => self.abort(AbortReason::new(
+                AbortKind::Unavailable,
+                "the participants have aborted it without the coordinator",
+            )),
             CoordinatorStep::Commit => self.state = Committing,
             CoordinatorStep::Finish { revisions } => {
                 self.state = if self.state == Committing { Committed } else { Aborted };
@@ -195,15 +198,20 @@ impl TransactionRecord {
                     (one.revision, one.operations) = (revision, Bytes::new());
                 }
             }
-            CoordinatorStep::Abort { why } => (self.state, self.why) = (Aborting, why),
-            CoordinatorStep::Impose { commits, why } => {
-                (self.state, self.why) = (if commits { Committing } else { Aborting }, why);
+            CoordinatorStep::Abort { why } => self.abort(why),
+            CoordinatorStep::Impose { commits: true, why } => (self.state, self.why) = (Committing, why),
+            CoordinatorStep::Impose { commits: false, why } => {
+                self.abort(AbortReason::new(AbortKind::Administrative, why));
             }
             CoordinatorStep::Abandon { names } => {
                 self.participants.iter_mut().for_each(|one| one.is_abandoned |= names.contains(&one.name));
             }
         }
         Ok(())
+    }
+
+    fn abort(&mut self, why: AbortReason) {
+        (self.state, self.why, self.cause) = (TransactionState::Aborting, why.message, why.cause);
     }
 }
 
@@ -221,8 +229,7 @@ pub enum Question {
 pub enum Vote {
     /// Contains the results of the participant's reads.
     Yes(Bytes),
-    /// Contains the reason.
-    No(String),
+    No(AbortReason),
 }
 
 /// The responses that the current leader has received for a transaction. They are lost on a leader change.
@@ -233,7 +240,9 @@ pub struct Attempt {
     /// Votes by participant position. Only each participant's first vote counts.
     pub votes: BTreeMap<usize, Vote>,
     /// Why the coordinator itself refuses.
-    pub refusal: Option<String>,
+    pub refusal: Option<AbortReason>,
+    /// The participants that asked to be prepared after the others.
+    pub deferred: BTreeSet<usize>,
     /// The participants that have accepted the decision to commit.
     pub accepts: BTreeSet<usize>,
     /// A decision that the participants reached without the coordinator.
@@ -248,7 +257,7 @@ impl Attempt {
     }
 
     /// Records the coordinator's own "no" vote.
-    pub fn refuse(&mut self, why: String) {
+    pub fn refuse(&mut self, why: AbortReason) {
         self.refusal = Some(why);
     }
 
@@ -274,7 +283,8 @@ pub fn next(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> Nex
     let step = |step| NextMoves { step: Some(step), questions: Vec::new() };
     match record.state {
         TransactionState::Initiated | TransactionState::Preparing if !attempt.is_from_start => {
-            step(CoordinatorStep::Abort { why: "the coordinator's leader changed before the decision".to_owned() })
+            let why = AbortReason::new(AbortKind::Unavailable, "the coordinator's leader changed before the decision");
+            step(CoordinatorStep::Abort { why })
         }
         TransactionState::Initiated => step(CoordinatorStep::Prepare),
         TransactionState::Preparing => count_votes(record, attempt, is_late),
@@ -293,7 +303,10 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
     let step = |step| NextMoves { step: Some(step), questions: Vec::new() };
     let name = |at: usize| record.participants[at].name.as_str();
     let refused = attempt.votes.iter().find_map(|(at, vote)| match vote {
-        Vote::No(why) => Some(format!("{}: {why}", name(*at))),
+        Vote::No(why) => {
+            let message = format!("{}: {why}", name(*at));
+            Some(AbortReason { message, cause: why.cause.clone() }.with_participant(name(*at)))
+        }
         Vote::Yes(_) => None,
     });
     if let Some(why) = attempt.refusal.clone().or(refused) {
@@ -308,11 +321,23 @@ fn count_votes(record: &TransactionRecord, attempt: &Attempt, is_late: bool) -> 
         let results = (0..record.participants.len()).map(results).collect();
         return step(CoordinatorStep::Decide { results });
     }
+    let due = due_to_vote(record, attempt, silent);
     if is_late {
-        let silent: Vec<&str> = silent.into_iter().map(name).collect();
-        return step(CoordinatorStep::Abort { why: format!("no vote in time from {}", silent.join(", ")) });
+        let names: Vec<&str> = due.into_iter().map(name).collect();
+        let why = AbortReason::new(AbortKind::Unavailable, format!("no vote in time from {}", names.join(", ")));
+        return step(CoordinatorStep::Abort { why: why.with_participant(names[0]) });
     }
-    NextMoves { step: None, questions: silent.into_iter().map(|at| (at, Question::Prepare)).collect() }
+    NextMoves { step: None, questions: due.into_iter().map(|at| (at, Question::Prepare)).collect() }
+}
+
+/// Selects the participants to ask now from those that have not voted. Deferred participants come last, one at a time and in the
+/// order of their IDs. All coordinators use the same order, so no cycle of waits can span two deferred participants.
+fn due_to_vote(record: &TransactionRecord, attempt: &Attempt, silent: Vec<usize>) -> Vec<usize> {
+    let (deferred, mut due): (Vec<_>, Vec<_>) = silent.into_iter().partition(|at| attempt.deferred.contains(at));
+    if due.is_empty() {
+        due.extend(deferred.into_iter().min_by_key(|at| record.participants[*at].history.cluster));
+    }
+    due
 }
 
 fn count_accepts(record: &TransactionRecord, attempt: &Attempt) -> NextMoves {
@@ -342,7 +367,7 @@ fn finish(record: &TransactionRecord, attempt: &Attempt, question: Question) -> 
 pub enum Fate {
     Commit,
     Abort,
-    /// It is not decided yet: ask again.
+    /// The transaction is not decided yet, so the participant must ask again.
     Undecided,
     /// One of the two clusters is no longer in the history that took part. An administrator must decide.
     Unknowable,
@@ -389,6 +414,7 @@ mod tests {
             client_id: None,
             participants,
             why: String::new(),
+            cause: None,
         }
     }
 
@@ -402,7 +428,7 @@ mod tests {
             CoordinatorStep::Learn { commits: false },
             CoordinatorStep::Commit,
             CoordinatorStep::Finish { revisions: vec![0; 2] },
-            CoordinatorStep::Abort { why: String::new() },
+            CoordinatorStep::Abort { why: AbortReason::default() },
             CoordinatorStep::Impose { commits: true, why: String::new() },
             CoordinatorStep::Impose { commits: false, why: String::new() },
         ];
@@ -430,10 +456,25 @@ mod tests {
         assert_eq!(next(&record, &attempt, false).questions, [(0, Question::Prepare), (1, Question::Prepare)]);
         attempt.hear_vote(0, Vote::Yes(Bytes::new()));
         let late = next(&record, &attempt, true).step;
-        assert_eq!(late, Some(CoordinatorStep::Abort { why: "no vote in time from b".into() }));
-        attempt.hear_vote(1, Vote::No("Cannot acquire lock for key: k".into()));
+        let why = AbortReason::new(AbortKind::Unavailable, "no vote in time from b").with_participant("b");
+        assert_eq!(late, Some(CoordinatorStep::Abort { why }));
+        attempt.hear_vote(1, Vote::No(AbortReason::new(AbortKind::Conflict, "locked").with_key(&"k".into())));
         attempt.hear_vote(1, Vote::Yes(Bytes::new()));
         let refused = next(&record, &attempt, false).step;
-        assert_eq!(refused, Some(CoordinatorStep::Abort { why: "b: Cannot acquire lock for key: k".into() }));
+        let why = AbortReason::new(AbortKind::Conflict, "b: locked").with_key(&"k".into()).with_participant("b");
+        assert_eq!(refused, Some(CoordinatorStep::Abort { why }));
+    }
+
+    #[test]
+    fn deferred_participants_are_asked_last_in_the_order_of_their_ids() {
+        let mut record = record(Protocol::TwoPhase, TransactionState::Preparing);
+        let enlist = |cluster| Enlisted { history: ClusterHistory { cluster, incarnation: 1 }, ..Enlisted::default() };
+        record.participants = [8, 9, 7].map(enlist).to_vec();
+        let mut attempt = Attempt { is_from_start: true, deferred: [0, 2].into(), ..Attempt::default() };
+        for at in [1, 2, 0] {
+            assert_eq!(next(&record, &attempt, false).questions, [(at, Question::Prepare)]);
+            attempt.hear_vote(at, Vote::Yes(Bytes::new()));
+        }
+        assert!(matches!(next(&record, &attempt, false).step, Some(CoordinatorStep::Decide { .. })));
     }
 }

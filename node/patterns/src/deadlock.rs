@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::abort::{AbortKind, AbortReason};
+use crate::coordinator::CoordinatorStep;
 use crate::id::TransactionId;
 
 /// Orders transactions, oldest first. It compares clocks of different clusters, but skew only affects which transaction is
@@ -28,6 +30,13 @@ pub struct WaitGraph(BTreeMap<TransactionAge, BTreeSet<TransactionAge>>);
 pub struct Victim {
     pub id: TransactionId,
     pub why: String,
+}
+
+impl Victim {
+    /// The step that aborts the victim in its coordinator's log.
+    pub fn abort_step(&self) -> CoordinatorStep {
+        CoordinatorStep::Abort { why: AbortReason::new(AbortKind::Conflict, &self.why) }
+    }
 }
 
 impl WaitGraph {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::abort::AbortReason;
 use crate::backoff::pause_ms;
 use crate::consensus::AcceptorAnswer;
 use crate::coordinator::{
@@ -13,10 +14,12 @@ use crate::coordinator::{
 use crate::deadlock::{TransactionAge, Victim, WaitGraph};
 use crate::id::TransactionId;
 
-/// A participant that has not voted by then makes the transaction abort.
+/// The transaction aborts if a participant has not voted within this time.
 pub const PREPARE_TIMEOUT_MS: u64 = 10_000;
-/// Interval between prepare retries while a lock is held.
-const LOCK_POLL_MS: u64 = 50;
+/// Bounds of the interval between prepare retries while a lock is held. The interval grows with the age of the transaction,
+/// because most locks are released within a few commits.
+const LOCK_POLL_MIN_MS: u64 = 4;
+const LOCK_POLL_MAX_MS: u64 = 50;
 
 /// The result of one request to a participant.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,6 +27,8 @@ pub enum ParticipantWord {
     Voted(Vote),
     /// The participant has not voted, because it is waiting for this transaction's lock.
     Behind(TransactionAge),
+    /// The participant has done nothing, and wants to be prepared after the others have voted yes.
+    Deferred,
     Acceptor(AcceptorAnswer),
     /// The participant applied the decision at this revision.
     Done(i64),
@@ -39,6 +44,8 @@ pub struct DueQuestion {
     pub question: Question,
     /// For a prepare: whether the participant may wait for locks.
     pub waits: bool,
+    /// For a prepare: whether the participant may respond with [`ParticipantWord::Deferred`].
+    pub may_defer: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -89,6 +96,7 @@ impl Drive {
         let waits = now_ms - self.began_ms < record.lock_wait_ms;
         let mut moves =
             DriveMoves { asks: Vec::new(), step, wake_ms: if now_ms < deadline_ms { deadline_ms } else { u64::MAX } };
+        let awaits_several = self.attempt.votes.len() + 1 < record.participants.len();
         for (at, question) in questions {
             let asked = self.asked.entry(at).or_insert(AskedParticipant {
                 question,
@@ -101,7 +109,8 @@ impl Drive {
             }
             if asked.again_ms <= now_ms {
                 asked.is_out = true;
-                moves.asks.push(DueQuestion { at, question, waits });
+                let may_defer = question == Question::Prepare && awaits_several && !self.attempt.deferred.contains(&at);
+                moves.asks.push(DueQuestion { at, question, waits, may_defer });
             } else {
                 moves.wake_ms = moves.wake_ms.min(asked.again_ms);
             }
@@ -124,10 +133,11 @@ impl Drive {
         asked.is_out = false;
         waits.end(self.age);
         match word {
+            ParticipantWord::Deferred => drop(self.attempt.deferred.insert(at)),
             ParticipantWord::Voted(vote) => self.attempt.hear_vote(at, vote),
             ParticipantWord::Done(revision) => drop(self.attempt.done.insert(at, revision)),
             ParticipantWord::Behind(holder) => {
-                asked.again_ms = now_ms + LOCK_POLL_MS;
+                asked.again_ms = now_ms + ((now_ms - self.began_ms) / 8).clamp(LOCK_POLL_MIN_MS, LOCK_POLL_MAX_MS);
                 waits.wait(self.age, holder);
                 return waits.victim(self.age);
             }
@@ -149,7 +159,7 @@ impl Drive {
     }
 
     /// Records the coordinator's own "no" vote.
-    pub fn refuse(&mut self, why: String) {
+    pub fn refuse(&mut self, why: AbortReason) {
         self.attempt.refuse(why);
     }
 
@@ -164,6 +174,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::abort::AbortKind;
     use crate::coordinator::{Enlisted, Protocol};
 
     const TERM: u64 = 3;
@@ -178,6 +189,7 @@ mod tests {
             client_id: None,
             participants: ["a", "b"].map(|name| Enlisted { name: name.into(), ..Enlisted::default() }).to_vec(),
             why: String::new(),
+            cause: None,
         }
     }
 
@@ -188,7 +200,7 @@ mod tests {
     }
 
     fn ask(at: usize, question: Question) -> DueQuestion {
-        DueQuestion { at, question, waits: false }
+        DueQuestion { at, question, waits: false, may_defer: false }
     }
 
     fn asked(moves: &DriveMoves) -> Vec<(usize, bool)> {
@@ -210,7 +222,30 @@ mod tests {
         drive.hear_from_afar();
         assert_eq!(asked(&drive.look(&preparing, 2_101)), [(1, false)]);
         let late = drive.look(&preparing, 1_000 + PREPARE_TIMEOUT_MS).step;
-        assert_eq!(late, Some(CoordinatorStep::Abort { why: "no vote in time from a, b".into() }));
+        let why = AbortReason::new(AbortKind::Unavailable, "no vote in time from a, b").with_participant("a");
+        assert_eq!(late, Some(CoordinatorStep::Abort { why }));
+    }
+
+    #[test]
+    fn a_participant_can_defer_once_and_is_asked_again_after_the_other_votes() {
+        let (mut drive, mut waits) = started();
+        let preparing = record(TransactionState::Preparing);
+        assert!(drive.look(&preparing, 1_000).asks.iter().all(|ask| ask.may_defer));
+        drive.hear(ask(1, Question::Prepare), ParticipantWord::Deferred, &mut waits, 1_001, 0);
+        assert_eq!(asked(&drive.look(&preparing, 1_001)), []);
+        drive.hear(ask(0, Question::Prepare), ParticipantWord::Voted(Vote::Yes(Bytes::new())), &mut waits, 1_002, 0);
+        assert_eq!(drive.look(&preparing, 1_002).asks, [DueQuestion { waits: true, ..ask(1, Question::Prepare) }]);
+    }
+
+    #[test]
+    fn a_short_lock_wait_is_polled_more_often_than_a_long_one() {
+        let (mut drive, mut waits) = started();
+        let preparing = record(TransactionState::Preparing);
+        for (now_ms, interval_ms) in [(1_000, LOCK_POLL_MIN_MS), (3_000, LOCK_POLL_MAX_MS)] {
+            drive.look(&preparing, now_ms);
+            drive.hear(ask(0, Question::Prepare), ParticipantWord::Behind(drive.age), &mut waits, now_ms, 0);
+            assert_eq!(drive.look(&preparing, now_ms).wake_ms, now_ms + interval_ms);
+        }
     }
 
     #[test]

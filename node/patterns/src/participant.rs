@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::abort::{AbortKind, AbortReason};
 use crate::consensus::Acceptor;
 use crate::deadlock::TransactionAge;
 use crate::id::{ClusterHistory, TransactionId};
@@ -112,7 +113,20 @@ pub enum NoVote {
     Ended,
     /// The caller's check failed, for example because of a failed compare, a leased key or a size limit.
     #[error("{0}")]
-    Refused(String),
+    Refused(AbortReason),
+}
+
+impl From<NoVote> for AbortReason {
+    fn from(vote: NoVote) -> AbortReason {
+        let message = vote.to_string();
+        match vote {
+            NoVote::Locked { key, .. } | NoVote::Waiting { key, .. } => {
+                AbortReason::new(AbortKind::Conflict, message).with_key(&key)
+            }
+            NoVote::OtherHistory { .. } | NoVote::Ended => AbortReason::new(AbortKind::Unavailable, message),
+            NoVote::Refused(why) => why,
+        }
+    }
 }
 
 /// Why a decision cannot be applied. An administrator must resolve it.
@@ -154,7 +168,7 @@ pub fn prepare<T: ParticipantTables>(
     tables: &mut T,
     message: Addressed,
     intent: WriteIntent<'_>,
-    check: impl FnOnce(&T) -> Result<(), String>,
+    check: impl FnOnce(&T) -> Result<(), AbortReason>,
 ) -> Result<(), NoVote> {
     let Addressed { id, to, own } = message;
     if message.is_for_another_history() {

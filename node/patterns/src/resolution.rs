@@ -3,16 +3,17 @@
 //! A decision that any cluster has recorded is final and may be completed automatically. Without one, an administrator
 //! decides, and the functions here refuse any decision that a reachable cluster contradicts or could still contradict.
 
+use crate::abort::{AbortKind, AbortReason};
 use crate::consensus::{Ballot, is_majority};
 use crate::coordinator::{CoordinatorStep, Enlisted, Fate, Protocol, TransactionRecord};
 use crate::doubt::{NamedCluster, PersonRefused, PersonsWord, may_person_decide};
 use crate::id::{ClusterHistory, TransactionId};
 use crate::participant::Participation;
 
-/// What a cluster holds of its own share of a transaction.
+/// The state of a cluster's own share of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum ShareStatus {
-    /// The cluster is reachable but cannot say: it runs release 0.1 or has no quorum.
+    /// The cluster is reachable but cannot report the state, because it runs release 0.1 or has no quorum.
     #[default]
     Unreported,
     /// The cluster has not voted yes in its present history.
@@ -28,7 +29,7 @@ pub struct TransactionEvidence {
     pub history: ClusterHistory,
     /// The histories that this cluster was restored from.
     pub predecessors: Vec<ClusterHistory>,
-    /// Whether to commit. Recorded, never presumed.
+    /// The recorded decision, with true for commit. It is never presumed.
     pub decision: Option<bool>,
     pub share: ShareStatus,
     /// With three-phase commit, the last value accepted.
@@ -38,7 +39,7 @@ pub struct TransactionEvidence {
 /// What an administrator asks for.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ResolutionRequest {
-    /// `None`: as already decided.
+    /// The decision to force, or `None` to apply the protocol's decision.
     pub commits: Option<bool>,
     pub coordinator_is_gone: bool,
     /// Names of destroyed participants.
@@ -162,7 +163,7 @@ pub struct CoordinatorCase<'a> {
     pub id: TransactionId,
     pub record: &'a TransactionRecord,
     pub own: ClusterHistory,
-    /// In the order of the record's participants. `None`: unreachable.
+    /// One report for each of the record's participants, or `None` for an unreachable participant.
     pub evidence: &'a [Option<TransactionEvidence>],
 }
 
@@ -198,7 +199,10 @@ impl CoordinatorCase<'_> {
                 self.impose(request).map(|(commits, step)| (commits, Some(step)))
             }
             (None, Some(true)) => Err(ResolutionRefused::CommitsByItself),
-            (None, _) => Ok((false, Some(CoordinatorStep::Abort { why: "a person aborted it".to_owned() }))),
+            (None, _) => {
+                let why = AbortReason::new(AbortKind::Administrative, "a person aborted it");
+                Ok((false, Some(CoordinatorStep::Abort { why })))
+            }
         }?;
         let abandon = (!names.is_empty()).then_some(CoordinatorStep::Abandon { names });
         Ok((commits, step.into_iter().chain(abandon).collect()))

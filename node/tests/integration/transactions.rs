@@ -119,6 +119,11 @@ async fn a_transaction_reads_compares_and_writes_in_two_clusters_or_in_none() {
     let aborted = execute(here, both("3", "2")).await.expect("both are there");
     assert_eq!(aborted.state(), TransactionState::Aborting, "{aborted:?}");
     assert_eq!(aborted.message, "b: the compare of key y does not hold");
+    let (kind, participant) = (pb::abort_cause::Kind::CompareFailed.into(), "b".to_owned());
+    let cause = Some(pb::AbortCause { kind, participant, key: "y".into(), ..Default::default() });
+    assert_eq!((&aborted.abort_cause, aborted.commit_decided, committed.commit_decided), (&cause, false, true));
+    let shown = transactions(&a.members[0]).get(pb::GetTransactionRequest { id: aborted.id }).await.expect("known");
+    assert_eq!(shown.into_inner().abort_cause, cause);
     assert_eq!(here.get("x").await.unwrap().unwrap(), "3");
 
     // The client asks again with the id that it made, at another member.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_archive::{CutSource, SettledCluster, consistent_cut};
-use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
+use quorate_patterns::{AbortReason, Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
 use quorate_state::{BeginTransaction, Caller, Command, TransactionCommand, Txn, TxnOp, View};
 
 use crate::recorder::{LogRecorder, put};
@@ -51,7 +51,7 @@ impl CutWorld {
         rounds.extend(match (protocol, commits) {
             (Protocol::TwoPhase, true) => vec![prepare.clone(), voted, [decide, prepare].concat()],
             (Protocol::TwoPhase, false) => {
-                vec![[prepare, step(CoordinatorStep::Abort { why: String::new() })].concat(), decide]
+                vec![[prepare, step(CoordinatorStep::Abort { why: AbortReason::default() })].concat(), decide]
             }
             // The participants may act before the coordinator learns the outcome.
             (Protocol::ThreePhase, _) => {

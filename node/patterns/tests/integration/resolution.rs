@@ -40,6 +40,7 @@ fn resolve(incarnation: u64, state: TransactionState, participants: &str, commit
         client_id: None,
         participants: words.iter().map(enlisted).collect(),
         why: String::new(),
+        cause: None,
     };
     let evidence: Vec<_> = words.iter().map(|(at, word)| evidence(*at, word)).collect();
     let gone = words.iter().filter(|(_, word)| word.ends_with('!')).map(|(at, _)| at.to_string()).collect();

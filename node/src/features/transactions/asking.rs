@@ -4,15 +4,14 @@ use prost::Message;
 use quorate_patterns::coordinator::{Question, Vote};
 use quorate_patterns::drive::{DueQuestion, ParticipantWord};
 use quorate_patterns::{
-    Ballot, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionAge, TransactionId, TransactionRecord,
-    Victim,
+    Ballot, ClusterHistory, Enlisted, Protocol, TransactionAge, TransactionId, TransactionRecord, Victim,
 };
 use quorate_proto::quorate::v1 as pb;
-use quorate_state::{Command, TransactionCommand};
+use quorate_state::Command;
 use tonic::Status;
 
 use super::wire::{ShareCaller, to_wire};
-use super::{REASON_CHARS_MAX, Transactions, links};
+use super::{Transactions, aborts, links};
 
 /// The Paxos acceptors: all participants in three-phase commit, and none in two-phase commit.
 fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
@@ -25,10 +24,10 @@ fn acceptors_of(record: &TransactionRecord) -> Vec<ClusterHistory> {
 impl Transactions {
     /// Sends one request to a participant, without retrying.
     pub(super) async fn ask(&self, id: TransactionId, record: &TransactionRecord, ask: DueQuestion) -> ParticipantWord {
-        let DueQuestion { at, question, waits } = ask;
+        let DueQuestion { at, question, .. } = ask;
         let one = &record.participants[at];
         let answered = match question {
-            Question::Prepare => self.ask_for_vote(id, record, one, waits).await,
+            Question::Prepare => self.ask_for_vote(id, record, one, ask).await,
             Question::Accept => self
                 .ask_acceptor(&one.name, id, one.history, Ballot::default(), Some(true))
                 .await
@@ -66,26 +65,30 @@ impl Transactions {
         id: TransactionId,
         record: &TransactionRecord,
         one: &Enlisted,
-        waits: bool,
+        due: DueQuestion,
     ) -> Result<ParticipantWord, Status> {
-        let no = |why: &str| Ok(ParticipantWord::Voted(Vote::No(why.chars().take(REASON_CHARS_MAX).collect())));
-        let answer = match self.ask_to_prepare(id, record, one, waits).await {
+        let answer = match self.ask_to_prepare(id, record, one, due).await {
             Ok(answer) => answer,
             Err(status) if links::is_worth_another_try(&status) => return Err(status),
-            Err(status) => return no(status.message()),
+            Err(status) => return Ok(ParticipantWord::Voted(Vote::No(aborts::of_status(&status)))),
         };
         if answer.yes {
             let reads = answer.reads.unwrap_or_default().encode_to_vec().into();
             return Ok(ParticipantWord::Voted(Vote::Yes(reads)));
+        }
+        if answer.deferred && due.may_defer {
+            return Ok(ParticipantWord::Deferred);
         }
         let first =
             answer.waiting_for.and_then(|first| Some((first.began_ms, first.id.parse::<TransactionId>().ok()?)));
         if let Some((began_ms, id)) = first {
             return Ok(ParticipantWord::Behind(TransactionAge { began_ms, id }));
         }
-        // The participant may have been restored.
-        self.links.forget_history(&one.name);
-        no(&answer.reason)
+        let why = aborts::of_vote(&answer.reason, answer.abort_cause);
+        if aborts::may_follow_a_restore(why.kind()) {
+            self.links.forget_history(&one.name);
+        }
+        Ok(ParticipantWord::Voted(Vote::No(why)))
     }
 
     async fn ask_to_prepare(
@@ -93,7 +96,7 @@ impl Transactions {
         id: TransactionId,
         record: &TransactionRecord,
         one: &Enlisted,
-        waits: bool,
+        due: DueQuestion,
     ) -> Result<pb::PrepareResponse, Status> {
         let share = pb::Share::decode(one.operations.clone())
             .map_err(|error| Status::internal(format!("a share in the log cannot be read: {error}")))?;
@@ -103,7 +106,8 @@ impl Transactions {
             share: Some(share),
             acceptors: acceptors_of(record).into_iter().map(to_wire).collect(),
             began_ms: record.began_ms,
-            waits,
+            waits: due.waits,
+            may_defer: due.may_defer,
             caller_roles: ShareCaller::of(one).roles,
         };
         let ask = |mut client: links::Client| {
@@ -114,14 +118,14 @@ impl Transactions {
     }
 
     /// Aborts a deadlock victim, either locally or through its coordinator.
-    pub(super) async fn abort_victim(&self, Victim { id, why }: Victim) {
-        tracing::info!(victim = %id, "{why}");
+    pub(super) async fn abort_victim(&self, victim: Victim) {
+        let id = victim.id;
+        tracing::info!(victim = %id, "{}", victim.why);
         let aborted = if id.coordinator == self.own() {
-            let step = CoordinatorStep::Abort { why };
-            let command = Command::Transaction(TransactionCommand::step(id.coordinator.incarnation, id.number, step));
+            let command = Command::Transaction(self.step(id.coordinator.incarnation, id.number, victim.abort_step()));
             self.handle.propose(&command).await.map(drop).map_err(|error| error.to_string())
         } else {
-            self.ask_to_give_way(id, why).await.map_err(|status| status.message().to_owned())
+            self.ask_to_give_way(id, victim.why).await.map_err(|status| status.message().to_owned())
         };
         if let Err(error) = aborted {
             tracing::debug!(victim = %id, "not aborted yet: {error}");

@@ -21,6 +21,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
 use tower::service_fn;
 
+use super::confirmation;
 use super::wire::{SECRET_HEADER, history_of};
 use crate::config::settings::{PARTICIPANT, PARTICIPANT_SECRET, PARTICIPANT_TLS};
 use crate::replica::handle::Handle;
@@ -47,16 +48,18 @@ const NOT_FOR_LEARNER: &str = "etcdserver: rpc not supported for learner";
 
 pub(super) type Client = ParticipantClient<InterceptedService<Channel, SendSecret>>;
 
-/// Adds the current secret of one participant to each call.
+/// Adds the current secret of one participant to each call, and stops calls that would change an unconfirmed participant.
 #[derive(Clone, Debug)]
 pub(crate) struct SendSecret {
     handle: Handle,
+    participant: String,
     setting: String,
 }
 
 impl Interceptor for SendSecret {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let overview = self.handle.overview();
+        confirmation::check_call(overview.catalog(), &self.participant, &request)?;
         if let Some(Ok(mut secret)) = overview.catalog().setting(&self.setting).map(AsciiMetadataValue::try_from) {
             secret.set_sensitive(true);
             request.metadata_mut().insert(SECRET_HEADER, secret);
@@ -108,13 +111,13 @@ impl Links {
     /// The names of all clusters that have a participant setting.
     pub(crate) fn names(&self) -> Vec<String> {
         let overview = self.handle.overview();
-        overview.catalog().settings(PARTICIPANT).map(|(name, _)| name[PARTICIPANT.len()..].to_owned()).collect()
+        confirmation::names(overview.catalog())
     }
 
     fn link(&self, name: &str) -> Result<ClusterLink, Status> {
         let overview = self.handle.overview();
         let setting = format!("{PARTICIPANT}{name}");
-        let urls = overview.catalog().setting(&setting).ok_or_else(|| {
+        let urls = confirmation::urls(overview.catalog(), name).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "participant {name:?} is not known: set {setting} to the client URLs of that cluster"
             ))
@@ -159,7 +162,11 @@ impl Links {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(PING_EVERY)
             .keep_alive_timeout(PING_TIMEOUT);
-        let secret = SendSecret { handle: self.handle.clone(), setting: format!("{PARTICIPANT_SECRET}{name}") };
+        let secret = SendSecret {
+            handle: self.handle.clone(),
+            participant: name.to_owned(),
+            setting: format!("{PARTICIPANT_SECRET}{name}"),
+        };
         let (tls, name) = (self.tls.clone(), name.to_owned());
         let connect = service_fn(move |_| {
             let (tls, name, uri) = (tls.clone(), name.clone(), uri.clone());
@@ -263,6 +270,7 @@ impl Links {
     /// The current history of the named cluster. The cached value is not used if the last call failed, so that no transaction
     /// starts with an unreachable participant.
     pub(crate) async fn history(&self, name: &str) -> Result<ClusterHistory, Status> {
+        confirmation::require(self.handle.overview().catalog(), name)?;
         let link = self.link(name)?;
         if let Some(known) = link.history.filter(|_| !link.is_silent) {
             if link.refreshed.elapsed() < IDENTITY_FRESH_FOR {

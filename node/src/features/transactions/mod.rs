@@ -4,7 +4,9 @@
 //! Each open transaction has a task on the coordinating cluster's leader, which passes the record to a [`Drive`] and executes
 //! the result. A new leader starts the same tasks from the same records.
 
+pub(crate) mod aborts;
 mod asking;
+mod confirmation;
 mod doubts;
 mod evidence;
 mod holds;
@@ -20,7 +22,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_patterns::doubt::ASK_EVERY_MS;
 use quorate_patterns::drive::{Drive, DueQuestion, PREPARE_TIMEOUT_MS, ParticipantWord};
 use quorate_patterns::resolution::adopt;
-use quorate_patterns::{ClusterHistory, TransactionId, TransactionRecord, WaitGraph};
+use quorate_patterns::{
+    AbortKind, AbortReason, ClusterHistory, CoordinatorStep, TransactionId, TransactionRecord, WaitGraph,
+};
 use quorate_proto::admin::v1::TransactionCounts;
 use quorate_raft::types::Term;
 use quorate_state::{Command, TransactionCommand};
@@ -36,8 +40,6 @@ use links::Links;
 pub(crate) const PREPARE_TIMEOUT: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS);
 /// How often a leader checks the records and its own leadership.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The limit on another cluster's reason for an abort, which is written to the log.
-pub(crate) const REASON_CHARS_MAX: usize = 1_000;
 /// The most transactions that a status request examines.
 const COUNTED_MAX: usize = 1_000;
 
@@ -90,6 +92,11 @@ impl Transactions {
 
     pub(crate) fn cluster(&self) -> u64 {
         self.handle.identity().cluster_id
+    }
+
+    /// The command for a step of a record, in a form that every member can decode.
+    pub(crate) fn step(&self, incarnation: u64, number: u64, step: CoordinatorStep) -> TransactionCommand {
+        TransactionCommand::step_for(self.handle.overview().cluster_version(), incarnation, number, step)
     }
 
     fn waits(&self) -> MutexGuard<'_, WaitGraph> {
@@ -198,7 +205,7 @@ impl Transactions {
                 asking.spawn(async move { (ask, this.ask(id, &record, ask).await) });
             }
             if let Some(step) = moves.step {
-                self.take_step(TransactionCommand::step(tenure.incarnation, id.number, step), drive).await;
+                self.take_step(self.step(tenure.incarnation, id.number, step), drive).await;
                 while let Some(Ok(heard)) = asking.try_join_next() {
                     self.hear(drive, heard, &mut victims);
                 }
@@ -217,7 +224,8 @@ impl Transactions {
         match self.handle.propose(&Command::Transaction(step)).await {
             Ok(_) => {}
             Err(CallError::TooLarge { .. }) => {
-                drive.refuse("what its participants have read is too much for one entry of the log".to_owned());
+                let why = "what its participants have read is too much for one entry of the log";
+                drive.refuse(AbortReason::new(AbortKind::InvalidShare, why));
             }
             Err(error) => {
                 tracing::debug!("a step of a transaction is not in the log yet: {error}");

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use quorate_patterns::{
-    Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol, TransactionId, TransactionRecord,
+    AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, Protocol,
+    TransactionId, TransactionRecord,
 };
 
 use crate::model::cluster_version::ClusterVersion;
@@ -56,7 +57,7 @@ fn decide() -> CoordinatorStep {
 }
 
 fn abort() -> CoordinatorStep {
-    CoordinatorStep::Abort { why: String::new() }
+    CoordinatorStep::Abort { why: AbortReason::default() }
 }
 
 impl TestCoordinator {
@@ -226,6 +227,31 @@ fn a_damaged_export_is_rejected_or_usable() {
             new.transact(TransactionCommand::Commit(Addressed { id, to: prepared.history, own: new.own() })).unwrap();
         }
         assert!(!new.0.catalog.has_entries(Table::TransactionLocks));
+    }
+}
+
+#[test]
+fn abort_causes_are_stored_from_version_0_4_and_left_out_of_backups() {
+    for (minor, is_stored) in [(3, false), (4, true)] {
+        let mut cluster = TestCoordinator::new(minor);
+        let fence = Fence { lock_key: "lock/1".into(), token: cluster.run(put("lock/1")).unwrap().revision() };
+        let fenced = TransactionCommand::BeginFenced { begin: begin(None), fence, incarnation: OLD.incarnation };
+        let (refused, late, imposed) =
+            (cluster.start(fenced.clone()), cluster.start(fenced.clone()), cluster.start(fenced));
+        cluster.run(DeleteRange { range: KeyRange::one("lock/1"), prev_kv: false }).unwrap();
+        let why = AbortReason::new(AbortKind::Conflict, "locked").with_participant("a").with_key(&"k".into());
+        let abort = CoordinatorStep::Abort { why: why.clone() };
+        let command = TransactionCommand::step_for(cluster.0.cluster_version, OLD.incarnation, refused.number, abort);
+        assert!(command.feature().since() <= cluster.0.cluster_version);
+        cluster.transact(command).unwrap();
+        let finished = cluster.step(refused, CoordinatorStep::Finish { revisions: vec![0] });
+        assert_eq!((finished.why, finished.cause), (why.message, why.cause.filter(|_| is_stored)));
+        let impose = CoordinatorStep::Impose { commits: false, why: String::new() };
+        for (id, step, kind) in [(late, decide(), AbortKind::LockLost), (imposed, impose, AbortKind::Administrative)] {
+            assert_eq!(cluster.step(id, step).cause.map(|cause| cause.kind), is_stored.then_some(kind));
+        }
+        let restored = TestCoordinator::restored(&cluster.export(), OLD.incarnation + 1);
+        assert_eq!(restored.0.catalog.transaction(refused.number).unwrap().0.cause, None);
     }
 }
 

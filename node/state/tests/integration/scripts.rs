@@ -18,7 +18,9 @@ use std::fmt::Write;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_patterns::{Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId};
+use quorate_patterns::{
+    AbortKind, AbortReason, Addressed, ClusterHistory, CoordinatorStep, Enlisted, Protocol, TransactionId,
+};
 use quorate_state::{
     BeginTransaction, ClusterVersion, Command, Compare, CompareResult, CompareTarget, DeleteRange, EventKind, Fence,
     Guard, KeyRange, KeyValue, LeaseRemainder, LeaseRemainders, Limits, Machine, PendingWrite, Put, Range, RangeResult,
@@ -419,7 +421,9 @@ fn transaction(words: &[&str], lines: &[&str]) -> TransactionCommand {
                 "decide" => CoordinatorStep::Decide { results: vec![Bytes::new(); 2] },
                 "commit" => CoordinatorStep::Commit,
                 "finish" => CoordinatorStep::Finish { revisions: vec![5, 6] },
-                "abort" => CoordinatorStep::Abort { why: "a person said so".to_owned() },
+                "abort" => {
+                    CoordinatorStep::Abort { why: AbortReason::new(AbortKind::Administrative, "a person said so") }
+                }
                 other => panic!("unknown coordinator step {other}"),
             },
         },

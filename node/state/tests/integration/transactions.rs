@@ -8,8 +8,8 @@ use bytes::{Bytes, BytesMut};
 use quorate_patterns::coordinator::{Attempt, Question, Vote, fate_of, next};
 use quorate_patterns::participant::still_waits;
 use quorate_patterns::{
-    Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, Protocol, TransactionId,
-    TransactionState,
+    AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, CoordinatorStep, Enlisted, Fate, NoVote, Protocol,
+    TransactionId, TransactionState,
 };
 use quorate_state::{
     BeginTransaction, ClusterVersion, Command, Compare, CompareResult, CompareTarget, KeyRange, Machine, Put, Range,
@@ -143,7 +143,7 @@ impl Clusters {
                     assert_eq!(read.len(), 1, "it reads its account");
                     attempt.hear_vote(at, Vote::Yes(read[0].value.clone()));
                 }
-                TransactionAnswer::Voted(Err(why)) => attempt.hear_vote(at, Vote::No(why.to_string())),
+                TransactionAnswer::Voted(Err(why)) => attempt.hear_vote(at, Vote::No(why.into())),
                 TransactionAnswer::Ended(done) => drop(attempt.done.insert(at, done.expect("no cluster was restored"))),
                 TransactionAnswer::Begun { .. }
                 | TransactionAnswer::Stepped(_)
@@ -280,7 +280,8 @@ fn samples() -> Vec<TransactionCommand> {
         step(CoordinatorStep::Decide { results: vec!["r".into(), Bytes::new()] }),
         step(CoordinatorStep::Commit),
         step(CoordinatorStep::Finish { revisions: vec![1, -1] }),
-        step(CoordinatorStep::Abort { why: "ä".into() }),
+        step(CoordinatorStep::Abort { why: AbortReason { message: "ä".into(), cause: None } }),
+        step(CoordinatorStep::Abort { why: AbortReason::new(AbortKind::Conflict, "ä").with_key(&"k".into()) }),
         TransactionCommand::Prepare {
             message,
             now_ms: 5,
@@ -328,7 +329,9 @@ fn finished_records_are_evicted_and_their_client_ids_rejected() {
     };
     let mut execute = |ms| {
         let TransactionAnswer::Begun { number } = clusters.transact(0, begin(ms)).unwrap() else { panic!("begun") };
-        for step in [CoordinatorStep::Abort { why: String::new() }, CoordinatorStep::Finish { revisions: vec![0] }] {
+        for step in
+            [CoordinatorStep::Abort { why: AbortReason::default() }, CoordinatorStep::Finish { revisions: vec![0] }]
+        {
             clusters.transact(0, TransactionCommand::Step { number, step }).unwrap();
         }
         clusters.machines[0].view().catalog().transactions(true, 0).count()

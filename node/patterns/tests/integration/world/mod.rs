@@ -11,9 +11,9 @@ use quorate_patterns::consensus::{accept, promise, take_over};
 use quorate_patterns::coordinator::{fate_of, next};
 use quorate_patterns::participant::{abort, commit, prepare};
 use quorate_patterns::{
-    AcceptorAnswer, Addressed, Attempt, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep, Enlisted, Fate,
-    LockTables, ParticipantState, ParticipantTables, Participation, Protocol, Question, Takeover, TakeoverMove,
-    TransactionId, TransactionRecord, TransactionState, Vote, WriteIntent,
+    AbortReason, AcceptorAnswer, Addressed, Attempt, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep,
+    Enlisted, Fate, LockTables, ParticipantState, ParticipantTables, Participation, Protocol, Question, Takeover,
+    TakeoverMove, TransactionId, TransactionRecord, TransactionState, Vote, WriteIntent,
 };
 
 const KEY: &[u8] = b"k";
@@ -255,14 +255,15 @@ impl Search<'_> {
             client_id: None,
             participants: participants.clone().map(enlisted).collect(),
             why: String::new(),
+            cause: None,
         };
         let mut root = World {
             incarnation: 1,
             record: Some(Rc::new(record)),
             votes: BTreeMap::new(),
             participants: participants.map(|at| Rc::new(Cluster::new(history(at)))).collect(),
-            // It may be chosen as a victim at any time.
-            steps: self.steps.bit(CoordinatorStep::Abort { why: String::new() }),
+            // The transaction may be chosen as a deadlock victim at any time.
+            steps: self.steps.bit(CoordinatorStep::Abort { why: AbortReason::default() }),
             messages: 0,
             takeovers: Vec::new(),
         };
@@ -359,7 +360,7 @@ impl Search<'_> {
                 let moves = next(&record, &attempt, is_late);
                 // The abort reason does not affect the protocol.
                 let step = moves.step.map(|step| match step {
-                    CoordinatorStep::Abort { .. } => CoordinatorStep::Abort { why: String::new() },
+                    CoordinatorStep::Abort { .. } => CoordinatorStep::Abort { why: AbortReason::default() },
                     other => other,
                 });
                 world.steps |= step.map_or(0, |step| self.steps.bit(step));
@@ -408,7 +409,7 @@ impl Search<'_> {
                 CoordinatorStep::Learn { commits: false },
                 CoordinatorStep::Commit,
                 CoordinatorStep::Finish { revisions: vec![0; count] },
-                CoordinatorStep::Abort { why: String::new() },
+                CoordinatorStep::Abort { why: AbortReason::default() },
             ];
             let (mut states, mut seen) = (vec![record.clone()], vec![record.state]);
             let mut may_apply = false;
@@ -564,7 +565,7 @@ impl Search<'_> {
                     acceptors,
                 };
                 let was_prepared = cluster.state() == Some(ParticipantState::Prepared);
-                let check = |_: &Cluster| if holds { Ok(()) } else { Err(String::new()) };
+                let check = |_: &Cluster| if holds { Ok(()) } else { Err(AbortReason::default()) };
                 match prepare(cluster, addressed, intent, check) {
                     Ok(()) => {
                         if !was_prepared {
@@ -572,7 +573,7 @@ impl Search<'_> {
                         }
                         Message::Voted(at, Vote::Yes(Bytes::copy_from_slice(&[cluster.read])))
                     }
-                    Err(_) => Message::Voted(at, Vote::No(String::new())),
+                    Err(_) => Message::Voted(at, Vote::No(AbortReason::default())),
                 }
             }
             Question::Commit => {

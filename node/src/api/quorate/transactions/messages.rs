@@ -10,8 +10,8 @@ use quorate_state::{Catalog, Txn};
 use tonic::Status;
 
 use crate::api::request::convert;
-use crate::features::transactions::unix_ms;
 use crate::features::transactions::wire::history_of;
+use crate::features::transactions::{aborts, unix_ms};
 
 /// How far a client's clock may be ahead.
 const CLOCKS_DIFFER_MS: u64 = 60_000;
@@ -103,6 +103,9 @@ pub(super) fn summary(catalog: &Catalog, id: TransactionId, record: &Transaction
         message: message.to_owned(),
         age_ms: unix_ms().saturating_sub(record.began_ms),
         participants: record.participants.iter().map(participant).collect(),
+        // A watch can report an earlier state with the fields of a later one.
+        abort_cause: record.cause.as_deref().filter(|_| record.decision() == Some(false)).map(aborts::cause_to_wire),
+        commit_decided: commits,
     }
 }
 

@@ -8,12 +8,13 @@ mod resolve;
 mod service;
 mod watch;
 
-use quorate_patterns::{TransactionId, TransactionRecord};
+use quorate_patterns::{Fate, TransactionId, TransactionRecord};
 use quorate_state::{Command, Overview, TransactionAnswer, TransactionCommand};
 use tonic::Status;
 
 use crate::api::Api;
 use crate::api::etcd::kv;
+use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
 use crate::config::settings::{REFUSED, TRANSACTIONS};
 
@@ -37,13 +38,19 @@ impl Api {
     fn record(&self, overview: &Overview, id: TransactionId) -> Result<TransactionRecord, Status> {
         let own = overview.catalog().own_history(self.transactions().cluster());
         overview.catalog().transaction_by_id(own.cluster, id).ok_or_else(|| {
-            Status::not_found(if id.coordinator == own {
-                format!("transaction {id} is not known here any more: every participant has ended it")
+            let (reason, why) = if id.coordinator == own && overview.fate(own.cluster, id, own) == Fate::Unknowable {
+                ("TRANSACTION_UNKNOWN", "was never begun in this cluster: check the ID".to_owned())
+            } else if id.coordinator == own {
+                ("TRANSACTION_FINISHED", "is not known here any more: every participant has ended it".to_owned())
             } else if id.coordinator.cluster == own.cluster {
-                format!("transaction {id} began before this cluster was restored, and there is no record of it")
+                (
+                    "TRANSACTION_UNKNOWN",
+                    "began before this cluster was restored, and there is no record of it".to_owned(),
+                )
             } else {
-                format!("transaction {id} has another coordinator: ask cluster {}", id.coordinator)
-            })
+                ("TRANSACTION_UNKNOWN", format!("has another coordinator: ask cluster {}", id.coordinator))
+            };
+            Status::not_found(format!("transaction {id} {why}")).not_applied(reason)
         })
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_member::SessionToken;
 use quorate_patterns::drive::PREPARE_TIMEOUT_MS;
 use quorate_patterns::participant::still_waits;
-use quorate_patterns::{Addressed, Ballot, ClusterHistory, CoordinatorStep, NoVote};
+use quorate_patterns::{AbortKind, AbortReason, Addressed, Ballot, ClusterHistory, NoVote, Victim};
 use quorate_proto::quorate::v1 as pb;
 use quorate_proto::quorate::v1::participant_server::Participant;
 use quorate_state::transaction::PARTICIPANTS_MAX;
@@ -21,7 +21,7 @@ use crate::config::synchronous;
 use crate::features::transactions::wire::{
     answer_to_wire, ballot_of, evidence_to_wire, fate_to_wire, history_of, to_wire,
 };
-use crate::features::transactions::{REASON_CHARS_MAX, unix_ms};
+use crate::features::transactions::{aborts, unix_ms};
 
 /// Leaves time to tell the coordinator which replicas are missing before it stops waiting for the vote.
 const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_millis(PREPARE_TIMEOUT_MS * 8 / 10);
@@ -61,31 +61,30 @@ impl Api {
     }
 
     /// Why this cluster refuses a new transaction, if it does.
-    async fn why_no_part(&self, overview: &Overview, acceptors: &[ClusterHistory]) -> Option<String> {
+    async fn why_no_part(&self, overview: &Overview, acceptors: &[ClusterHistory]) -> Option<AbortReason> {
         if let Some(why) = why_refused(overview) {
-            return Some(why.to_owned());
+            return Some(AbortReason::new(AbortKind::Unavailable, why));
         }
         // Without the coordinator the participants decide together. One that cannot reach the others would keep its locks
         // indefinitely.
         let own = self.transactions().own().cluster;
         for ClusterHistory { cluster, .. } in acceptors {
             if *cluster != own && self.transactions().links.name_of(*cluster).await.is_none() {
-                return Some(format!(
+                let why = format!(
                     "this cluster does not reach cluster {cluster:x}, with which it would have to decide: let all participants of \
                      THREE_PHASE name each other, in spec.transactions.participants or by settings participant/<name>"
-                ));
+                );
+                return Some(AbortReason::new(AbortKind::InvalidShare, why));
             }
         }
         None
     }
 }
 
-fn waiting_for<T>(vote: &Result<T, NoVote>) -> Option<pb::Waiting> {
+fn waiting_for(vote: &NoVote) -> Option<pb::Waiting> {
     match vote {
-        Err(NoVote::Waiting { holder, .. }) => {
-            Some(pb::Waiting { id: holder.id.to_string(), began_ms: holder.began_ms })
-        }
-        Err(NoVote::Locked { .. } | NoVote::OtherHistory { .. } | NoVote::Ended | NoVote::Refused(_)) | Ok(_) => None,
+        NoVote::Waiting { holder, .. } => Some(pb::Waiting { id: holder.id.to_string(), began_ms: holder.began_ms }),
+        NoVote::Locked { .. } | NoVote::OtherHistory { .. } | NoVote::Ended | NoVote::Refused(_) => None,
     }
 }
 
@@ -112,9 +111,9 @@ impl Participant for Api {
         // A member without a recent state fails the call, and the coordinator tries another member.
         let overview = self.current_overview().await?;
         if overview.catalog().participation(message.id).is_none()
-            && let Some(reason) = self.why_no_part(&overview, &acceptors).await
+            && let Some(why) = self.why_no_part(&overview, &acceptors).await
         {
-            return Ok(Response::new(pb::PrepareResponse { reason, ..Default::default() }));
+            return Ok(Response::new(aborts::no_vote(why)));
         }
         let writes = !share.is_read_only();
         let may_wait = waits && message.to == message.own;
@@ -136,16 +135,15 @@ impl Participant for Api {
             && vote.is_ok()
             && let Some(reason) = self.unmet_policy().await?
         {
-            return Ok(Response::new(pb::PrepareResponse { reason, ..Default::default() }));
+            return Ok(Response::new(aborts::no_vote(AbortReason::new(AbortKind::Unavailable, reason))));
         }
-        let session = self.token_after_prepare(message.own);
-        let reads =
-            vote.as_ref().map(|kvs| pb::Reads { kvs: kvs.iter().map(|one| convert::kv(one)).collect(), session });
-        Ok(Response::new(pb::PrepareResponse {
-            yes: vote.is_ok(),
-            reads: reads.ok(),
-            waiting_for: waiting_for(&vote),
-            reason: vote.err().map_or_else(String::new, |why| why.to_string()),
+        Ok(Response::new(match vote {
+            Ok(kvs) => {
+                let kvs = kvs.iter().map(|one| convert::kv(one)).collect();
+                let reads = pb::Reads { kvs, session: self.token_after_prepare(message.own) };
+                pb::PrepareResponse { yes: true, reads: Some(reads), ..Default::default() }
+            }
+            Err(why) => pb::PrepareResponse { waiting_for: waiting_for(&why), ..aborts::no_vote(why.into()) },
         }))
     }
 
@@ -154,9 +152,8 @@ impl Participant for Api {
         let pb::GiveWayRequest { id: text, reason } = request.into_inner();
         let id = id(&text)?;
         if id.coordinator == self.transactions().own() {
-            let why = reason.chars().take(REASON_CHARS_MAX).collect();
-            let step = CoordinatorStep::Abort { why };
-            self.transact(TransactionCommand::step(id.coordinator.incarnation, id.number, step)).await?;
+            let step = Victim { id, why: aborts::shortened(&reason) }.abort_step();
+            self.transact(self.transactions().step(id.coordinator.incarnation, id.number, step)).await?;
         }
         Ok(Response::new(pb::GiveWayResponse {}))
     }

@@ -67,10 +67,14 @@ impl Api {
         }
     }
 
-    /// Transaction IDs are sequential, so only root sees keys and values by ID. The message can name keys.
+    /// Transaction IDs are sequential, so only root sees keys and values by ID. The message and the cause of an abort can
+    /// name keys and statements.
     pub(super) fn redact(&self, mut transaction: pb::Transaction) -> Result<pb::Transaction, AuthError> {
         if self.handle().overview().rights(self.caller())?.root().is_err() {
             transaction.message.clear();
+            if let Some(cause) = &mut transaction.abort_cause {
+                (cause.key, cause.statement) = Default::default();
+            }
             for participant in &mut transaction.participants {
                 (participant.kvs, participant.share) = (Vec::new(), None);
             }

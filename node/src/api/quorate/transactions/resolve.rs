@@ -81,7 +81,7 @@ impl Api {
         let case = CoordinatorCase { evidence: &evidence, ..case };
         let (commits, steps) = case.resolve(request).map_err(|why| refused(id, &why))?;
         let steps: Vec<_> =
-            steps.into_iter().map(|step| TransactionCommand::step(own.incarnation, id.number, step)).collect();
+            steps.into_iter().map(|step| self.transactions().step(own.incarnation, id.number, step)).collect();
         let overview = self.handle().overview();
         if let Some(feature) = steps.iter().map(TransactionCommand::feature).find(|one| overview.require(*one).is_err())
         {
@@ -122,6 +122,6 @@ impl Api {
         let TransactionAnswer::Ended(ended) = self.transact(command).await? else { return Err(kv::mismatch()) };
         ended.map_err(|why| Status::failed_precondition(why.to_string()))?;
         let state = if commits { pb::TransactionState::Committed } else { pb::TransactionState::Aborted };
-        Ok(pb::Transaction { id: id.to_string(), state: state.into(), ..Default::default() })
+        Ok(pb::Transaction { id: id.to_string(), state: state.into(), commit_decided: commits, ..Default::default() })
     }
 }

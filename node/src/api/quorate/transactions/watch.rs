@@ -14,6 +14,7 @@ use tonic::Status;
 
 use super::messages::summary;
 use crate::api::Api;
+use crate::api::request::details::ErrorDetails;
 use crate::api::request::status;
 use crate::replica::handle::TransactionNews;
 
@@ -59,9 +60,9 @@ impl TransactionWatch {
         loop {
             let news = self.news.recv().await;
             let latest = self.api.handle().overview();
-            let why = match news {
+            let (reason, why) = match news {
                 _ if latest.catalog().incarnation() != self.overview.catalog().incarnation() => {
-                    "the cluster was restored".to_owned()
+                    ("RESTORED", "the cluster was restored".to_owned())
                 }
                 Ok(TransactionNews::Changed { at, .. }) if at <= self.overview.applied_index() => continue,
                 Ok(TransactionNews::Changed { number, .. }) if self.wanted.is_some_and(|wanted| wanted != number) => {
@@ -74,13 +75,16 @@ impl TransactionWatch {
                     return Some(self.tell(number, as_of(record, state)));
                 }
                 Ok(TransactionNews::Jumped) => {
-                    "this member has caught up by a snapshot, and changes are missing".to_owned()
+                    ("UNAVAILABLE", "this member has caught up by a snapshot, and changes are missing".to_owned())
                 }
-                Err(RecvError::Lagged(count)) => format!("{count} changes were not read in time and are missing"),
+                Err(RecvError::Lagged(count)) => {
+                    ("UNAVAILABLE", format!("{count} changes were not read in time and are missing"))
+                }
                 Err(RecvError::Closed) => return None,
             };
             self.is_over = true;
-            return Some(Err(Status::aborted(format!("{why}: watch again, it begins with what is there"))));
+            let status = Status::aborted(format!("{why}: watch again, it begins with what is there"));
+            return Some(Err(status.not_applied(reason)));
         }
     }
 

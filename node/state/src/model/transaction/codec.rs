@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_patterns::{
-    Acceptor, Addressed, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep, Enlisted, ParticipantState,
-    Participation, Protocol, TransactionId, TransactionRecord, TransactionState,
+    AbortCause, AbortKind, AbortReason, Acceptor, Addressed, Ballot, ClusterHistory, CoordinatorNote, CoordinatorStep,
+    Enlisted, ParticipantState, Participation, Protocol, TransactionId, TransactionRecord, TransactionState,
 };
 
 use super::{BeginTransaction, TransactionCommand};
@@ -248,9 +248,14 @@ fn put_step(out: &mut BytesMut, step: &CoordinatorStep) {
             out.put_u8(4);
             put_list(out, revisions, |out, revision| put_i64(out, *revision));
         }
-        CoordinatorStep::Abort { why } => {
+        CoordinatorStep::Abort { why: AbortReason { message, cause: None } } => {
             out.put_u8(5);
-            put_text(out, why);
+            put_text(out, message);
+        }
+        CoordinatorStep::Abort { why: AbortReason { message, cause: Some(cause) } } => {
+            out.put_u8(10);
+            put_text(out, message);
+            put_cause(out, cause);
         }
         CoordinatorStep::Impose { commits, why } => {
             out.put_u8(8);
@@ -275,7 +280,7 @@ fn get_step(input: &mut Bytes) -> Result<CoordinatorStep> {
         2 => CoordinatorStep::Decide { results: get_list(input, "results", |input| get_bytes(input, "result"))? },
         3 => CoordinatorStep::Commit,
         4 => CoordinatorStep::Finish { revisions: get_list(input, "revisions", |input| get_i64(input, "revision"))? },
-        5 => CoordinatorStep::Abort { why: get_text(input, "reason")? },
+        5 => CoordinatorStep::Abort { why: AbortReason { message: get_text(input, "reason")?, cause: None } },
         6 => CoordinatorStep::PreCommit,
         7 => {
             let [commits] = get_flags(input, "decision")?;
@@ -288,7 +293,30 @@ fn get_step(input: &mut Bytes) -> Result<CoordinatorStep> {
         9 => {
             CoordinatorStep::Abandon { names: get_list(input, "participants", |input| get_text(input, "participant"))? }
         }
+        10 => CoordinatorStep::Abort {
+            why: AbortReason { message: get_text(input, "reason")?, cause: Some(get_cause(input)?.into()) },
+        },
         got => return Err(DecodeError::Tag { field: "step", got }),
+    })
+}
+
+fn put_cause(out: &mut BytesMut, cause: &AbortCause) {
+    let AbortCause { kind, participant, statement, sqlstate, key } = cause;
+    out.put_u8(*kind as u8);
+    put_text(out, participant);
+    put_text(out, statement);
+    put_text(out, sqlstate);
+    put_bytes(out, key);
+}
+
+fn get_cause(input: &mut Bytes) -> Result<AbortCause> {
+    let got = get_u8(input, "kind of abort")?;
+    Ok(AbortCause {
+        kind: AbortKind::from_number(got.into()).ok_or(DecodeError::Tag { field: "kind of abort", got })?,
+        participant: get_text(input, "participant")?,
+        statement: get_text(input, "statement")?,
+        sqlstate: get_text(input, "SQLSTATE")?,
+        key: get_bytes(input, "key")?,
     })
 }
 
@@ -324,7 +352,8 @@ pub(crate) fn write(put: impl FnOnce(&mut BytesMut)) -> Bytes {
 }
 
 pub(crate) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request_hash: u64) {
-    let TransactionRecord { state, protocol, term, began_ms, lock_wait_ms, client_id, participants, why } = record;
+    let TransactionRecord { state, protocol, term, began_ms, lock_wait_ms, client_id, participants, why, cause } =
+        record;
     out.put_u8(*state as u8);
     put_protocol(out, *protocol);
     put_u64(out, *term);
@@ -334,9 +363,12 @@ pub(crate) fn put_record(out: &mut BytesMut, record: &TransactionRecord, request
     put_u64(out, request_hash);
     put_list(out, participants, put_enlisted);
     put_text(out, why);
-    // Appended only when needed, so that all other records keep the bytes of release 0.1.
-    if participants.iter().any(|one| one.is_abandoned) {
+    // The remaining fields are appended only when needed, so that all other records keep the bytes of release 0.1.
+    if cause.is_some() || participants.iter().any(|one| one.is_abandoned) {
         participants.iter().for_each(|one| put_flags(out, [one.is_abandoned]));
+    }
+    if let Some(cause) = cause {
+        put_cause(out, cause);
     }
 }
 
@@ -356,8 +388,9 @@ pub(crate) fn get_record(input: &mut Bytes) -> Result<(TransactionRecord, u64)> 
             [one.is_abandoned] = get_flags(input, "abandoned participants")?;
         }
     }
+    let cause = if input.is_empty() { None } else { Some(get_cause(input)?.into()) };
     Ok((
-        TransactionRecord { state, protocol, term, began_ms, lock_wait_ms, client_id, participants, why },
+        TransactionRecord { state, protocol, term, began_ms, lock_wait_ms, client_id, participants, why, cause },
         request_hash,
     ))
 }

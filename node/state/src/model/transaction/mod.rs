@@ -13,7 +13,7 @@ use quorate_patterns::{
     Unresolvable,
 };
 
-use super::cluster_version::Feature;
+use super::cluster_version::{ClusterVersion, Feature};
 use super::error::StateError;
 use super::guard::Fence;
 use super::history::FIRST_INCARNATION;
@@ -120,6 +120,21 @@ impl TransactionCommand {
         }
     }
 
+    /// Like [`TransactionCommand::step`], but omits the cause of an abort if members of `version` could not decode it.
+    pub fn step_for(
+        version: ClusterVersion,
+        incarnation: u64,
+        number: u64,
+        mut step: CoordinatorStep,
+    ) -> TransactionCommand {
+        if let CoordinatorStep::Abort { why } = &mut step
+            && version < Feature::AbortCauses.since()
+        {
+            why.cause = None;
+        }
+        TransactionCommand::step(incarnation, number, step)
+    }
+
     pub fn decide(message: Addressed, commits: bool) -> TransactionCommand {
         if commits { TransactionCommand::Commit(message) } else { TransactionCommand::Abort(message) }
     }
@@ -127,6 +142,12 @@ impl TransactionCommand {
     /// What every member must support before the command is proposed.
     pub fn feature(&self) -> Feature {
         match self {
+            TransactionCommand::Step { step: CoordinatorStep::Abort { why }, .. }
+            | TransactionCommand::StepAfterRestore { step: CoordinatorStep::Abort { why }, .. }
+                if why.cause.is_some() =>
+            {
+                Feature::AbortCauses
+            }
             TransactionCommand::BeginFenced { .. }
             | TransactionCommand::StepAfterRestore { .. }
             | TransactionCommand::Step {

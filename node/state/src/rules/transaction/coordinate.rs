@@ -4,7 +4,7 @@
 //! of the newest deleted client ID is kept permanently, and unknown IDs up to that time are refused.
 
 use bytes::Bytes;
-use quorate_patterns::{CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
+use quorate_patterns::{AbortKind, AbortReason, CoordinatorStep, TransactionId, TransactionRecord, TransactionState};
 
 use crate::model::cluster_version::Feature;
 use crate::model::codec::put_u64;
@@ -47,6 +47,7 @@ impl<S: Store> State<S> {
             client_id: begin.client_id,
             participants: begin.participants.clone(),
             why: String::new(),
+            cause: None,
         };
         let value = write(|out| put_record(out, &record, begin.request_hash));
         if !self.catalog.coordinated(OPEN).has_room_for(value.len()) {
@@ -79,7 +80,8 @@ impl<S: Store> State<S> {
             && let Some(fence) = self.catalog.get(Table::Transactions, &table_key(FENCE, [number]))
             && let Err(lost) = self.check_fence_ignoring(&read(fence, get_fence), is_own)
         {
-            return CoordinatorStep::Abort { why: lost.to_string() };
+            let kind = if matches!(lost, StateError::KeyLocked(_)) { AbortKind::Conflict } else { AbortKind::LockLost };
+            return CoordinatorStep::Abort { why: AbortReason::new(kind, lost.to_string()) };
         }
         step.clone()
     }
@@ -103,6 +105,9 @@ impl<S: Store> State<S> {
             if !record.is_voting() && self.require(Feature::CombinedGuarantees).is_ok() {
                 self.after_voting(number, &mut record);
             }
+            if self.require(Feature::AbortCauses).is_err() {
+                record.cause = None;
+            }
             let value = write(|out| put_record(out, &record, request_hash));
             if record.state.is_over() {
                 self.keep(OPEN, number, None);
@@ -115,7 +120,7 @@ impl<S: Store> State<S> {
         Some(record.state)
     }
 
-    fn keep(&mut self, kind: u8, number: u64, value: Option<Bytes>) {
+    pub(super) fn keep(&mut self, kind: u8, number: u64, value: Option<Bytes>) {
         let key = table_key(kind, [number]);
         let mut usage = self.catalog.coordinated(kind);
         if let Some(before) = self.catalog.get(Table::Transactions, &key) {

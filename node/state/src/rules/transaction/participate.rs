@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_patterns::participant::WriteIntent;
 use quorate_patterns::{
-    AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NoVote, ParticipantState,
-    ParticipantTables, Participation, TransactionId, Unresolvable, participant,
+    AbortKind, AbortReason, AcceptorAnswer, Addressed, ClusterHistory, CoordinatorNote, LockTables, NoVote,
+    ParticipantState, ParticipantTables, Participation, TransactionId, Unresolvable, participant,
 };
 
 use crate::model::cluster_version::Feature;
@@ -42,16 +42,15 @@ impl<S: Store> State<S> {
         intent: WriteIntent<'_>,
         share: &Txn,
     ) -> Result<Vec<Arc<KeyValue>>, NoVote> {
-        self.require(Feature::Transactions).map_err(|refused| NoVote::Refused(refused.to_string()))?;
-        let keys = share_keys(share).map_err(NoVote::Refused)?;
+        let refuse = |kind, message: String| NoVote::Refused(AbortReason::new(kind, message));
+        self.require(Feature::Transactions).map_err(|error| refuse(AbortKind::Unavailable, error.to_string()))?;
+        let keys = share_keys(share).map_err(|message| refuse(AbortKind::InvalidShare, message))?;
         let operations = write(|out| put_txn(out, share));
         if self.require(Feature::CombinedGuarantees).is_ok()
             && self.catalog.prepared(message.id).is_some_and(|prepared| prepared.operations != operations)
         {
-            return Err(NoVote::Refused(format!(
-                "transaction {} is already prepared with a different share",
-                message.id
-            )));
+            let why = format!("transaction {} is already prepared with a different share", message.id);
+            return Err(refuse(AbortKind::InvalidShare, why));
         }
         let bytes = operations.len();
         let waits = intent.waits && keys.iter().map(Bytes::len).sum::<usize>() <= WAITING_KEYS_BYTES_MAX;
@@ -64,24 +63,31 @@ impl<S: Store> State<S> {
         Ok(reads.flatten().collect())
     }
 
-    fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), String> {
+    fn check_share(&self, message: Addressed, share: &Txn, keys: &[Bytes], bytes: usize) -> Result<(), AbortReason> {
         let keys_bytes: usize = keys.iter().map(Bytes::len).sum();
         if !self.catalog.usage(IN_DOUBT).has_room_for(bytes + keys_bytes) {
-            return Err("this cluster has too many transactions in doubt: see to their coordinators".to_owned());
+            let why = "this cluster has too many transactions in doubt: see to their coordinators";
+            return Err(AbortReason::new(AbortKind::Unavailable, why));
         }
         if !self.may_take(message.id.coordinator) {
-            return Err("this cluster has taken part in transactions of too many coordinators".to_owned());
+            let why = "this cluster has taken part in transactions of too many coordinators";
+            return Err(AbortReason::new(AbortKind::NoSpace, why));
         }
         let text = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
         if let Some(compare) = share.compares.iter().find(|compare| !self.holds(compare)) {
-            return Err(format!("the compare of key {} does not hold", text(&compare.range.key)));
+            let why = format!("the compare of key {} does not hold", text(&compare.range.key));
+            return Err(AbortReason::new(AbortKind::CompareFailed, why).with_key(&compare.range.key));
         }
         let leased = keys.iter().find(|key| self.store.latest(key).is_some_and(|version| version.lease != 0));
         if let Some(key) = leased {
-            return Err(format!("key {} has a lease, so it may end at any time: put it without one first", text(key)));
+            let why = format!("key {} has a lease, so it may end at any time: put it without one first", text(key));
+            return Err(AbortReason::new(AbortKind::InvalidShare, why).with_key(key));
         }
         share.success.iter().try_for_each(|op| match op {
-            TxnOp::Put(put) => self.check_put(put).map_err(|refused| format!("key {}: {refused}", text(&put.key))),
+            TxnOp::Put(put) => self.check_put(put).map_err(|refused| {
+                let why = format!("key {}: {refused}", text(&put.key));
+                AbortReason::new(AbortKind::InvalidShare, why).with_key(&put.key)
+            }),
             TxnOp::Range(_) | TxnOp::DeleteRange(_) | TxnOp::Txn(_) => Ok(()),
         })
     }
