@@ -21,6 +21,10 @@ pub struct Testbed {
 }
 
 impl Testbed {
+    /// A member writes two log segments in full when it first starts. At the default size, those writes delay the flushes of
+    /// concurrent tests enough to cause leader changes.
+    pub const SMALL_LOG: &str = "--log-segment-bytes=8388608";
+
     /// Starts a cluster with extra member flags and waits until it is ready.
     pub fn start(size: usize, flags: &[&str]) -> Testbed {
         Testbed::configure(size, "http", flags).launch()
@@ -46,7 +50,7 @@ impl Testbed {
         let initial = initial_cluster(&members);
         for member in &mut members {
             member.client_url = member.client_url.replacen("http", scheme, 1);
-            member.set_flags(&initial, TIMEOUTS.iter().chain(extra));
+            member.set_flags(&initial, TIMEOUTS.iter().chain(&[Testbed::SMALL_LOG]).chain(extra));
         }
         Testbed { members, dir }
     }

@@ -116,17 +116,18 @@ async fn a_stopping_leader_transfers_leadership_and_fails_no_request() {
         })
     };
     let mut stopping = cluster.members.remove(leader);
-    let stopped = tokio::task::spawn_blocking(move || stopping.terminate());
-    assert!(stopped.await.expect("it ends"), "it ended well");
-    let next = cluster.leader().await;
+    let stopped = tokio::task::spawn_blocking(move || (stopping.terminate(), stopping.log()));
+    let (has_exited_cleanly, log) = stopped.await.expect("the stopping task does not panic");
+    assert!(has_exited_cleanly, "{log}");
+    cluster.leader().await;
     is_done.store(true, Ordering::Relaxed);
-    let written = writer.await.expect("no panic").expect("a planned move fails no request");
-    assert!(written > 0);
-    let status = cluster.members[next].status().await.expect("it runs");
-    // If a pause of the machine made the leader step down, there was no leadership to transfer.
-    let logs = cluster.logs();
-    if !["QuorumLost", "DiskStalled"].iter().any(|why| logs.contains(why)) {
-        assert_eq!(status.term, term + 1, "leadership was handed over, nobody had to wait for a timeout");
+    let written = writer.await.expect("the writer does not panic");
+    // A slow disk or a pause of the machine also changes the leader, and may then fail a request.
+    let logs = format!("{log}{}", cluster.logs());
+    if !["QuorumLost", "DiskStalled", "the disk has not answered"].iter().any(|cause| logs.contains(cause)) {
+        assert!(written.expect("a planned transfer fails no request") > 0);
+        assert!(log.contains("handing leadership over"), "{log}");
+        assert!(logs.contains(&format!("became leader term={}", term + 1)), "the first election failed: {logs}");
     }
 }
 

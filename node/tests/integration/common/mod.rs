@@ -218,6 +218,7 @@ impl Cluster {
             format!("--initial-cluster-state={state}"),
             format!("--election-timeout={}", self.election_timeout),
             "--heartbeat-interval=100".to_owned(),
+            quorate_testbed::Testbed::SMALL_LOG.to_owned(),
         ];
         let member = &mut self.members[at];
         // A process that has logged its refusal to start may not have exited yet.
