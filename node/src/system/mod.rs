@@ -6,5 +6,4 @@ pub(crate) mod durations;
 pub(crate) mod ids;
 pub mod memory;
 pub(crate) mod notify;
-pub(crate) mod text;
 pub(crate) mod threads;

@@ -257,7 +257,7 @@ fn in_file(ours: &Ours<'_>, path: &str, around: &Around<'_>, remarks: &mut Vec<S
     let wrong = |why: String| refusal(format!("--{CONFIG_FILE} {path:?}: {why}"));
     let text = (around.file)(path).map_err(|error| wrong(error.to_string()))?;
     let mut values = Values::new();
-    for (key, value) in yaml::mapping(&text).map_err(wrong)? {
+    for (key, value) in quorate_yaml::mapping(&text).map_err(|error| wrong(error.to_string()))? {
         let entries = match value {
             serde_json::Value::Object(group) => {
                 group.into_iter().map(|(inner, value)| (grouped(&key, &inner), value)).collect()

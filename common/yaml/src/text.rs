@@ -1,23 +1,28 @@
 //! Text files as editors and shells save them: UTF-8, or UTF-16 with a byte order mark.
 
-use std::io;
+use crate::Error;
 
 /// Decodes a file and removes its byte order mark.
-pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
-    let invalid = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{what}: save the file as UTF-8"));
+///
+/// # Errors
+/// The file has another encoding.
+pub fn decode(bytes: &[u8]) -> Result<String, Error> {
+    let invalid = |what: &str| Error(format!("{what}: save the file as UTF-8"));
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
         let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
         text.ok().filter(|_| rest.is_empty()).ok_or_else(|| invalid("invalid UTF-16"))
     };
-    match bytes {
+    let text = match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).map(str::to_owned).map_err(|error| {
             let line = rest[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
             invalid(&format!("invalid UTF-8 in line {line}"))
         }),
-    }
+    }?;
+    // UTF-16 without a byte order mark, and UTF-32, decode to text with NUL characters.
+    if text.contains('\0') { Err(invalid("the encoding is not supported")) } else { Ok(text) }
 }
 
 #[cfg(test)]
@@ -29,9 +34,14 @@ mod tests {
         let marked = "\u{feff}name: é\n";
         let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         for bytes in [marked.into(), marked[3..].into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            assert_eq!(decode(&bytes).expect("text"), "name: é\n");
+            assert_eq!(decode(&bytes).expect("the encoding is supported"), "name: é\n");
         }
+    }
+
+    #[test]
+    fn other_encodings_are_refused() {
         assert!(decode(b"a: b\nname: \xe9").is_err_and(|error| error.to_string().contains("line 2")));
         assert!(decode(b"\xff\xfea").is_err());
+        assert!(decode(b"a\0:\0").is_err());
     }
 }
