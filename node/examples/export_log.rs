@@ -6,19 +6,20 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use quorate_log::{RealDisk, read_log};
+use quorate_log::{RealDisk, salvage_log};
 use quorate_member::decode_proposal;
-use quorate_raft::types::Payload;
+use quorate_raft::types::{LogPosition, Payload};
 use quorate_state::{Command, Compare, CompareResult, CompareTarget, KeyRange, Put, Txn, TxnOp};
 use serde_json::{Value, json};
 
 fn main() -> Result<()> {
     let data_dir = PathBuf::from(std::env::args_os().nth(1).context("usage: export_log DATA-DIR")?);
-    let (_, log) = read_log(&mut RealDisk::read_only(&data_dir.join("log"))?)?;
+    let read = salvage_log(&mut RealDisk::read_only(&data_dir.join("log"))?, LogPosition { term: 0, index: 0 })?;
+    ensure!(read.loss.is_none_or(|loss| loss.may_be_torn_write), "the log is truncated or damaged");
     let mut out = std::io::stdout().lock();
-    for entry in log.entries {
+    for entry in read.log.entries {
         let request = match entry.payload {
             Payload::Data(data) => request(&decode_proposal(data).context("undecodable entry")?.command)?,
             Payload::Noop | Payload::Config(_) => json!({}),

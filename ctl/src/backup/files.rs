@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use quorate_backup::{BackupFile, Contents, directory};
+use quorate_datadir::loss::DataLoss;
 use quorate_datadir::survivor::Survivor;
 use serde_json::{Value, json};
 
 use super::job::warn;
+use crate::usage::UsageError;
 use crate::{ConnectionArgs, OutputFormat};
 
-/// Bounds the output of `inspect`, so that it fits into a container's termination message of 4,096 bytes.
-const SUMMARY_WARNINGS_BYTES: usize = 1_500;
+/// Bounds the file that `inspect` writes. The kubelet divides 12 KiB of termination messages among the containers of a pod.
+const OUTPUT_FILE_BYTES: usize = 2_000;
 
 #[derive(Args, Debug)]
 pub struct SaveArgs {
@@ -29,6 +31,9 @@ pub struct SaveArgs {
     /// Read the data directory of a stopped member instead of connecting to a cluster
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["consistency", "keep"])]
     data_dir: Option<PathBuf>,
+    /// If the data directory is damaged, save the writes up to the damage and report the rest as lost
+    #[arg(long, requires = "data_dir")]
+    accept_data_loss: bool,
 }
 
 #[derive(Args, Debug)]
@@ -48,17 +53,21 @@ pub struct InspectArgs {
     /// Print one JSON object
     #[arg(long)]
     json: bool,
-    /// Also write the output to this file
+    /// Also write the output to this file, shortened to fit a container's termination message
     #[arg(long, value_name = "FILE")]
     output_file: Option<PathBuf>,
+    /// If the data directory is damaged, show what remains up to the damage, and the keys that later writes changed
+    #[arg(long)]
+    accept_data_loss: bool,
 }
 
 impl SaveArgs {
     pub async fn save(&self, connection: &ConnectionArgs, format: OutputFormat) -> Result<()> {
-        let SaveArgs { to, keep, consistency, data_dir } = self;
-        ensure!(keep.is_none() || to.is_dir(), "--keep: {} is no directory", to.display());
+        let SaveArgs { to, keep, consistency, data_dir, accept_data_loss } = self;
+        ensure!(keep.is_none() || to.is_dir(), UsageError::new(format!("--keep: {} is not a directory", to.display())));
         if let Some(data_dir) = data_dir {
-            let (backup, path) = (Survivor::read(data_dir)?.into_backup(), destination(to, format).await?);
+            let backup = Survivor::read_with(data_dir, DataLoss::from_flag(*accept_data_loss))?.into_backup();
+            let path = destination(to, format).await?;
             return report(&path, &quorate_backup::write(&backup, &path)?, format);
         }
         let (connection, path) = (connection.connect().await?, destination(to, format).await?);
@@ -82,16 +91,41 @@ impl FileArgs {
 
 impl InspectArgs {
     pub fn inspect(&self, format: OutputFormat) -> Result<()> {
-        let InspectArgs { path, json, output_file } = self;
+        let InspectArgs { path, json, output_file, accept_data_loss } = self;
         let format = if *json { OutputFormat::Json } else { format };
-        let summary = if Survivor::is_at(path) { Survivor::read(path)?.summary() } else { backup_summary(path)? };
-        let line = |(name, value): (&String, &Value)| format!("{name}: {value}");
-        let lines: Vec<String> = summary.as_object().into_iter().flatten().map(line).collect();
-        let text = if matches!(format, OutputFormat::Json) { summary.to_string() } else { lines.join("\n") };
-        println!("{text}");
+        let (mut summary, loss) = if Survivor::is_at(path) {
+            let survivor = Survivor::read_with(path, DataLoss::from_flag(*accept_data_loss))?;
+            (survivor.summary(), survivor.loss)
+        } else {
+            (backup_summary(path)?, None)
+        };
+        let short = shortened(summary.clone(), format);
+        if let Some(loss) = loss {
+            summary["lost"] =
+                json!({"first_index": loss.first_index, "last_index": loss.last_index, "keys": loss.keys});
+        }
+        println!("{}", render(&summary, format));
         let Some(file) = output_file else { return Ok(()) };
-        std::fs::write(file, text).with_context(|| format!("--output-file {}", file.display()))
+        std::fs::write(file, short).with_context(|| format!("--output-file {}", file.display()))
     }
+}
+
+fn render(summary: &Value, format: OutputFormat) -> String {
+    if matches!(format, OutputFormat::Json) {
+        return summary.to_string();
+    }
+    let lines = summary.as_object().into_iter().flatten().map(|(name, value)| format!("{name}: {value}"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Renders a summary within [`OUTPUT_FILE_BYTES`], by dropping warnings from the end.
+fn shortened(mut summary: Value, format: OutputFormat) -> String {
+    let mut kept = summary["warnings"].as_array().cloned().unwrap_or_default();
+    while render(&summary, format).len() > OUTPUT_FILE_BYTES && kept.pop().is_some() {
+        let notice = json!("there are more warnings: run `quorate-backup inspect` to see all");
+        summary["warnings"] = kept.iter().cloned().chain([notice]).collect();
+    }
+    render(&summary, format)
 }
 
 /// Opens a file, or the newest one in a directory.
@@ -134,14 +168,9 @@ fn backup_summary(path: &Path) -> Result<Value> {
         "{}: there is no key in the file: choose another backup",
         path.display()
     );
-    let (mut warnings, mut bytes) = (file.warnings(), 0);
-    warnings.retain(|warning| {
-        bytes += warning.len();
-        bytes <= SUMMARY_WARNINGS_BYTES
-    });
-    if bytes > SUMMARY_WARNINGS_BYTES {
-        warnings.push("there are more warnings: run `quorate-backup check` to see all".to_owned());
-    }
+    let origin = file.extension().origin.as_ref();
+    let time_us = origin.map(|origin| origin.time_us.cast_signed()).filter(|time_us| *time_us > 0);
+    let time = time_us.and_then(|time_us| jiff::Timestamp::from_microsecond(time_us).ok());
     Ok(json!({
         "path": path.display().to_string(),
         "cluster_version": cluster_version(&file),
@@ -149,6 +178,23 @@ fn backup_summary(path: &Path) -> Result<Value> {
         "revision": living.revision(),
         "keys": living.key_count(),
         "registers": file.extension().registers.len(),
-        "warnings": warnings,
+        "dataset_id": origin.map(|origin| format!("{:016x}", origin.dataset_id)),
+        "cluster_id": origin.map(|origin| format!("{:x}", origin.cluster_id)),
+        "time": time.map(|time| time.to_string()),
+        "warnings": file.warnings(),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_summary_keeps_its_fields_and_first_warnings() {
+        let warnings: Vec<String> = (0..40).map(|number| format!("{number} {}", "x".repeat(100))).collect();
+        let text = shortened(json!({"revision": 7, "warnings": warnings}), OutputFormat::Json);
+        assert!(text.len() <= OUTPUT_FILE_BYTES && text.contains("there are more warnings"), "{text}");
+        let parsed: Value = serde_json::from_str(&text).unwrap();
+        assert_eq!((&parsed["revision"], &parsed["warnings"][0]), (&json!(7), &json!(warnings[0])));
+    }
 }

@@ -3,8 +3,8 @@
 //! The drill works on copies of the disks after a power loss, so the run itself continues undisturbed.
 
 use quorate_log::faulty::Survival;
-use quorate_log::read_log;
-use quorate_member::salvage::salvage;
+use quorate_log::{SalvagedLog, salvage_log};
+use quorate_member::salvage::{position, salvage};
 use quorate_state::{KeyRange, KeyValue, Machine, Range, RestorePlan, StateError, View};
 
 use crate::oracle::{BrokenPromise, hold};
@@ -39,8 +39,13 @@ impl World {
         let failed = |error: &dyn std::fmt::Display| BrokenPromise(format!("I1 a sound disk is refused: {error}"));
         let mut disk = member.storage.disk.fork(self.now);
         disk.power_loss(Survival::Subset);
-        let (owner, log) = read_log(&mut disk).map_err(|error| failed(&error))?;
         let mut expected = member.storage.engine.1.clone();
+        let SalvagedLog { owner, log, loss, .. } =
+            salvage_log(&mut disk, position(&expected.view().to_machine())).map_err(|error| failed(&error))?;
+        hold!(
+            loss.as_ref().is_none_or(|loss| loss.may_be_torn_write),
+            "I1 a sound disk is reported to have lost {loss:?}"
+        );
         let salvaged = salvage(expected.view().to_machine(), &log).map_err(|error| failed(&error))?;
 
         let checkpoint = expected.applied();

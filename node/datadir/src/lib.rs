@@ -5,6 +5,7 @@
 pub mod checkpoints;
 pub mod durable_file;
 pub mod layout;
+pub mod loss;
 pub mod starts;
 pub mod survivor;
 pub mod swap;

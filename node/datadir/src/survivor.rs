@@ -7,14 +7,15 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use quorate_backup::{Backup, BackupExtension};
-use quorate_log::{DirectoryOwner, RealDisk, read_log};
-use quorate_member::salvage::{Salvaged, salvage};
+use quorate_log::{DirectoryOwner, RealDisk, SalvagedLog, salvage_log};
+use quorate_member::salvage::{SalvageError, Salvaged, position, salvage};
 use quorate_raft::types::{MemberId, Membership, Payload};
-use quorate_register::{RegisterOwner, read_registers};
+use quorate_register::{RegisterError, RegisterOwner, read_registers};
 use quorate_state::{KeyRange, Machine, Range, View};
 
-use crate::checkpoints::Snapshots;
+use crate::checkpoints::{self, Snapshots};
 use crate::layout::{CHECKPOINTS, HAS_REGISTERS, LOG, REGISTERS, has_log};
+use crate::loss::{DataLoss, Findings, Loss};
 use crate::swap;
 
 /// The data of a stopped member. The member cannot start while this exists.
@@ -25,6 +26,8 @@ pub struct Survivor {
     pub config: Membership,
     pub salvaged: Salvaged,
     pub extension: BackupExtension,
+    /// The writes that damage has made unrecoverable. The warnings in `extension` describe them too.
+    pub loss: Option<Loss>,
     _lock: RealDisk,
 }
 
@@ -34,13 +37,20 @@ impl Survivor {
         path.join(LOG).is_dir() || swap::is_interrupted(path)
     }
 
-    /// # Errors
-    /// The member is running, or its data is missing, damaged or from a newer release.
+    /// Like [`Survivor::read_with`], but refuses to lose data.
     pub fn read(data_dir: &Path) -> Result<Survivor> {
-        Survivor::read_files(data_dir).with_context(|| format!("data directory {}", data_dir.display()))
+        Survivor::read_with(data_dir, DataLoss::Refuse)
     }
 
-    fn read_files(data_dir: &Path) -> Result<Survivor> {
+    /// Passes over damage that causes no loss.
+    ///
+    /// # Errors
+    /// The member is running, its data is missing or from a newer release, or damage causes a loss that `policy` refuses.
+    pub fn read_with(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
+        Survivor::read_files(data_dir, policy).with_context(|| format!("data directory {}", data_dir.display()))
+    }
+
+    fn read_files(data_dir: &Path, policy: DataLoss) -> Result<Survivor> {
         std::fs::read_dir(data_dir).context("it cannot be read")?;
         ensure!(!swap::is_interrupted(data_dir), "a recovery was interrupted: start the member to complete it");
         ensure!(has_log(data_dir)?, "it has no write-ahead log: give the --data-dir of a member");
@@ -51,24 +61,63 @@ impl Survivor {
             }
             other => other?,
         }
-        let (owner, log) = read_log(&mut disk).context("cannot read the log; use another member or a backup")?;
-        let checkpoints = data_dir.join(CHECKPOINTS);
-        let loaded = if checkpoints.try_exists()? { Snapshots::open(checkpoints)?.loaded } else { None };
-        let (meta, machine) = loaded.unwrap_or_else(|| (log.snapshot.clone(), Machine::new()));
-        let salvaged = salvage(machine, &log)?;
+        let (mut loaded, mut findings) = (None, Findings::default());
+        let root = data_dir.join(CHECKPOINTS);
+        if root.try_exists()? {
+            findings.checkpoint_index = checkpoints::newest_named_index(&root)?;
+            let opened = Snapshots::open(root)?;
+            let relative = |path: &Path| path.strip_prefix(data_dir).unwrap_or(path).display().to_string();
+            findings.damaged = opened.unreadable.iter().map(|run| relative(&run.path)).collect();
+            loaded = opened.loaded;
+        }
+        let (meta, machine) = loaded.map_or_else(|| (None, Machine::new()), |(meta, machine)| (Some(meta), machine));
+        let SalvagedLog { owner, log, damage, loss } = salvage_log(&mut disk, position(&machine))
+            .context("cannot read the log; use another member or a backup")?;
+        findings.damaged.extend(damage.iter().map(|at| format!("{LOG}/{} at byte {}", at.file, at.offset_bytes)));
+        let meta = meta.unwrap_or_else(|| log.snapshot.clone());
+        let loss = findings.loss(meta.index + log.entries.len() as u64, loss);
+        let salvaged = match (salvage(machine, &log), &loss) {
+            (Err(SalvageError::Empty), Some(loss)) => {
+                bail!("{loss}, and nothing is left: use another member or a backup")
+            }
+            (salvaged, _) => salvaged?,
+        };
+        if let Some(loss) = &loss {
+            policy.permit(loss, salvaged.view.revision())?;
+        }
         let applied = log.entries.iter().filter(|entry| entry.index > meta.index && entry.index <= salvaged.last_index);
         let logged = applied.rev().find_map(|entry| match &entry.payload {
             Payload::Config(config) => Some(config.clone()),
             Payload::Noop | Payload::Data(_) => None,
         });
         let config = logged.unwrap_or(meta.config);
-        let mut warnings = warnings(&salvaged);
-        let registers = registers(data_dir, owner).unwrap_or_else(|error| {
-            warnings.push(format!("registers are not included, as this member's copy cannot be read: {error:#}"));
-            BTreeMap::new()
-        });
+        // The loss comes first, because long lists of warnings are shortened.
+        let mut warnings: Vec<String> =
+            loss.as_ref().map(Loss::to_string).or_else(|| findings.passed_over()).into_iter().collect();
+        warnings.extend(self::warnings(&salvaged));
+        if config.members.is_empty() {
+            warnings.push(
+                "the list of members is unreadable: make sure that no other member of the cluster is running"
+                    .to_owned(),
+            );
+        }
+        let (registers, is_torn) = registers(data_dir, owner)?;
+        match is_torn {
+            Ok(false) => {}
+            Ok(true) => warnings
+                .push("the end of the register file is unreadable: the newest writes to registers may be lost".into()),
+            Err(error) => {
+                let loss =
+                    format!("the register file cannot be read in full ({error}): later writes to registers are lost");
+                ensure!(
+                    policy == DataLoss::Accept,
+                    "{loss}: use another member or a backup, or add --accept-data-loss"
+                );
+                warnings.insert(0, loss);
+            }
+        }
         let extension = BackupExtension::new(&salvaged.view, owner.cluster_id, registers, warnings);
-        Ok(Survivor { owner, config, salvaged, extension, _lock: disk })
+        Ok(Survivor { owner, config, salvaged, extension, loss, _lock: disk })
     }
 
     pub fn into_backup(self) -> Backup {
@@ -89,30 +138,40 @@ impl Survivor {
             "incarnation": self.owner.incarnation,
             "last_term": last_term,
             "last_index": last_index,
+            "dataset_id": format!("{:016x}", view.image_source().dataset_id),
             "revision": view.revision(),
             "keys": view.range(&all).map_or(0, |found| found.count),
             "pending_writes": pending_writes,
             "registers": self.extension.registers.len(),
             "open_transactions": view.catalog().open_transaction_count() + view.catalog().in_doubt_count(),
             "voters": self.config.voters.iter().map(name).collect::<Vec<_>>(),
+            "log_damage": self.loss.as_ref().map(Loss::to_string),
             "warnings": self.extension.origin.as_ref().map(|origin| &origin.warnings),
         })
     }
 }
 
-fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<BTreeMap<Bytes, Bytes>> {
+/// See [`read_registers`].
+fn registers(data_dir: &Path, owner: DirectoryOwner) -> Result<(BTreeMap<Bytes, Bytes>, Result<bool, RegisterError>)> {
     if !data_dir.join(HAS_REGISTERS).try_exists()? {
-        return Ok(BTreeMap::new());
+        return Ok((BTreeMap::new(), Ok(false)));
     }
     let owner = RegisterOwner { cluster_id: owner.cluster_id, member_id: owner.member_id, salt: 0 };
-    Ok(read_registers(RealDisk::read_only(&data_dir.join(REGISTERS))?, owner)?)
+    Ok(match RealDisk::read_only(&data_dir.join(REGISTERS)) {
+        Ok(disk) => read_registers(disk, owner),
+        Err(error) => (BTreeMap::new(), Err(error.into())),
+    })
 }
 
 /// Salvages the log of this running member on top of the state it has applied. A concurrent append can make the read
 /// fail, but cannot make it wrong, because every batch has a checksum.
 pub fn salvage_running(data_dir: &Path, applied: &View) -> Result<Salvaged> {
-    let (_, log) = read_log(&mut RealDisk::read_only(&data_dir.join(LOG))?)?;
-    Ok(salvage(applied.to_machine(), &log)?)
+    let machine = applied.to_machine();
+    let read = salvage_log(&mut RealDisk::read_only(&data_dir.join(LOG))?, position(&machine))?;
+    if let Some(loss) = read.loss.filter(|loss| !loss.may_be_torn_write) {
+        bail!("log entry {} is unreadable", loss.first_index);
+    }
+    Ok(salvage(machine, &read.log)?)
 }
 
 /// Describes how one member's data may differ from what the cluster acknowledged.

@@ -29,7 +29,7 @@ const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"QBAT");
 const META_MAGIC: u32 = u32::from_le_bytes(*b"QMET");
 
 const KIND_HARD_STATE: u8 = 1;
-const KIND_APPEND: u8 = 2;
+pub(crate) const KIND_APPEND: u8 = 2;
 const KIND_TRUNCATE: u8 = 3;
 const KIND_MARK: u8 = 4;
 
@@ -388,20 +388,7 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
             // An entry takes at least 8 bytes, so a count cannot make us reserve more than the body's own size.
             let mut entries = Vec::with_capacity(count.min(payload.len() / 8));
             for _ in 0..count {
-                let len = take(payload, 4, "entry length")?.get_u32_le() as usize;
-                let crc = take(payload, 4, "entry crc")?.get_u32_le();
-                let mut bytes = take(payload, len, "entry")?;
-                if crc32c::crc32c(&bytes) != crc {
-                    return Err("an entry does not match its crc".to_owned());
-                }
-                let entry = decode_entry(&mut bytes).map_err(bad)?;
-                if !is_number(entry.index) {
-                    return Err(format!("invalid entry index {}", entry.index));
-                }
-                entries.push(entry);
-                if !bytes.is_empty() {
-                    return Err("an entry has trailing bytes".to_owned());
-                }
+                entries.push(decode_entry_frame(payload)??);
             }
             Ok(StoredRecord::Append(entries))
         }
@@ -421,7 +408,29 @@ fn decode_record(kind: u8, payload: &mut Bytes) -> Result<StoredRecord, String> 
     }
 }
 
-fn take(buf: &mut Bytes, len: usize, field: &str) -> Result<Bytes, String> {
+/// Consumes one stored entry. The outer error means that its length is invalid. After the inner error, which means that its
+/// contents are invalid, `payload` is at the next entry.
+pub(crate) fn decode_entry_frame(payload: &mut Bytes) -> Result<Result<Entry, String>, String> {
+    let len = take(payload, 4, "entry length")?.get_u32_le() as usize;
+    let crc = take(payload, 4, "entry crc")?.get_u32_le();
+    if len == 0 {
+        return Err("an entry is empty".to_owned());
+    }
+    Ok(decode_checked_entry(take(payload, len, "entry")?, crc))
+}
+
+fn decode_checked_entry(mut bytes: Bytes, crc: u32) -> Result<Entry, String> {
+    if crc32c::crc32c(&bytes) != crc {
+        return Err("an entry does not match its crc".to_owned());
+    }
+    let entry = decode_entry(&mut bytes).map_err(|error| error.to_string())?;
+    if !is_number(entry.index) {
+        return Err(format!("invalid entry index {}", entry.index));
+    }
+    if bytes.is_empty() { Ok(entry) } else { Err("an entry has trailing bytes".to_owned()) }
+}
+
+pub(crate) fn take(buf: &mut Bytes, len: usize, field: &str) -> Result<Bytes, String> {
     if buf.len() < len {
         return Err(format!("{field} needs {len} bytes, {} are left", buf.len()));
     }

@@ -13,6 +13,7 @@ mod log;
 mod real;
 mod recover;
 mod repair;
+mod salvage;
 mod scrub;
 mod segment;
 
@@ -22,6 +23,6 @@ pub use faulty::FaultyDisk;
 pub use identity::{Boot, LINEAGE_MAX, Lineage};
 pub use log::{Log, META_NAME, Options, SEGMENT_BYTES_DEFAULT, VolumeSpace};
 pub use real::RealDisk;
-pub use recover::read_log;
 pub use repair::{ASIDE_SUFFIX, MissingEntries, Repair, RepairNote, RepairStatus};
+pub use salvage::{LogDamage, LogLoss, SalvagedLog, salvage_log};
 pub use scrub::{Scrub, Scrubbed};

@@ -3,7 +3,7 @@
 //! Recovery must not modify durable records. It only zeroes a torn last batch and removes unfinished or obsolete files.
 
 use bytes::Bytes;
-use quorate_raft::types::{Entry, HardState, Recovered, SnapshotMeta};
+use quorate_raft::types::{Entry, HardState, SnapshotMeta};
 
 use crate::disk::{Disk, FileId};
 use crate::error::{DirectoryOwner, LogError};
@@ -105,30 +105,6 @@ pub(crate) fn recover<D: Disk>(
         next_generation: newest.generation.saturating_add(step),
         has_reserve,
     })
-}
-
-/// Reads a log without changing it, omitting a torn last batch. The result must not be used for voting.
-///
-/// # Errors
-/// `Missing`, `Format`, `Corrupt`, `Io`.
-pub fn read_log<D: Disk>(disk: &mut D) -> Result<(DirectoryOwner, Recovered), LogError> {
-    let names = disk.list().map_err(failed("listing", "."))?;
-    if !names.iter().any(|name| name == META_NAME) {
-        return Err(LogError::Missing);
-    }
-    let (_, newest) = check_meta(&read_meta(disk)?, None)?;
-    let (ids, mut replay, mut tail) = (live_segments(&names)?, Replay::default(), None);
-    for id in &ids {
-        let mut walk = Walk::read(disk, *id, &newest.identity, tail.as_ref())?;
-        disk.close(walk.tail.file);
-        replay.segments.open(*id);
-        walk.replay(&mut replay)?;
-        walk.end(ids.last() == Some(id), &newest)?;
-        tail = Some(walk.tail);
-    }
-    let tail = tail.ok_or_else(|| corrupt(META_NAME, 0, "no segment file is left"))?;
-    let (snapshot, entries, hard) = conclude(replay.mark, replay.entries, replay.hard, &tail)?;
-    Ok((newest.identity, Recovered { hard, snapshot, entries, incarnation: newest.identity.incarnation }))
 }
 
 pub(crate) fn corrupt(file: &str, offset_bytes: u64, what: impl Into<String>) -> LogError {

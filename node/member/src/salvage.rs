@@ -5,7 +5,7 @@
 //! The exception is a decision to commit a transaction across clusters: see [`unconfirmed_decisions`].
 
 use bytes::Bytes;
-use quorate_raft::types::{Entry, Index, Payload, Recovered, Term};
+use quorate_raft::types::{Entry, Index, LogPosition, Payload, Recovered, Term};
 use quorate_state::transaction::unconfirmed_decisions;
 use quorate_state::{ClusterVersion, Command, Machine, Response, View, WriteDecision};
 
@@ -35,6 +35,11 @@ pub enum SalvageError {
     UnknownEntry(Index),
     #[error("the data has cluster version {0}: use release {0} or later")]
     Newer(ClusterVersion),
+}
+
+/// The last log entry that `machine` has applied.
+pub fn position(machine: &Machine) -> LogPosition {
+    LogPosition { term: machine.overview().applied_term(), index: machine.applied_index() }
 }
 
 /// Applies the rest of `log`, and then every pending write, to a state that the same member had applied.

@@ -75,10 +75,10 @@ impl<D: Disk> Keeper<D> {
 
 /// Reads the latest value of each register from a member's disk, without modifying the file.
 ///
-/// # Errors
-/// The file is missing, is damaged, or belongs to another member.
-pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> Result<BTreeMap<Bytes, Bytes>, RegisterError> {
+/// The values are those before any damage. The second result is an error if the file is missing, is damaged or belongs to another
+/// member. Otherwise it says whether the last batch is unreadable, which a torn write also causes.
+pub fn read_registers<D: Disk>(disk: D, owner: RegisterOwner) -> (BTreeMap<Bytes, Bytes>, Result<bool, RegisterError>) {
     let mut replica = Replica::default();
-    RegisterFile::load(disk, owner, &mut |record| replica.restore(record))?;
-    Ok(replica.into_values())
+    let file = RegisterFile::load(disk, owner, &mut |record| replica.restore(record));
+    (replica.into_values(), file.map(|file| file.is_torn()))
 }

@@ -86,7 +86,7 @@ pub(crate) async fn at_start(
             }
         }
     }
-    Err(found).context("no other member could give the entries that are damaged here")
+    Err(found).context("no other member could give the entries that are damaged here; if this is the only copy, see docs/operate/salvage.md")
 }
 
 fn hello(identity: DirectoryOwner, token_hash: u64) -> Hello {

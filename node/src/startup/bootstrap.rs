@@ -157,7 +157,7 @@ pub(crate) async fn open(
         Err(LogError::Missing) => create(args, plane, &dir, options, lost).await,
         Err(error) if repair::is_damage(&error) => mend(args, plane, &dir, options, engine, error)
             .await
-            .with_context(|| format!("cannot open the log in {}: replace this member under a new id", dir.display())),
+            .with_context(|| format!("cannot open the log in {}", dir.display())),
         Err(error) => Err(repair::for_good(error)).with_context(|| format!("cannot open the log in {}", dir.display())),
     }
 }

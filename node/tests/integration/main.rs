@@ -22,6 +22,7 @@ mod participants;
 mod recovery;
 mod registers;
 mod replication;
+mod salvage;
 mod tls;
 mod tooling;
 mod transactions;

@@ -148,7 +148,7 @@ impl Claimed {
     }
 
     /// The index at which the chain ends.
-    fn end(&self) -> Option<u64> {
+    pub(super) fn end(&self) -> Option<u64> {
         self.runs.last().map(|(end, _)| end.index)
     }
 

@@ -115,6 +115,15 @@ fn parse_name(path: &Path) -> Option<(RunKind, RunEnd)> {
     Some((kind, RunEnd { index: index.parse().ok()?, crc: u32::from_str_radix(crc, 16).ok()? }))
 }
 
+/// The log index of the newest checkpoint in `root` according to its file names, whether or not it is readable. 0 if there is none.
+pub(crate) fn newest_named_index(root: &Path) -> std::io::Result<u64> {
+    let mut newest = 0;
+    for dir in dirs(root, is_chain)? {
+        newest = newest.max(Claimed::list(&dir)?.and_then(|chain| chain.end()).unwrap_or(0));
+    }
+    Ok(newest)
+}
+
 /// A checkpoint on disk: a full run and its incremental runs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Chain {

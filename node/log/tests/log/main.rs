@@ -2,6 +2,7 @@
 
 mod basics;
 mod repair;
+mod salvage;
 mod space;
 
 use std::collections::{BTreeMap, BTreeSet};

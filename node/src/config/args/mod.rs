@@ -115,6 +115,14 @@ pub struct Args {
     /// did not reach this member are lost
     #[arg(long, conflicts_with = "restore_from")]
     pub force_new_cluster: bool,
+    /// With --force-new-cluster, or --restore-from a data directory: if the directory is damaged, recover the writes up to the
+    /// damage and report the rest as lost
+    #[arg(long)]
+    pub accept_data_loss: bool,
+    /// With --restore-from, or --force-new-cluster at another address: this cluster replaces the one that the data is from, so it
+    /// may write to the same transaction participants. Do not use it for a copy
+    #[arg(long)]
+    pub confirm_participants: bool,
     /// Milliseconds between two heartbeats of the leader; at most a third of --election-timeout
     #[arg(long, default_value_t = 50)]
     pub heartbeat_interval: u64,
@@ -218,7 +226,10 @@ impl Args {
         let variables =
             std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
         let variables = variables.collect();
-        let around = Around { variables: &variables, file: &|path| crate::system::text::decode(&std::fs::read(path)?) };
+        let around = Around {
+            variables: &variables,
+            file: &|path| quorate_yaml::decode(&std::fs::read(path)?).map_err(std::io::Error::other),
+        };
         let read = words
             .map_err(|word| Error::raw(ErrorKind::InvalidUtf8, format!("{word:?} is not UTF-8\n")))
             .and_then(|words| Args::read(words, &around));

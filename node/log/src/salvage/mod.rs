@@ -1,0 +1,230 @@
+//! Reads as much as possible of a log that may be damaged, for recovery from a cluster's last disk.
+//!
+//! Unlike recovery at startup, salvage needs only the entries after a checkpoint, and neither votes nor earlier entries. It
+//! therefore continues at the next valid batch header. Stored values cannot pose as headers, because header checksums are salted.
+//! Salvage changes nothing on disk, and its result must not be used for voting.
+
+mod damaged_batch;
+mod runs;
+
+use bytes::Bytes;
+use quorate_raft::types::{Entry, Index, LogPosition, Recovered};
+
+use crate::disk::Disk;
+use crate::error::{DirectoryOwner, LogError};
+use crate::format::{
+    BLOCK_BYTES, BatchHeader, HEADER_BYTES, MetaSlot, SegmentHeader, batch_len_bytes, decode_records, first_batch_seed,
+};
+use crate::log::{META_NAME, failed, segment_id_of, segment_name};
+use crate::recover::{check_meta, corrupt, read_meta};
+use damaged_batch::DamagedBatch;
+use runs::Runs;
+
+/// Fills a block that the device cannot read. The value is arbitrary, but unlikely to fill a block of a stored value.
+const UNREADABLE_BYTE: u8 = 0xd7;
+
+/// The result of [`salvage_log`].
+#[derive(Debug)]
+pub struct SalvagedLog {
+    pub owner: DirectoryOwner,
+    /// The entries that follow the checkpoint without a gap. `snapshot` has the checkpoint's position, and the configuration of
+    /// the newest readable snapshot mark.
+    pub log: Recovered,
+    /// Every place where durable data is unreadable, whether or not it causes a loss.
+    pub damage: Vec<LogDamage>,
+    pub loss: Option<LogLoss>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogDamage {
+    pub file: String,
+    pub offset_bytes: u64,
+}
+
+/// The entries that the log had, or may have had, after those that were salvaged.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LogLoss {
+    pub first_index: Index,
+    /// `None` if the damage hides where the log ended.
+    pub last_index: Option<Index>,
+    /// The lost entries that are intact, but cannot be applied because an earlier entry is missing.
+    pub readable: Vec<Entry>,
+    /// Only the last batch is affected, and nothing shows that it was ever durable. A power loss during a write looks the same.
+    pub may_be_torn_write: bool,
+}
+
+/// Reads the entries after `checkpoint`, and reports those that cannot be recovered.
+///
+/// # Errors
+/// `Missing`, `Format` and `Io`; `Corrupt` if no file names the log's owner, or if an intact batch cannot be decoded.
+pub fn salvage_log<D: Disk>(disk: &mut D, checkpoint: LogPosition) -> Result<SalvagedLog, LogError> {
+    let names = disk.list().map_err(failed("listing", "."))?;
+    if !names.iter().any(|name| name == META_NAME) {
+        return Err(LogError::Missing);
+    }
+    let mut scan = Scan { runs: Runs::new(checkpoint), last_seq: None, chain: None, pending: None, damage: Vec::new() };
+    let slot = newest_slot(disk)?;
+    if slot.is_none() {
+        scan.damage.push(LogDamage { file: META_NAME.to_owned(), offset_bytes: 0 });
+    }
+    let mut owner = slot.map(|slot| slot.identity);
+    let mut ids: Vec<u64> = names.iter().filter_map(|name| segment_id_of(name)).collect();
+    ids.sort_unstable();
+    for id in ids {
+        let file = segment_name(id);
+        let bytes = read_segment(disk, &file)?;
+        let intact = SegmentHeader::decode(&bytes);
+        let header = intact.clone().or_else(|| infer_header(&bytes, id, owner?));
+        let header =
+            header.filter(|header| header.segment_id == id && *owner.get_or_insert(header.identity) == header.identity);
+        if intact.is_none() || header.is_none() {
+            scan.damage.push(LogDamage { file: file.clone(), offset_bytes: 0 });
+        }
+        match header {
+            Some(header) => scan.segment(&file, &bytes, &header)?,
+            None => scan.skip_segment(),
+        }
+    }
+    let owner = owner.ok_or_else(|| corrupt(META_NAME, 0, "neither slot nor any segment header can be read"))?;
+    Ok(scan.finish(owner, slot.map_or(0, |slot| slot.durable_seq)))
+}
+
+/// Returns `None` if the meta file is damaged. The segment headers name the owner too.
+fn newest_slot<D: Disk>(disk: &mut D) -> Result<Option<MetaSlot>, LogError> {
+    let read = read_meta(disk).and_then(|meta| {
+        disk.close(meta.file);
+        check_meta(&meta, None)
+    });
+    match read {
+        Ok((_, slot)) => Ok(Some(slot)),
+        Err(LogError::Corrupt { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads a file. After an I/O error it reads each block separately, so that a bad sector costs only its own block.
+fn read_segment<D: Disk>(disk: &mut D, name: &str) -> Result<Vec<u8>, LogError> {
+    let file = disk.open(name).map_err(failed("opening", name))?;
+    disk.sync_and_forget(file).map_err(failed("flushing", name))?;
+    let mut bytes = vec![0; disk.len_bytes(file).map_err(failed("measuring", name))? as usize];
+    if disk.read_at(file, 0, &mut bytes).is_err() {
+        for (number, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
+            if disk.read_at(file, (number * BLOCK_BYTES) as u64, block).is_err() {
+                block.fill(UNREADABLE_BYTE);
+            }
+        }
+    }
+    disk.close(file);
+    Ok(bytes)
+}
+
+/// Derives a replacement for a damaged segment header from the header of the segment's first batch.
+fn infer_header(bytes: &[u8], segment_id: u64, identity: DirectoryOwner) -> Option<SegmentHeader> {
+    let first_batch = bytes.get(BLOCK_BYTES..)?;
+    let header =
+        SegmentHeader { identity, segment_id, salt: first_batch_seed(first_batch)?.into(), first_seq: 1, chain: 0 };
+    let (batch, _) = BatchHeader::decode(first_batch, &header)?;
+    Some(SegmentHeader { first_seq: batch.seq, chain: batch.chain, ..header })
+}
+
+/// The state of a pass over all segments.
+struct Scan {
+    runs: Runs,
+    /// The sequence number of the last batch that was processed.
+    last_seq: Option<u64>,
+    /// The header checksum of that batch, if it is known.
+    chain: Option<u32>,
+    /// Invalid bytes after that batch. The next valid header shows whether they were a batch, and which entries it had.
+    pending: Option<(LogDamage, DamagedBatch)>,
+    damage: Vec<LogDamage>,
+}
+
+impl Scan {
+    fn segment(&mut self, file: &str, bytes: &[u8], segment: &SegmentHeader) -> Result<(), LogError> {
+        let place = |offset: usize| LogDamage { file: file.to_owned(), offset_bytes: offset as u64 };
+        let header_at = |offset: usize| BatchHeader::decode(bytes.get(offset..)?, segment);
+        self.reach(segment.first_seq, None, place(0));
+        let mut offset = BLOCK_BYTES;
+        while offset < bytes.len() {
+            let header = header_at(offset);
+            if let Some((header, crc)) = &header {
+                self.reach(header.seq, Some(header), place(offset));
+                self.chain = Some(*crc);
+                let body = bytes[offset + HEADER_BYTES..].get(..header.body_bytes as usize);
+                if let Some(body) = body.filter(|body| crc32c::crc32c(body) == header.body_crc) {
+                    let records = decode_records(Bytes::copy_from_slice(body));
+                    for record in records.map_err(|what| corrupt(file, offset as u64, what))? {
+                        self.runs.replay(record);
+                    }
+                    self.last_seq = Some(header.seq);
+                    offset += batch_len_bytes(body.len());
+                    continue;
+                }
+            }
+            let next =
+                (offset + BLOCK_BYTES..bytes.len()).step_by(BLOCK_BYTES).find(|offset| header_at(*offset).is_some());
+            let invalid = &bytes[offset..next.unwrap_or(bytes.len())];
+            if next.is_some() || invalid.iter().any(|byte| *byte != 0) {
+                self.pending = Some((place(offset), DamagedBatch::read(invalid, header.map(|(header, _)| header))));
+            }
+            offset = next.unwrap_or(bytes.len());
+        }
+        Ok(())
+    }
+
+    /// Accounts for everything before batch `seq`. `header` is that batch's header, or `None` at the start of a segment.
+    fn reach(&mut self, seq: u64, header: Option<&BatchHeader>, place: LogDamage) {
+        let mut expected = *self.last_seq.get_or_insert(seq - 1) + 1;
+        if let Some((damage, batch)) = self.pending.take() {
+            self.damage.push(damage);
+            // If no batch is missing, the invalid bytes are in unused space.
+            if seq > expected {
+                let summary = header.filter(|_| seq == expected + 1).map(|header| header.held_before);
+                batch.replay(summary, &mut self.runs);
+                (expected, self.chain) = (expected + 1, None);
+            }
+        } else if seq != expected && header.is_some() {
+            // A gap between segments is not evidence of damage: a deleted segment can reappear after a power loss.
+            self.damage.push(place);
+        }
+        let is_chained = header.zip(self.chain).is_none_or(|(header, chain)| header.chain == chain);
+        if seq != expected || !is_chained {
+            self.runs.interrupt(None);
+            self.chain = None;
+        }
+        self.last_seq = Some(seq - 1);
+    }
+
+    fn skip_segment(&mut self) {
+        if let Some((damage, batch)) = self.pending.take() {
+            self.damage.push(damage);
+            batch.replay(None, &mut self.runs);
+        }
+        self.runs.interrupt(None);
+        (self.last_seq, self.chain) = (None, None);
+    }
+
+    fn finish(mut self, owner: DirectoryOwner, durable_seq: u64) -> SalvagedLog {
+        let mut last_seq = self.last_seq.unwrap_or(0);
+        let mut may_be_torn_write = false;
+        if let Some((damage, batch)) = self.pending.take() {
+            last_seq += 1;
+            let exceeds_one_write = batch.exceeds_one_write;
+            if last_seq <= durable_seq || exceeds_one_write {
+                self.damage.push(damage);
+            } else {
+                may_be_torn_write = self.runs.is_complete();
+            }
+            batch.replay(None, &mut self.runs);
+            if exceeds_one_write {
+                self.runs.interrupt(None);
+            }
+        }
+        if last_seq < durable_seq {
+            self.runs.interrupt(None);
+        }
+        let (snapshot, entries, loss) = self.runs.finish();
+        let log = Recovered { snapshot, entries, incarnation: owner.incarnation, ..Recovered::default() };
+        SalvagedLog { owner, log, damage: self.damage, loss: loss.map(|loss| LogLoss { may_be_torn_write, ..loss }) }
+    }
+}

@@ -1,0 +1,134 @@
+//! Collects the entries of a damaged log in runs. A run is a sequence of entries that the log certainly held together.
+//!
+//! Damage that may hide an entry starts a new run, because entries on its two sides may belong to different leaders' logs. The
+//! last run is the end of the real log. Nothing is lost if it reaches back to the checkpoint.
+
+use quorate_raft::types::{Entry, Index, LogPosition, Payload, SnapshotMeta};
+
+use super::LogLoss;
+use crate::format::StoredRecord;
+
+pub(super) struct Runs {
+    checkpoint: LogPosition,
+    earlier: Vec<Vec<Entry>>,
+    current: Vec<Entry>,
+    /// While `current` is empty: the index that the next entry will have, or `None` if damage hides it.
+    next_index: Option<Index>,
+    mark: SnapshotMeta,
+    follows_damage: bool,
+    /// The entry after the checkpoint was appended right after damage, which may hide the mark that discarded earlier entries.
+    resumes_after_damage: bool,
+}
+
+impl Runs {
+    pub(super) fn new(checkpoint: LogPosition) -> Runs {
+        Runs {
+            checkpoint,
+            earlier: Vec::new(),
+            current: Vec::new(),
+            next_index: Some(1),
+            mark: SnapshotMeta::default(),
+            follows_damage: false,
+            resumes_after_damage: false,
+        }
+    }
+
+    /// Replays a record of an intact batch. Entries before a mark are kept, since only an older checkpoint may be readable.
+    pub(super) fn replay(&mut self, record: StoredRecord) {
+        match record {
+            StoredRecord::HardState(_) => {}
+            StoredRecord::Append(entries) => entries.into_iter().for_each(|entry| self.append(entry)),
+            StoredRecord::TruncateTo(index) => self.truncate(index),
+            StoredRecord::Mark { meta, keeps } => {
+                if !keeps && term_at(&self.current, meta.index) == Some(meta.term) {
+                    self.truncate(meta.index);
+                } else if !keeps {
+                    self.interrupt(Some(meta.index + 1));
+                }
+                self.mark = meta;
+            }
+        }
+    }
+
+    /// Records that a truncation or a mark may be missing at this point.
+    pub(super) fn note_damage(&mut self) {
+        self.follows_damage = true;
+    }
+
+    pub(super) fn append_after_damage(&mut self, entry: Entry) {
+        self.note_damage();
+        self.append(entry);
+    }
+
+    fn append(&mut self, mut entry: Entry) {
+        self.truncate(entry.index - 1);
+        if self.current.last().is_some_and(|last| last.index + 1 != entry.index) {
+            self.interrupt(None);
+        }
+        if entry.index <= self.checkpoint.index {
+            // Only the position is needed. Dropping the payload bounds memory use.
+            entry.payload = Payload::Noop;
+        } else if entry.index == self.checkpoint.index + 1 {
+            self.resumes_after_damage = self.follows_damage && entry.term >= self.checkpoint.term;
+        }
+        self.follows_damage = false;
+        self.current.push(entry);
+    }
+
+    /// Drops the entries above `index`.
+    pub(super) fn truncate(&mut self, index: Index) {
+        for run in self.earlier.iter_mut().chain([&mut self.current]) {
+            if run.last().is_some_and(|last| last.index > index) {
+                run.truncate(run.partition_point(|entry| entry.index <= index));
+            }
+        }
+        self.next_index = Some(index + 1);
+    }
+
+    /// Ends the current run. `next_index` is the index at which the log continues, if it is known.
+    pub(super) fn interrupt(&mut self, next_index: Option<Index>) {
+        self.earlier.push(std::mem::take(&mut self.current));
+        self.next_index = next_index;
+    }
+
+    fn last_index(&self) -> Option<Index> {
+        let last = self.current.last().map(|entry| entry.index).or(self.next_index.map(|next| next - 1));
+        last.map(|last| last.max(self.mark.index))
+    }
+
+    /// Whether the checkpoint and the current run together contain the whole log.
+    pub(super) fn is_complete(&self) -> bool {
+        let covered = self.checkpoint.index;
+        let joined =
+            self.current.last().filter(|_| self.current[0].index <= covered + 1).map_or(0, |entry| entry.index);
+        self.last_index().is_some_and(|last| last <= covered.max(joined))
+    }
+
+    /// Returns the checkpoint's position with the mark's configuration, the entries that follow it, and what is lost.
+    pub(super) fn finish(mut self) -> (SnapshotMeta, Vec<Entry>, Option<LogLoss>) {
+        let LogPosition { index: covered, term } = self.checkpoint;
+        let (is_complete, last_index) = (self.is_complete(), self.last_index());
+        let mut runs = if is_complete { Vec::new() } else { self.earlier };
+        runs.push(std::mem::take(&mut self.current));
+        let joining = runs.iter().rposition(|run| term_at(run, covered + 1).is_some());
+        let mut entries = joining.map(|position| runs.remove(position)).unwrap_or_default();
+        // A snapshot from the leader supersedes a log that has another term at the snapshot's index.
+        if term_at(&entries, covered).is_some_and(|logged| logged != term) && !self.resumes_after_damage {
+            entries.clear();
+        }
+        entries.retain(|entry| entry.index > covered);
+        let first_index = covered + entries.len() as u64 + 1;
+        let loss = (!is_complete && last_index.is_none_or(|last| last >= first_index)).then(|| LogLoss {
+            first_index,
+            last_index,
+            readable: runs.into_iter().flatten().filter(|entry| entry.index >= first_index).collect(),
+            may_be_torn_write: false,
+        });
+        (SnapshotMeta { index: covered, term, ..self.mark }, entries, loss)
+    }
+}
+
+fn term_at(run: &[Entry], index: Index) -> Option<u64> {
+    let position = index.checked_sub(run.first()?.index)?;
+    run.get(usize::try_from(position).ok()?).map(|entry| entry.term)
+}

@@ -1,0 +1,150 @@
+//! Salvage of a damaged log returns every entry after the checkpoint, or reports exactly which are lost.
+
+use quorate_log::format::{BLOCK_BYTES, HEADER_BYTES};
+use quorate_log::{Disk, FaultyDisk, Log, SalvagedLog, salvage_log};
+use quorate_raft::types::{Entry, LogPosition, Record, WriteSeq};
+
+use crate::{ID, Model, entry, mark, models, names_of, options, script};
+
+const FIRST_SEGMENT: &str = "wal-0000000000000001.seg";
+
+fn write(batches: impl IntoIterator<Item = Vec<Record>>) -> (FaultyDisk, Log<FaultyDisk>) {
+    let disk = FaultyDisk::new(1);
+    let mut log = Log::create(disk.clone(), options(1), ID, mark(0, 0)).expect("the disk is empty");
+    let mut numbers = (1..).map(WriteSeq);
+    for batch in batches {
+        let numbered: Vec<_> = batch.into_iter().map(|record| (numbers.next().expect("endless"), record)).collect();
+        log.append(&numbered).expect("the disk has space");
+    }
+    (disk, log)
+}
+
+fn append(term: u64, indexes: impl Iterator<Item = u64>) -> Record {
+    Record::Append(indexes.map(|index| entry(term, index, 20)).collect())
+}
+
+fn salvage(disk: &FaultyDisk, index: u64, term: u64) -> SalvagedLog {
+    salvage_log(&mut disk.clone(), LogPosition { term, index }).expect("damage is not an error")
+}
+
+fn damage_entry(disk: &FaultyDisk, term: u64, index: u64) {
+    let bytes = disk.medium(FIRST_SEGMENT).expect("the segment exists");
+    let payload = [(index * 31 + term) as u8; 20];
+    let offset = bytes.windows(payload.len()).position(|window| window == payload).expect("the entry has data");
+    disk.rot(FIRST_SEGMENT, offset, 1);
+}
+
+fn indexes(entries: &[Entry]) -> Vec<u64> {
+    entries.iter().map(|entry| entry.index).collect()
+}
+
+/// Every header and the first records of each batch, and a sample of the other bytes.
+fn offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
+    let starts_structure = |offset: usize| bytes[offset / BLOCK_BYTES * BLOCK_BYTES] == b'Q';
+    (0..bytes.len()).filter(move |offset| {
+        let within = offset % BLOCK_BYTES;
+        offset.is_multiple_of(997)
+            || (starts_structure(*offset)
+                && (within.is_multiple_of(41) || within >= HEADER_BYTES)
+                && within < HEADER_BYTES + 72)
+    })
+}
+
+fn check(found: &SalvagedLog, expected: &Model, place: &str) {
+    assert_eq!(found.owner, ID, "{place}");
+    let Some(loss) = &found.loss else { return assert_eq!(found.log.entries, expected.entries, "{place}") };
+    assert!(expected.entries.starts_with(&found.log.entries), "{place}: an entry of another leader's log was returned");
+    assert_eq!(loss.first_index, expected.mark.index + found.log.entries.len() as u64 + 1, "{place}");
+    let last = expected.entries.last().map_or(expected.mark.index, |entry| entry.index);
+    assert!(loss.last_index.is_none_or(|reported| reported == last), "{place}: {loss:?}");
+}
+
+#[test]
+fn any_damaged_byte_yields_all_entries_or_an_exact_loss() {
+    let (mut complete, mut lossy) = (0, 0);
+    for batches in [5, 9, 13, 15, 17] {
+        let records =
+            script().into_iter().take(batches).map(|batch| batch.into_iter().map(|(_, record)| record).collect());
+        let ((disk, mut log), expected) = (write(records), models().swap_remove(batches));
+        log.seal_tail().expect("the disk works");
+        for name in names_of(&disk).iter().filter(|name| name.ends_with(".seg") || *name == "meta") {
+            for offset in offsets(&disk.medium(name).expect("the file exists")) {
+                disk.rot(name, offset, 1 << (offset % 8));
+                let found = salvage(&disk, expected.mark.index, expected.mark.term);
+                check(&found, &expected, &format!("{batches} batches, {name} at byte {offset}"));
+                *if found.loss.is_some() { &mut lossy } else { &mut complete } += 1;
+                disk.rot(name, offset, 1 << (offset % 8));
+            }
+        }
+    }
+    assert!(lossy > 50 && complete > lossy, "{complete} complete and {lossy} lossy results");
+}
+
+#[test]
+fn a_damaged_entry_is_a_loss_only_above_the_checkpoint() {
+    let (disk, _log) = write([vec![append(1, 1..=6)], vec![append(1, 7..=9)]]);
+    damage_entry(&disk, 1, 4);
+    let covered = salvage(&disk, 4, 1);
+    assert_eq!((indexes(&covered.log.entries), covered.loss, covered.damage.len()), (vec![5, 6, 7, 8, 9], None, 1));
+
+    let found = salvage(&disk, 2, 1);
+    let loss = found.loss.expect("entry 4 is needed");
+    assert_eq!(indexes(&found.log.entries), [3]);
+    assert_eq!((loss.first_index, loss.last_index, loss.may_be_torn_write), (4, Some(9), false));
+    assert_eq!(indexes(&loss.readable), [5, 6, 7, 8, 9]);
+}
+
+#[test]
+fn a_damaged_last_batch_may_be_a_torn_write_until_it_is_recorded_as_durable() {
+    for is_sealed in [false, true] {
+        let (disk, mut log) = write([vec![append(1, 1..=3)], vec![append(1, 4..=5)]]);
+        if is_sealed {
+            log.seal_tail().expect("the disk works");
+        }
+        damage_entry(&disk, 1, 5);
+        let loss = salvage(&disk, 0, 0).loss.expect("entry 5 is unreadable");
+        assert_eq!((loss.first_index, loss.last_index, loss.may_be_torn_write), (5, Some(5), !is_sealed));
+    }
+}
+
+#[test]
+fn damage_to_the_last_two_batches_is_not_a_torn_write() {
+    let (disk, _log) = write([vec![append(1, 1..=3)], vec![append(1, 4..=5)]]);
+    disk.rot(FIRST_SEGMENT, 2 * BLOCK_BYTES + HEADER_BYTES + 1, 1);
+    disk.rot(FIRST_SEGMENT, 3 * BLOCK_BYTES, 1);
+    let loss = salvage(&disk, 0, 0).loss.expect("the last batch is unreadable");
+    assert_eq!((loss.first_index, loss.last_index, loss.may_be_torn_write), (4, None, false));
+}
+
+#[test]
+fn entries_of_different_leaders_are_not_joined_across_damage() {
+    let (disk, _log) =
+        write([vec![append(1, 1..=5)], vec![Record::TruncateTo(3), append(2, 4..=5)], vec![append(2, 6..=6)]]);
+    damage_entry(&disk, 2, 4);
+    assert_eq!(indexes(&salvage(&disk, 0, 0).log.entries), [1, 2, 3]);
+}
+
+#[test]
+fn entries_after_a_snapshot_survive_damage_to_its_mark() {
+    let (disk, _log) = write([vec![append(1, 1..=5)], vec![Record::SnapshotMark(mark(4, 2))], vec![append(2, 5..=6)]]);
+    disk.rot(FIRST_SEGMENT, 3 * BLOCK_BYTES + HEADER_BYTES + 8, 1);
+    let found = salvage(&disk, 4, 2);
+    assert_eq!((found.log.entries, found.loss, found.damage.len()), (vec![entry(2, 5, 20), entry(2, 6, 20)], None, 1));
+}
+
+#[test]
+fn entries_before_the_mark_replace_an_unreadable_checkpoint() {
+    let (disk, _log) = write([vec![append(1, 1..=5)], vec![Record::SnapshotMark(mark(4, 1))]]);
+    let found = salvage(&disk, 2, 1);
+    assert_eq!((indexes(&found.log.entries), found.loss), (vec![3, 4, 5], None));
+}
+
+#[test]
+fn a_missing_last_segment_is_a_loss_of_unknown_size() {
+    let (disk, mut log) = write((2..=6).map(|index| vec![Record::Append(vec![entry(1, index - 1, 30_000)])]));
+    log.seal_tail().expect("the disk works");
+    let last = names_of(&disk).into_iter().rfind(|name| name.ends_with(".seg")).expect("there are segments");
+    disk.clone().remove(&last).expect("the segment exists");
+    let loss = salvage(&disk, 0, 0).loss.expect("the last entry is missing");
+    assert_eq!((loss.last_index, loss.may_be_torn_write), (None, false));
+}
