@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::Result;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use quorate_client::{Client, ClientConfig, Connection, Pem};
+
+use crate::usage::UsageError;
 
 const HEADING: &str = "Connection";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
@@ -67,11 +69,13 @@ fn given(value: &Option<String>) -> Option<String> {
     value.clone().filter(|value| !value.is_empty())
 }
 
-fn duration(flag: &str, value: &Option<String>) -> Result<Option<Duration>> {
+fn duration(flag: &str, value: &Option<String>) -> Result<Option<Duration>, UsageError> {
     let Some(text) = given(value) else { return Ok(None) };
-    let duration = quorate_duration::parse(&text).map_err(|error| anyhow!("--{flag}: {error}"))?;
-    ensure!(!duration.is_zero(), "--{flag} {text}: use a positive duration, such as 5s");
-    Ok(Some(duration))
+    match quorate_duration::parse(&text) {
+        Ok(Duration::ZERO) => Err(UsageError::new(format!("--{flag} {text}: use a positive duration, such as 5s"))),
+        Ok(duration) => Ok(Some(duration)),
+        Err(error) => Err(UsageError::new(format!("--{flag}: {error}"))),
+    }
 }
 
 impl ConnectionArgs {
@@ -130,7 +134,12 @@ impl ConnectionArgs {
     }
 
     pub async fn connect(&self) -> Result<Connection> {
-        Ok(Connection::open(self.config()?).await?)
+        let config = self.config()?;
+        if !config.endpoints.is_empty() {
+            let endpoints = config.endpoints.clone();
+            ClientConfig { endpoints, ..ClientConfig::default() }.urls().map_err(UsageError::new)?;
+        }
+        Ok(Connection::open(config).await?)
     }
 
     /// A client with `--command-timeout`.

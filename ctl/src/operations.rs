@@ -5,32 +5,119 @@ use quorate_client::{Transaction, Txn};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 
+use crate::usage::UsageError;
+
 pub(crate) const HELP: &str = "\
 Conditions:
   if KEY=VALUE             the key has this value
+  if KEY!=VALUE            the key exists and has another value
   unless KEY               the key does not exist
-  unchanged KEY=REVISION   the key was last written at this revision
+  unchanged KEY=REVISION   the key was last written at this revision, or does not exist if it is 0
+If a key or value could be mistaken for an operator, pass three arguments: KEY = VALUE.
 Operations:
   get KEY, put KEY=VALUE, del KEY";
 
-/// Consumes pairs of words, up to the end or the first verb for which `ends` is true.
+/// Operators of other languages. An argument that contains one is refused instead of being read as an unusual key or value.
+const OTHER_COMPARISONS: [&str; 6] = ["==", ">=", "<=", " =", " !=", "~="];
+const OTHER_ASSIGNMENTS: [&str; 6] = ["+=", "-=", "*=", ":=", " =", "!="];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Operator {
+    Equal,
+    NotEqual,
+}
+
+/// Consumes `KEY=VALUE` or `KEY!=VALUE` in one word, or in three words that are taken literally.
+fn operands<'a>(verb: &str, words: &mut &'a [String]) -> Result<(&'a str, Operator, &'a str)> {
+    if let [key, operator, value, rest @ ..] = *words
+        && ["=", "!="].contains(&operator.as_str())
+    {
+        *words = rest;
+        return Ok((key, if operator == "=" { Operator::Equal } else { Operator::NotEqual }, value));
+    }
+    let word = argument(verb, words)?;
+    let form = if verb == "unchanged" { "KEY=REVISION" } else { "KEY=VALUE" };
+    // A revision contains no equals sign, so the key may.
+    let position = if verb == "unchanged" { word.rfind('=') } else { word.find('=') };
+    let refused = if verb == "put" { OTHER_ASSIGNMENTS } else { OTHER_COMPARISONS };
+    let found = match position {
+        Some(position) => {
+            let (through, from) = (&word[..=position], &word[position..]);
+            let is_reversed = |operator: &&str| from.strip_prefix(*operator).is_some_and(is_number);
+            let adjacent = refused
+                .into_iter()
+                .find(|operator| through.ends_with(operator) || (verb != "put" && from.starts_with(operator)));
+            adjacent.or_else(|| ["=>", "=<"].into_iter().find(is_reversed).filter(|_| verb != "put"))
+        }
+        None => ["<>", "<", ">"].into_iter().find(|operator| word.contains(operator)),
+    };
+    if let Some(operator) = found {
+        let supported = match verb {
+            "if" => "values are bytes, so use = or !=",
+            "put" => "use = without spaces to set the whole value",
+            _ => "use = without spaces",
+        };
+        let literal = form.replace('=', " = ");
+        bail!(
+            "{verb} {word}: {operator:?} is not supported: {supported}, or write {verb} {literal} to pass it literally"
+        );
+    }
+    let position = position.with_context(|| format!("{verb} {word}: write {verb} {form}"))?;
+    let (key, value) = (&word[..position], &word[position + 1..]);
+    Ok(key.strip_suffix('!').map_or((key, Operator::Equal, value), |key| (key, Operator::NotEqual, value)))
+}
+
+fn is_number(text: &str) -> bool {
+    text.trim().parse::<i64>().is_ok()
+}
+
+fn argument<'a>(verb: &str, words: &mut &'a [String]) -> Result<&'a str> {
+    Ok(words.split_off_first().with_context(|| format!("{verb}: its argument is missing"))?)
+}
+
+/// Whether the argument of `unless` is more likely a comparison than a key.
+fn is_comparison(word: &str) -> bool {
+    let is_operator = |character| "=<>".contains(character);
+    let compares_number = word.rsplit_once(is_operator).is_some_and(|(_, operand)| is_number(operand));
+    compares_number || ["!=", "==", ">=", "<="].iter().any(|operator| word.trim_end_matches('=').contains(operator))
+}
+
+/// Consumes clauses, up to the end or the first verb for which `ends` is true.
 fn clauses(words: &mut &[String], ends: fn(&str) -> bool, allows_call: bool) -> Result<Txn> {
     let mut txn = Txn::new();
-    while let Some(verb) = words.first().filter(|verb| !ends(verb)) {
-        let word = words.get(1).with_context(|| format!("{verb}: its argument is missing"))?;
-        let pair = || word.split_once('=').with_context(|| format!("{verb} {word}: write {verb} KEY=VALUE"));
+    while let Some((verb, rest)) = words.split_first().filter(|(verb, _)| !ends(verb)) {
+        *words = rest;
         txn = match verb.as_str() {
-            "if" => txn.if_value(pair()?.0, pair()?.1),
-            "unless" => txn.if_absent(word),
+            "if" => match operands(verb, words)? {
+                (key, Operator::Equal, value) => txn.if_value(key, value),
+                (key, Operator::NotEqual, value) => {
+                    txn.compare(key, CompareResult::NotEqual, TargetUnion::Value(value.to_owned().into()))
+                }
+            },
+            "unless" => {
+                let key = argument(verb, words)?;
+                ensure!(
+                    !is_comparison(key),
+                    "unless {key}: unless tests that a key does not exist: write if KEY!=VALUE to compare a value, or \
+                     unchanged '{key}' = 0 if this is the key"
+                );
+                txn.if_absent(key)
+            }
             "unchanged" => {
-                let parsed = word.rsplit_once('=').and_then(|(key, revision)| Some((key, revision.parse().ok()?)));
-                let (key, revision) = parsed.with_context(|| format!("{verb} {word}: write {verb} KEY=REVISION"))?;
+                let (key, operator, revision) = operands(verb, words)?;
+                let parsed = revision.parse().ok().filter(|number| *number >= 0 && operator == Operator::Equal);
+                let revision = parsed.with_context(|| format!("unchanged {key}: write unchanged KEY=REVISION"))?;
                 txn.compare(key, CompareResult::Equal, TargetUnion::ModRevision(revision))
             }
-            "get" => txn.get(word),
-            "put" => txn.put(pair()?.0, pair()?.1),
-            "del" => txn.delete(word),
+            "get" => txn.get(argument(verb, words)?),
+            "put" => {
+                let (key, operator, value) = operands(verb, words)?;
+                ensure!(operator == Operator::Equal, "put {key} != {value}: write put KEY=VALUE");
+                txn.put(key, value)
+            }
+            "del" => txn.delete(argument(verb, words)?),
             "call" if allows_call => {
+                let word = argument(verb, words)?;
                 let (statement, parameters) = word.split_once('=').unwrap_or((word, "[]"));
                 serde_json::from_str::<Vec<serde_json::Value>>(parameters)
                     .with_context(|| format!("call {word}: write the parameters as a JSON array"))?;
@@ -41,25 +128,27 @@ fn clauses(words: &mut &[String], ends: fn(&str) -> bool, allows_call: bool) -> 
             ),
             _ => bail!("{verb}: use if, unless, unchanged, get, put, del or one else"),
         };
-        *words = &words[2..];
     }
     Ok(txn)
 }
 
-pub(crate) fn txn(mut words: &[String]) -> Result<TxnRequest> {
-    let then = clauses(&mut words, |verb| verb == "else", false)?;
-    let otherwise = TxnRequest::from(clauses(&mut words.get(1..).unwrap_or_default(), |_| false, false)?);
-    ensure!(otherwise.compare.is_empty(), "else: put all conditions before it");
+pub(crate) fn txn(mut words: &[String]) -> Result<TxnRequest, UsageError> {
+    let then = clauses(&mut words, |verb| verb == "else", false).map_err(UsageError::new)?;
+    let otherwise = clauses(&mut words.get(1..).unwrap_or_default(), |_| false, false).map_err(UsageError::new)?;
+    let otherwise = TxnRequest::from(otherwise);
+    if !otherwise.compare.is_empty() {
+        return Err(UsageError::new("else: put all conditions before it"));
+    }
     Ok(TxnRequest { failure: otherwise.success, ..then.into() })
 }
 
-pub(crate) fn transaction(mut words: &[String]) -> Result<Transaction> {
+pub(crate) fn transaction(mut words: &[String]) -> Result<Transaction, UsageError> {
     let mut transaction = Transaction::new();
     while let Some(word) = words.split_off_first() {
-        let name = word
-            .strip_suffix(':')
-            .with_context(|| format!("{word}: name a participant first, as in stock: {word} …"))?;
-        transaction = transaction.on(name, clauses(&mut words, |verb| verb.ends_with(':'), true)?);
+        let unnamed = || UsageError::new(format!("{word}: name a participant first, as in stock: {word} …"));
+        let name = word.strip_suffix(':').ok_or_else(unnamed)?;
+        let share = clauses(&mut words, |verb| verb.ends_with(':'), true).map_err(UsageError::new)?;
+        transaction = transaction.on(name, share);
     }
     Ok(transaction)
 }
@@ -83,6 +172,40 @@ mod tests {
             .on("pg", Txn::new().put("f#0", "[1]"));
         let parsed = transaction(&words("a: if k=5 del b: pg: call f=[1]")).unwrap();
         assert_eq!(ExecuteRequest::from(parsed), expected.into());
+    }
+
+    #[test]
+    fn inequality_is_evaluated() {
+        let differs = Txn::new().compare("stock", CompareResult::NotEqual, TargetUnion::Value("0".into()));
+        for text in ["if stock!=0", "if stock != 0"] {
+            assert_eq!(txn(&words(text)).unwrap(), differs.clone().into(), "{text}");
+        }
+    }
+
+    #[test]
+    fn other_operators_are_refused() {
+        let conditions =
+            ["stock>=1", "stock<=1", "stock==5", "stock>1", "stock<>1", "stock=>1", "stock!==1", "stock = 5"];
+        let others = [
+            ["put", "stock-=1"],
+            ["put", "stock+=1"],
+            ["unless", "stock=0"],
+            ["unless", "a!=b"],
+            ["unchanged", "k>=5"],
+        ];
+        for clause in conditions.map(|condition| ["if", condition]).into_iter().chain(others) {
+            let message = txn(&clause.map(str::to_owned)).unwrap_err().to_string();
+            assert!(message.starts_with(&clause.join(" ")), "{message}");
+        }
+        assert!(txn(&words("unchanged k!=5")).is_err());
+    }
+
+    #[test]
+    fn keys_and_values_may_contain_operator_characters() {
+        let expected =
+            Txn::new().if_value("a>", "=5").if_value("page", "<b>").if_absent("ns=prod/lock").if_absent("YQ==");
+        let parsed = txn(&words("if a> = =5 if page=<b> unless ns=prod/lock unless YQ== put a+ = 1 put b==1"));
+        assert_eq!(parsed.unwrap(), expected.put("a+", "1").put("b", "=1").into());
     }
 
     #[test]

@@ -45,12 +45,14 @@ fn keys_are_read_and_written_with_every_guarantee() {
 #[test]
 fn invalid_input_is_named_and_changes_nothing() {
     let steps = [
-        ("quoratectl put k", 1, "VALUE is missing"),
+        ("quoratectl put k", 2, "VALUE is missing"),
         ("quoratectl put k v --fence ''", 2, "--fence"),
         ("quoratectl put k v --ack SOME", 1, "SOME"),
+        ("quoratectl txn if 'k>=1' put k=2", 2, "values are bytes"),
+        ("quoratectl put n 5 && quoratectl txn if 'n!=0' del n", 0, "OK\nSUCCESS\n"),
         ("quoratectl put k v --lease xyz", 2, "hexadecimal"),
-        ("quoratectl put k v --command-timeout 5", 1, "--command-timeout"),
-        ("quoratectl put k v --endpoints localhost:99999", 1, "invalid port"),
+        ("quoratectl put k v --command-timeout 5", 2, "--command-timeout"),
+        ("quoratectl put k v --endpoints localhost:99999", 2, "invalid port"),
         (
             "echo ${ETCDCTL_ENDPOINTS#*//} > endpoints; ETCDCTL_ENDPOINTS= quoratectl put k v --secret-dir . --insecure-transport=false",
             1,
