@@ -12,6 +12,7 @@ use crate::history::Kv;
 
 /// One acknowledged put.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Ack {
     pub key: String,
     pub value: String,

@@ -1,4 +1,9 @@
 //! Checks fencing tokens: once a new lock holder has written, no earlier holder may write.
+//!
+//! Holders of a shared lock or a semaphore may overlap. An older holder that writes after a newer holder's first write held the lock
+//! together with the newer holder, so the number of such holders must respect the limit of each of them.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::KeyChange;
 
@@ -12,22 +17,64 @@ pub struct LateHolder {
     pub newer: i64,
 }
 
+/// What is known about the moment of a holder's first write.
+struct Overlap {
+    /// The tokens of the older holders that still held the lock.
+    older: BTreeSet<i64>,
+    /// The lowest limit of the holder and those older holders.
+    limit: usize,
+}
+
 /// Checks the changes of `key` in order. Each value starts with its writer's fencing token and a space; other values
 /// are skipped. Returns the number of writes checked.
 ///
 /// # Errors
 /// The first write with a stale token.
 pub fn check(changes: &[KeyChange], key: &str) -> Result<usize, LateHolder> {
-    let (mut newer, mut judged) = (0, 0);
+    let (mut holders, mut judged) = (BTreeMap::<i64, Overlap>::new(), 0);
     for change in changes.iter().filter(|change| change.key == key) {
-        let value = change.kv.as_ref().map_or("", |kv| &kv.value);
-        let Some(token) = value.split(' ').next().and_then(|token| token.parse().ok()) else { continue };
-        if token < newer {
-            return Err(LateHolder { key: key.to_owned(), revision: change.revision, token, newer });
+        let Some((token, limit)) = change.kv.as_ref().and_then(|kv| token(&kv.value)) else { continue };
+        for (&newer, overlap) in holders.range_mut(token..).rev().filter(|(newer, _)| **newer != token) {
+            overlap.older.insert(token);
+            overlap.limit = overlap.limit.min(limit);
+            if overlap.older.len() >= overlap.limit {
+                return Err(LateHolder { key: key.to_owned(), revision: change.revision, token, newer });
+            }
         }
-        (newer, judged) = (token, judged + 1);
+        holders.entry(token).or_insert(Overlap { older: BTreeSet::new(), limit });
+        judged += 1;
     }
     Ok(judged)
+}
+
+/// Checks that there is something for [`check`] to judge, so that a misspelled key cannot pass as valid.
+///
+/// # Errors
+/// The history has no write to `key`, or none with a token.
+pub fn require_tokens(changes: &[KeyChange], key: &str) -> Result<(), String> {
+    let mut values =
+        changes.iter().filter(|change| change.key == key).filter_map(|change| Some(&change.kv.as_ref()?.value));
+    let first = values
+        .clone()
+        .next()
+        .ok_or_else(|| format!("--fenced {key}: the history never writes this key; check its spelling"))?;
+    if values.any(|value| token(value).is_some()) {
+        return Ok(());
+    }
+    Err(format!(
+        "--fenced {key}: no value has a fencing token (the first is {first:?}); begin each with the token and a space"
+    ))
+}
+
+/// Parses `TOKEN`, `TOKEN.shared` or `TOKEN.maxN` into the token and the most holders that its lock admits.
+fn token(value: &str) -> Option<(i64, usize)> {
+    let word = value.split(' ').next()?;
+    let (token, limit) = match word.split_once('.') {
+        None => (word, 1),
+        Some((token, "shared")) => (token, usize::MAX),
+        Some((token, suffix)) => (token, suffix.strip_prefix("max")?.parse().ok()?),
+    };
+    Some((token.parse().ok()?, limit))
 }
 
 #[cfg(test)]
@@ -48,5 +95,16 @@ mod tests {
         let late = [held, vec![put(7, "a", "5 z")]].concat();
         let found = LateHolder { key: "a".to_owned(), revision: 7, token: 5, newer: 7 };
         assert_eq!(check(&late, "a"), Err(found));
+        for (tokens, is_valid) in [
+            (&["7.shared", "6.shared", "5.shared"][..], true),
+            (&["7.shared", "5"], false),
+            (&["7", "5.shared"], false),
+            (&["6.max2", "5.max2", "7.max2", "5.max2"], true),
+            (&["7.max2", "6.max2", "5.max2"], false),
+            (&["7.shared", "6.shared", "5.max2"], false),
+        ] {
+            let writes: Vec<_> = (2..).zip(tokens).map(|(revision, token)| put(revision, "a", token)).collect();
+            assert_eq!(check(&writes, "a").is_ok(), is_valid, "{tokens:?}");
+        }
     }
 }

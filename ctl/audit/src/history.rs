@@ -2,7 +2,8 @@
 //!
 //! A history has one JSON value per line. Lines may be in any order, except that a call's `invoke` precedes its result
 //! and a `watch` precedes its `watched` lines. All clients draw `order` from one shared counter, so a call that
-//! returned at 7 ended before a call that was invoked at 8 began.
+//! returned at 7 ended before a call that was invoked at 8 began. Unknown fields are errors, because a misspelled optional
+//! field would change the verdict.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// A request to the store, or an operation inside a transaction.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
     Put {
         key: String,
@@ -44,6 +45,7 @@ pub enum Call {
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct KeyCompare {
     pub key: String,
     pub relation: Relation,
@@ -70,6 +72,7 @@ pub enum Target {
 
 /// A key as clients see it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Kv {
     pub key: String,
     pub value: String,
@@ -80,7 +83,7 @@ pub struct Kv {
 
 /// The store's response. `revision` comes from the response header.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Answer {
     Put { revision: i64 },
     DeleteRange { revision: i64, deleted: i64 },
@@ -111,6 +114,7 @@ impl Answer {
 
 /// One change to one key: a put with the resulting key-value pair, or a delete.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct KeyChange {
     pub revision: i64,
     pub key: String,
@@ -153,6 +157,7 @@ impl Operation {
 
 /// One watcher's request and the responses that it received.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct WatchLog {
     pub id: u64,
     pub key: String,
@@ -170,6 +175,7 @@ pub struct WatchLog {
 
 /// One response of a watch. Without events it is a progress notification.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Batch {
     pub revision: i64,
     #[serde(default)]
@@ -181,6 +187,7 @@ pub struct Batch {
 
 /// The state before the first call. The default is an empty store at revision 1.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Start {
     pub revision: i64,
     pub kvs: Vec<Kv>,
@@ -194,7 +201,7 @@ impl Default for Start {
 
 /// One line of a recording.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Line {
     Start(Start),
     Invoke {

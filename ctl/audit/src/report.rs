@@ -22,6 +22,9 @@ fn read(reader: FileReader, path: &str) -> Result<String, CheckFailure> {
 pub fn check_history(reader: FileReader, path: &str, fenced_key: Option<&str>) -> Result<String, CheckFailure> {
     let history =
         History::parse(&read(reader, path)?).map_err(|e| CheckFailure::CannotJudge(format!("{path}: {e}")))?;
+    if let Some(key) = fenced_key {
+        fences::require_tokens(&history.changes, key).map_err(CheckFailure::CannotJudge)?;
+    }
     let covered = strict::check(&history).map_err(|violation| failed(&violation))?;
     let events = watch_rules::check(&history).map_err(|broken| CheckFailure::Broken(broken.to_string()))?;
     let fenced = match fenced_key {
@@ -67,6 +70,37 @@ pub fn check_acks(reader: FileReader, acks_path: &str, stored_path: &str) -> Res
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const HISTORY: &str = r#"{"invoke":{"id":1,"client":1,"order":1,"call":{"put":{"key":"stock","value":"7 40"}}}}
+        {"return":{"id":1,"order":2,"answer":{"put":{"revision":2}}}}
+        {"change":{"revision":2,"key":"stock","kv":{"key":"stock","value":"7 40","create_revision":2,"mod_revision":2,"version":1}}}
+        {"final":{"revision":2}}"#;
+
+    /// The reason why `history` gets no verdict. The reader returns its argument, so the text is passed as the path.
+    fn refusal(history: &str, fenced_key: Option<&str>) -> Option<String> {
+        match check_history(|text| Ok(text.to_owned()), history, fenced_key) {
+            Err(CheckFailure::CannotJudge(reason)) => Some(reason),
+            Ok(_) | Err(CheckFailure::Broken(_)) => None,
+        }
+    }
+
+    #[test]
+    fn an_unknown_field_at_any_depth_gets_no_verdict() {
+        assert_eq!(refusal(HISTORY, None), None);
+        for field in [r#""client""#, r#""value""#, r#""revision""#, r#""kv""#, r#""version""#] {
+            let reason = refusal(&HISTORY.replacen(field, &format!(r#""typo":1,{field}"#), 1), None);
+            assert!(reason.is_some_and(|reason| reason.contains("unknown field `typo`")), "beside {field}");
+        }
+    }
+
+    #[test]
+    fn a_fenced_key_without_tokens_gets_no_verdict() {
+        assert_eq!(refusal(HISTORY, Some("stock")), None);
+        assert!(refusal(HISTORY, Some("Stock")).is_some_and(|reason| reason.contains("never writes")));
+        assert!(
+            refusal(&HISTORY.replace("7 40", "many"), Some("stock")).is_some_and(|reason| reason.contains("\"many\""))
+        );
+    }
 
     #[test]
     fn an_incomplete_history_is_not_reported_as_a_violation() {

@@ -1,4 +1,4 @@
-//! `check-history`.
+//! `check-history`: checks a recorded history of client calls for consistency violations.
 
 use std::process::ExitCode;
 
