@@ -82,7 +82,7 @@ mod tests {
     async fn the_default_address_serves_both_families() {
         let has_v6 = std::net::TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
         let listener = listen((Ipv4Addr::UNSPECIFIED, 0).into()).await.expect("a port is free");
-        let port = listener.local_addr().expect("it is bound").port();
+        let port = listener.local_addr().expect("the listener is bound").port();
         TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("IPv4 is served");
         if has_v6 {
             TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.expect("IPv6 is served");

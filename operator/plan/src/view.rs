@@ -93,7 +93,7 @@ impl<'a> ClusterView<'a> {
             .or_else(|| told().max_by_key(|w| (w.config_at, w.record.as_str())).filter(is_current))
     }
 
-    /// Whether the pod proves that the member's process is not running, and nothing has heard from it. Silence alone is no proof.
+    /// Whether the pod proves that the member's process is not running, and no member has heard from it. Silence alone is not proof.
     pub fn is_proven_down(&self, record: &MemberRecord) -> bool {
         let Some(pod) = &record.pod else { return false };
         let is_heard = |leader: &ConfirmedLeader<'_>| record.member_id.is_some_and(|id| leader.is_reachable(id));
@@ -152,7 +152,7 @@ impl<'a> ClusterView<'a> {
                     Some(why) => format!("{reason}: {why}"),
                     None => reason,
                 };
-                // A clean exit says nothing.
+                // A clean exit does not explain why the member is down.
                 match pod.last_exit.as_deref().filter(|exit| *exit != "Completed" && !reason.contains(exit)) {
                     Some(exit) => format!("{reason}, last exit {exit}, {} restarts", pod.restarts),
                     None => reason,
@@ -251,7 +251,7 @@ impl<'a> ConfirmedLeader<'a> {
         self.lag(id).is_some()
     }
 
-    /// Durable at that member, as the leader verified it.
+    /// The highest log index that is durable at the member, as verified by the leader.
     pub fn matched(&self, id: MemberId) -> u64 {
         self.progress(id).map_or(0, |p| p.matched)
     }

@@ -253,7 +253,7 @@ mod tests {
                 .domains
         };
         assert_eq!((of("--zones=3"), of("--zones=2"), of("--zones=5")), (vec![2, 2, 1], vec![3, 2], vec![1; 5]));
-        let table = told("--members 5 --node 0.999 --zones 3 --zone 99.95%").expect("it is right");
+        let table = told("--members 5 --node 0.999 --zones 3 --zone 99.95%").expect("the arguments are valid");
         let may_fail: Vec<&str> = table.lines().filter_map(|line| line.get(39..40)).collect();
         assert_eq!(may_fail, ["M", "0", "0", "1", "1", "2", "2", "3", "3", "4", "M", "4", "2", "2", "1", "0"]);
     }

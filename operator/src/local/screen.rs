@@ -28,7 +28,7 @@ pub(super) struct Screen {
     endpoints: PathBuf,
     /// The client in the suggested command. Without it, the command uses curl.
     etcdctl: Option<PathBuf>,
-    /// Lines of the last drawing.
+    /// The number of lines that were last drawn.
     drawn_lines: usize,
     news: Vec<String>,
     /// The last line printed for each member and each of `OTHER_KEYS`, when the output is not a terminal.
@@ -294,6 +294,6 @@ mod tests {
         assert!(screen.changed("ready", "Ready: 3 members".into()).is_none());
         assert!(screen.changed("ready", "Ready: 5 members".into()).is_some());
         assert!(screen.changed("ready", String::new()).is_none());
-        assert!(screen.changed("ready", "Ready: 5 members".into()).is_some(), "ready again is news");
+        assert!(screen.changed("ready", "Ready: 5 members".into()).is_some(), "becoming ready again prints a line");
     }
 }

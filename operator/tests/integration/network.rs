@@ -88,8 +88,8 @@ fn lets_through(rule: &NetworkPolicyIngressRule, own: &str, from: &From, port: i
 
 fn may(policy: &NetworkPolicy, from: &From, port: i32) -> bool {
     let spec = policy.spec.as_ref().expect("a policy has a spec");
-    let own = policy.metadata.namespace.as_deref().expect("it has a namespace");
-    let member = spec.pod_selector.as_ref().expect("it selects pods");
+    let own = policy.metadata.namespace.as_deref().expect("the policy has a namespace");
+    let member = spec.pod_selector.as_ref().expect("the policy selects pods");
     assert!(selects(member, &pairs(MEMBER)), "the policy selects the members");
     assert!(!selects(member, &pairs(NAMESAKE)), "the policy does not select another cluster's members");
     assert_eq!(spec.policy_types.as_deref(), Some(&["Ingress".to_owned()][..]));
@@ -194,10 +194,10 @@ fn policy_records_the_operator_namespace_and_exists_only_if_enabled() {
 fn documented_egress_policy_allows_peer_traffic() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operate/network.md");
     let page = std::fs::read_to_string(page).expect("the page exists");
-    let text = page.split("```yaml\n").find(|block| block.contains("[Egress]")).expect("it has the policy");
+    let text = page.split("```yaml\n").find(|block| block.contains("[Egress]")).expect("the page contains the policy");
     let documented: NetworkPolicy =
         serde_yaml_ng::from_str(text.split("```").next().unwrap_or_default()).expect("a NetworkPolicy");
-    let documented = documented.spec.expect("it says something");
+    let documented = documented.spec.expect("the policy has a spec");
     let facts =
         RecordFacts { name: "orders-b", start: None, template_hash: "", is_voter: true, others: &[], succeeds: None };
     let made = serde_json::to_value(member_pod::template(&cluster(|_| {}), facts)).expect("plain data");

@@ -406,5 +406,5 @@ fn endpoint_slice_is_rewritten_only_when_its_target_changes() {
     assert!(!all_there(&[], &known) && all_there(&[], &nobody), "a slice without endpoints may be absent");
     let mut elsewhere = known.clone();
     elsewhere[0].metadata.labels.get_or_insert_default().clear();
-    assert!(!all_there(&known, &elsewhere), "it belongs to no Service");
+    assert!(!all_there(&known, &elsewhere), "the slice belongs to no Service");
 }

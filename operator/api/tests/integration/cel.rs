@@ -55,7 +55,7 @@ fn update_refused(old: &ConsistentCluster, new: &ConsistentCluster, words: &[&st
 }
 
 fn accepted(cluster: &ConsistentCluster) {
-    validate_cel(cluster).expect("it is accepted");
+    validate_cel(cluster).expect("the spec is accepted");
 }
 
 #[test]

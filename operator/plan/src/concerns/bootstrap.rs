@@ -68,7 +68,7 @@ fn start_seed(pass: &mut Pass<'_>, seed: &MemberRecord) -> Next {
     let volume = pass.view.volume(seed);
     let is_usable = volume.is_some_and(|volume| volume.deletion == Deletion::No);
     if !is_usable && seed.running == Running::Started && pass.cluster.seed_source().is_some() {
-        // It would start on the next volume before that is restored.
+        // A running seed would start on its next volume before the backup is restored into that volume.
         return act(ObjectStep::StopMember { record: record_ref(seed) });
     }
     let Some(volume) = volume else { return act(ObjectStep::CreateVolume { record: record_ref(seed) }) };

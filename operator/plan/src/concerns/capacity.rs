@@ -46,7 +46,7 @@ fn stays(pass: &Pass<'_>, voter: &MemberRecord) -> bool {
     voter.retirement.is_none() && pass.replaced.is_none_or(|replaced| replaced.record.name != voter.name)
 }
 
-/// A voter's priority expires, or one whose node is gone would block the repair of all others.
+/// A voter's priority expires. Otherwise, a voter whose node is gone would block the repair of all others.
 fn has_priority(pass: &Pass<'_>, leader: ConfirmedLeader<'_>, voter: &MemberRecord) -> bool {
     let limit_ms = pass.cluster.replace_after_ms.map_or(LEARNER_DEADLINE_MS, |ms| ms.min(LEARNER_DEADLINE_MS));
     silence_ms(leader, voter) < limit_ms
@@ -104,7 +104,7 @@ fn displacement(voter: &MemberRecord) -> String {
     format!("it may occupy the node or the quota that voter {} needs", voter.name)
 }
 
-/// The learner's pod has had its time, and cannot be scheduled or cannot start.
+/// Whether the learner's pod is past its startup time, and still cannot be scheduled or cannot start.
 fn has_failed(pass: &Pass<'_>, learner: &MemberRecord) -> bool {
     ClusterView::refusal(learner).is_some()
         && learner.pod.as_ref().is_some_and(|pod| age_ms(pass, pod) > RESTART_MS_MAX)
@@ -156,7 +156,7 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     let pod = outgoing.pod.as_ref().filter(|pod| pod.termination == Termination::No && pod.node.is_some())?;
     let has_run = successor.member_id.is_some_and(|id| leader.matched(id) > 0 || recorded_domain(leader, id).is_some());
     if is_tied(successor) && has_run {
-        // It ran beside the outgoing member, so its volume is probably out of reach of that member's node.
+        // The learner ran at the same time as the outgoing member, so that member's node probably cannot mount the learner's volume.
         return Some(abandon(pass, leader, successor, "no node that can mount its volume has room for it".to_owned()));
     }
     let mut others = leader.voters().filter(|voter| Some(voter.id) != outgoing.member_id);
@@ -174,7 +174,7 @@ pub(crate) fn vacate_node(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, succ
     match (outgoing.deletion, outgoing.running) {
         (Deletion::Requested, _) => act(ObjectStep::DeletePod { record, pod_uid: pod.uid.clone() }),
         (Deletion::No, Running::Stopped) => None,
-        // The age of the successor's pod times the attempt, so a late attempt begins with a new pod.
+        // The attempt's deadline counts from the creation of the successor's pod, so a late attempt begins with a new pod.
         (Deletion::No, Running::Started) if can_resume(pass, outgoing) && age_ms(pass, pending) > VACATE_UNTIL_MS => {
             let (record, pod_uid) = (record_ref(successor), pending.uid.clone());
             act(ObjectStep::RestartMember { record, pod_uid, evict: Eviction::Delete })

@@ -76,7 +76,7 @@ pub(crate) fn grow(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
 }
 
 fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRecord) -> Next {
-    // Its Service was refused, and without one its peers could not reach it.
+    // The member's Service was refused, and its peers cannot reach it without that Service.
     if record.member_id.is_none() && pass.view.observed.objects.unserved.contains(&record.name) {
         return None;
     }
@@ -102,7 +102,7 @@ fn bring_in(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>, record: &MemberRec
     }
     match still_behind(pass, leader, record, id) {
         Some(waiting) => await_learner(pass, leader, record, waiting),
-        // `budget` has tried to raise it and reports the error. With one more voter, drains could break the quorum.
+        // `budget` has tried to raise the disruption budget and reports the error. With one more voter, drains could break the quorum.
         None if is_about_to_promote(pass, leader) && has_low_budget(pass, leader) => None,
         None => Some(match make_voter(pass, leader, record, id) {
             // Another learner may be placed better.

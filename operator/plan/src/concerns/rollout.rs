@@ -33,7 +33,7 @@ pub(crate) fn roll(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Next {
         }
         let proven = runs(record, &pass.template_hash) && is_up(pass, leader, record);
         if pass.is_fenced(record) && record.running == Running::Stopped {
-            // It is fenced, and only one voter at a time may be down.
+            // The member is fenced, and only one voter at a time may be down.
             if let Some(next) = outdated.first() {
                 pass.operate(Operation::Upgrade, Some(&next.name));
                 let (member, other) = (next.name.clone(), record.name.clone());

@@ -12,7 +12,7 @@ use super::step::{Step, StepName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     pub next: Decision,
-    /// What is expected to follow, in order; shown, never executed. At most `UPCOMING_MAX`.
+    /// The steps that are expected to follow, in order, at most `UPCOMING_MAX`. They are only displayed.
     pub upcoming: Vec<PlannedStep>,
     pub report: Report,
 }
@@ -76,7 +76,7 @@ impl Operation {
     }
 }
 
-/// What the pass found out besides its decision.
+/// The findings of a pass, apart from its decision.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Report {
     pub operation: Option<Operation>,
@@ -84,7 +84,7 @@ pub struct Report {
     pub member: Option<String>,
     /// Members of the configuration that the operator did not add.
     pub foreign: Vec<MemberId>,
-    /// Names what waits for approval, or was approved.
+    /// Identifies the change that waits for approval, or that was approved.
     pub plan_hash: Option<String>,
     /// The first step that was skipped because it failed recently, with the error.
     pub refused: Option<String>,
@@ -146,7 +146,7 @@ pub enum Waiting {
 }
 
 impl Waiting {
-    /// A stable word for conditions, metrics and scripts.
+    /// A stable identifier for conditions, metrics and scripts.
     pub fn reason(&self) -> &'static str {
         match self {
             Waiting::ObservationIncomplete { .. } => "ObservationIncomplete",

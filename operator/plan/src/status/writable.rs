@@ -74,14 +74,14 @@ fn not_started(facts: &StatusFacts<'_>) -> Option<ConditionText> {
 }
 
 fn alarm(facts: &StatusFacts<'_>) -> Option<ConditionText> {
-    // Without a leader, no write succeeds, which is the graver state.
+    // Without a leader, no write succeeds, and that takes precedence over any alarm.
     let leader = facts.leader?;
     if voters_alarms(facts).any(|alarms| alarms.is_write_protected) {
         let why = "an administrator raised the CORRUPT alarm; `etcdctl alarm disarm` clears it";
         return Some(refused(Reason::CorruptAlarm, why));
     }
     let has_full_disk = |id| facts.fresh_reports().any(|report| report.member_id == id && report.disk_low);
-    // The leader's rule, which also holds for members that report no alarms.
+    // This is the rule by which the leader refuses puts. It also applies to members that report no alarms.
     let with_room = leader.voters().filter(|voter| !has_full_disk(voter.id)).count();
     if leader.report.disk_low || with_room < quorum(leader.voters().count()) {
         return Some(no(Reason::DiskFull, format!("puts are refused: {}", full_disks(facts)?)));

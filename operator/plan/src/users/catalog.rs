@@ -75,7 +75,7 @@ impl UserCatalog {
         self.logins.get(login).is_some_and(|roles| !roles.is_empty() && !roles.contains(&self.marker()))
     }
 
-    /// Widens before it narrows, so that access that both the old and the new permissions allow is never interrupted.
+    /// Grants new permissions before it revokes old ones, so that access which both allow is never interrupted.
     fn set_role(&self, role: &str, wanted: &RoleGrants) -> Vec<CatalogChange> {
         let current = self.roles.get(role);
         let mut widen = Vec::from_iter(current.is_none().then(|| CatalogChange::AddRole(role.to_owned())));

@@ -1,4 +1,5 @@
-//! The planner's and the status's decisions, one small cluster at a time. `UPDATE=1 cargo test -p quorate-plan` rewrites them.
+//! Compares the decisions and the status with the results stored in each script. `UPDATE=1 cargo test -p quorate-plan` rewrites the
+//! results.
 
 #[test]
 fn every_script_says_what_it_said() {

@@ -1,6 +1,6 @@
 //! Golden tests of the status screen. `UPDATE=1 cargo test -p quorate-kubectl --test integration screens` rewrites them.
 
-#![allow(clippy::unwrap_used, reason = "a file or an answer that is not there is a failed test")]
+#![allow(clippy::unwrap_used, reason = "a missing file or response should fail the test")]
 
 use std::path::PathBuf;
 

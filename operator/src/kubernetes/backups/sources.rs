@@ -37,7 +37,7 @@ impl BackupScope<'_> {
         Ok(BackupInputs { sources, secret_versions, image })
     }
 
-    /// That of the operator, because the members' image may predate the backup commands.
+    /// Backup pods run the operator's image, because the members' image may predate the backup commands.
     pub(super) fn image(&self, cluster: &ValidatedCluster) -> String {
         self.context.args.image.clone().unwrap_or_else(|| cluster.image.clone())
     }

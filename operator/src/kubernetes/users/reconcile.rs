@@ -160,7 +160,7 @@ impl UserController {
         }
         if let Ok(user) = ValidatedUser::of(resource) {
             match UserSecret::read(&self.client, resource, &user).await {
-                // Only the status is missing.
+                // The Secret belongs to this resource, so only its status is missing.
                 Ok((_, Some(_))) => return Ok(()),
                 Ok((_, None)) | Err(UserProblem::SecretConflict(_)) => {}
                 Err(unreadable) => return Err(unreadable),

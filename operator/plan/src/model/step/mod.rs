@@ -20,9 +20,9 @@ pub enum RecordFor {
     Seed,
     /// A member to be added.
     Joiner,
-    /// A member to be added in the place of this one, which stays until then.
+    /// A member that will replace the given member, which stays until then.
     Successor(MemberId),
-    /// A member of the committed configuration whose record vanished: same name, same id, its own volume.
+    /// A member of the committed configuration whose record has disappeared. It keeps its name, its ID and its volume.
     Returning(MemberId),
     /// A member of which only the volume remains. Its ID is known only to its own disk.
     Remembered,
@@ -42,17 +42,17 @@ pub enum MemberStep {
     AddLearner { record: RecordRef, leader: MemberId, expect: ConfigId },
     /// Makes a learner a voter. The leader refuses a lag above `lag_max`.
     Promote { record: String, member_id: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
-    /// One joint change: the learner in, the old voter out.
+    /// Replaces the old voter with the learner in one joint configuration change.
     SwapVoter { record: String, new: MemberId, old: MemberId, leader: MemberId, expect: ConfigId, lag_max: u64 },
     /// Takes a member out of the configuration.
     RemoveMember { name: String, member_id: MemberId, leader: MemberId, expect: ConfigId },
-    /// Asks the leader to hand over. Refused by a leader of another term.
+    /// Requests a leadership transfer. A leader of another term refuses it.
     TransferLeader { leader: MemberId, to: MemberId, expect_term: u64 },
     /// Changes cluster settings. An empty value restores the default. Any member accepts this step.
     Configure { member_id: MemberId, settings: BTreeMap<String, String> },
     /// Enables or disables client authentication.
     SetAuthentication { member_id: MemberId, enabled: bool },
-    /// Tells the seed that *bootstrapped* is durable.
+    /// Lets the seed serve clients, once the bootstrap marker is durable.
     Activate { record: String, member_id: MemberId, cluster_id: ClusterId },
 }
 
@@ -65,10 +65,10 @@ pub enum ObjectStep {
     ApplyObjects { hash: String, policy: Option<String>, unserved: Vec<String> },
     /// Creates or changes the PodDisruptionBudget; `None` deletes it.
     SetBudget { min_available: Option<u32> },
-    /// Makes *bootstrapped* durable on an owned object.
+    /// Stores the bootstrap marker durably on an owned object.
     RecordBootstrap { cluster_id: ClusterId },
-    /// Creates a record with `replicas: 0`, with `create`, so that a clash is a conflict. `start` and the retirement mark
-    /// stay empty, except that a returning member is marked `StartAs::Member`.
+    /// Creates a record with `replicas: 0`. An existing record of that name is a conflict. `start` and the retirement mark stay empty,
+    /// except that a returning member is marked `StartAs::Member`.
     CreateMember { name: String, template_hash: String, purpose: RecordFor },
     /// Writes the id which the committed configuration gives to this record's member.
     RecordMemberId { record: RecordRef, member_id: MemberId },
@@ -85,16 +85,16 @@ pub enum ObjectStep {
     MarkRetiring { record: RecordRef, member_id: Option<MemberId>, config_at: ConfigId, reason: RetireReason },
     /// Sets `replicas: 0`.
     StopMember { record: RecordRef },
-    /// Deletes a pod by UID whose controller no longer stops it.
+    /// Deletes a pod by UID, because its controller no longer stops it.
     DeletePod { record: RecordRef, pod_uid: String },
     /// Takes the finalizer off the record and deletes it.
     DeleteRecord { record: RecordRef },
     /// Creates the record's volume, stamped with cluster UID, incarnation and the record's UID.
     CreateVolume { record: RecordRef },
-    /// Stamps an existing volume with the UID of a record that came back. The volume carries the record's name, this cluster's
-    /// UID and incarnation; the node checks the identity on it before it starts.
+    /// Assigns an existing volume to a recreated record by writing the record's UID. The volume has the record's name and this cluster's
+    /// UID and incarnation. The member checks the identity on the volume before it starts.
     AdoptVolume { record: RecordRef, volume: VolumeRef },
-    /// Raises the size a volume claim asks for.
+    /// Raises the requested size of a volume claim.
     GrowVolume { volume: VolumeRef, size: String },
     /// Deletes a volume by UID and resource version.
     DeleteVolume { volume: VolumeRef },
@@ -108,7 +108,7 @@ pub enum ObjectStep {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Eviction {
-    /// The member is up: the restart shares the budget with every drain.
+    /// The member runs, so its restart counts against the same disruption budget as drains.
     Evict,
     /// The member is already down, or the cluster is too small to tolerate a failure and the user requested the change.
     Delete,

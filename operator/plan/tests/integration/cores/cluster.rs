@@ -44,7 +44,7 @@ pub struct Cluster {
     starts: BTreeMap<String, u64>,
     /// The assigned member IDs, by record UID.
     ids: BTreeMap<String, core::MemberId>,
-    /// Whose data is on a volume, by the volume's UID.
+    /// The member whose data is on each volume, by volume UID.
     data: BTreeMap<String, core::MemberId>,
     names: BTreeMap<core::MemberId, String>,
     images: BTreeMap<String, String>,
@@ -229,7 +229,7 @@ impl Cluster {
             (None, Some(StartAs::Member), Some(id)) if !self.data.values().any(|other| *other == core_id(id)) => {
                 core_id(id)
             }
-            // It refuses an empty disk if the member or the cluster has run before.
+            // A member refuses to start on an empty disk if it or the cluster has run before.
             _ => return Ok(()),
         };
         self.data.insert(volume, id);
@@ -329,6 +329,8 @@ impl Cluster {
             rot_open: 0,
             replication: None,
             consistency_violation: String::new(),
+            dataset_id: 0,
+            last_restore: None,
             audit_age_ms: None,
             settings: None,
             transactions: None,

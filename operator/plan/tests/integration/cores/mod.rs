@@ -292,5 +292,5 @@ fn the_planner_over_real_cores_ends_every_story_well() {
     use StepName::{DeleteVolume, Promote, RemoveMember, RestartMember, SwapVoter, TransferLeader};
     let told = [SwapVoter, RemoveMember, Promote, TransferLeader, RestartMember, DeleteVolume];
     let missing: Vec<_> = told.iter().filter(|step| steps.get(*step).copied().unwrap_or(0u64) < seeds / 4).collect();
-    assert!(missing.is_empty() || seeds < SEEDS, "hardly ever taken: {missing:?} of {steps:?}");
+    assert!(missing.is_empty() || seeds < SEEDS, "these steps were rarely taken: {missing:?} of {steps:?}");
 }

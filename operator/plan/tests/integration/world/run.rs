@@ -29,22 +29,22 @@ pub struct Scenario {
     pub phases: Vec<Phase>,
 }
 
-/// What goes wrong around one step.
+/// A fault that is injected around one step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     CrashBefore,
     CrashAfter,
-    /// Applied, and the shell was told it failed.
+    /// The step is applied, but the shell receives an error.
     ReplyLost,
-    /// Not applied: another writer was first.
+    /// The step is not applied, because another writer changed the object first.
     Conflict,
-    /// Not applied, and time went by.
+    /// The step is not applied, and the request times out.
     Timeout,
     /// Applied only after the planner's next decision.
     AppliedLate,
-    /// Applied, and the next readings of objects are from before it.
+    /// The step is applied, but the next observations of objects predate it.
     StaleObjects,
-    /// Applied, and the next readings of everything are from before it.
+    /// The step is applied, but the next observations of objects and members predate it.
     StaleEverything,
 }
 
@@ -234,7 +234,7 @@ impl Runner {
             self.second = None;
             return;
         };
-        // Without the finalizer it has not read anything yet.
+        // The operator reads nothing until it has added the finalizer.
         let started = before.objects.finalizer == quorate_plan::Presence::Present;
         let plan = plan(&self.world.intent(), &before, self.world.now_ms, quorate_api::names::seed("c1"));
         if let Decision::Act(step) = &plan.next
