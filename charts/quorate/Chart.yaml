@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: Runs strongly consistent clusters that answer the etcd v3 API
+description: Runs strongly consistent clusters that serve the etcd v3 API
 type: application
 version: 0.4.0
 appVersion: "0.4.0"

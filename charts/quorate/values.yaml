@@ -1,49 +1,49 @@
-# The operator's image; it holds the member program too.
+# The operator's image, which also contains the member program.
 image:
   repository: quorate
-  # The chart's appVersion when empty. Quote a tag that YAML would change, such as "1.0" or "007".
+  # Defaults to the chart's appVersion. Quote a tag that YAML would change, such as "1.0" or "007".
   tag: ""
   pullPolicy: IfNotPresent
-# For the operator's own pod; clusters have spec.imagePullSecrets.
+# Image pull Secrets of the operator's pod. Clusters have their own spec.imagePullSecrets.
 imagePullSecrets: []
 
-# Name of the operator's objects instead of quorate-operator.
+# Name of the operator's objects. Defaults to quorate-operator.
 nameOverride: ""
-# On every object of this chart.
+# Labels and annotations that are added to every object of this chart.
 commonLabels: {}
 commonAnnotations: {}
 
-# One works, the others stand by for its Lease.
+# Number of operator pods. The holder of the Lease is active, and the others are on standby.
 replicas: 1
-# Of the Deployment; that of Kubernetes when empty.
+# Update strategy of the Deployment. Defaults to that of Kubernetes.
 updateStrategy: {}
 
-# Watch one namespace with a Role only, instead of all of them with a ClusterRole. Zones of nodes are not read then.
+# Watches only this namespace, with a Role instead of a ClusterRole. The operator then cannot read the zones of nodes.
 watchNamespace: ""
 
 # Certificates are kept in Secrets. The operator gets, creates and updates them by their names; it never lists, watches or deletes any.
 tlsSecrets:
-  # false: no such right. Clusters then need spec.tls Disabled for clients and peers.
+  # If false, the operator may not access Secrets, and clusters must set the client and peer modes in spec.tls to Disabled.
   enabled: true
-  # Namespaces, which must exist, whose Secrets these rights are about, each by a Role of its own. Empty: every namespace that is
-  # watched, since it is not known beforehand where clusters will be; list them where that is too much.
+  # Restricts the access to the Secrets of these existing namespaces, with one Role in each. If empty, the operator may access the
+  # Secrets of every namespace that it watches.
   namespaces: []
 
-# Let the operator ask cert-manager for certificates, which spec.tls with certManager needs.
+# Allows the operator to request certificates from cert-manager. Required for certManager in spec.tls.
 certManager: false
 
-# Seconds that certificates, and the authorities of clusters, are valid; they are exchanged after two thirds. An authority must last
-# at least as long as a certificate.
+# Lifetimes in seconds of certificates and of each cluster's CA. Both are rotated after two thirds of their lifetime. The CA's lifetime
+# must be at least that of a certificate.
 certificateLifetime: 7776000
 authorityLifetime: 157680000
 
 # Number of clusters that are reconciled at the same time.
 concurrency: 16
-# A filter such as info,quorate_operator=debug
+# Log filter, such as info,quorate_operator=debug.
 log: info
-# text or json
+# Log format: text or json.
 logFormat: text
-# More flags, such as --concurrency=32, and environment variables, as in a pod.
+# Additional flags, such as --concurrency=32, and additional environment variables in the format of a pod spec.
 additionalArgs: []
 additionalEnv: []
 
@@ -61,7 +61,7 @@ topologySpreadConstraints: []
 priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
-# On OpenShift, users and groups are left to the platform.
+# On OpenShift, the chart omits the user and group IDs, so that the platform assigns them.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 65532
@@ -74,41 +74,41 @@ securityContext:
   capabilities:
     drop: [ALL]
 serviceAccount:
-  # false: it is there already, under the name below.
+  # If false, the ServiceAccount with the name below must already exist.
   create: true
-  # That of the operator's objects when empty.
+  # Defaults to the name of the operator's objects.
   name: ""
   annotations: {}
 rbac:
-  # Who has the ClusterRole view, edit or admin in a namespace may do the same with its clusters. Not with watchNamespace.
+  # Extends the ClusterRoles view, edit and admin to Quorate's resources. Has no effect with watchNamespace.
   aggregateClusterRoles: true
-# false: the definition is installed and upgraded by other means.
+# If false, you must install and upgrade the CRDs yourself.
 installCRDs: true
 # With installCRDs, install admission policies that keep `helm rollback` from downgrading the CRDs, which would erase newer fields.
 preventCRDDowngrade: true
 
-# For Prometheus and Grafana; nothing is made unless it is asked for here.
+# Objects for Prometheus and Grafana. All of them are off by default.
 monitoring:
-  # Labels that the Prometheus selects monitors and rules by, such as release: kube-prometheus-stack
+  # Labels by which Prometheus selects monitors and rules, such as release: kube-prometheus-stack.
   labels: {}
   interval: 30s
   # Namespaces that get their own PodMonitor and PrometheusRule, for a Prometheus that ignores namespace selectors, as on OpenShift.
   namespaces: []
-  # A PodMonitor of the operator's own metrics.
+  # A PodMonitor for the operator's own metrics.
   operator:
     enabled: false
-  # A PodMonitor of the members of every cluster, whether they speak TLS or not.
+  # A PodMonitor for the members of every cluster, with or without TLS.
   members:
     enabled: false
-  # Alert rules, a PrometheusRule.
+  # A PrometheusRule with the alert rules.
   rules:
     enabled: false
-    # Where the directory docs/ of this project can be read, with a slash at its end: alerts link to their section there.
+    # URL of this project's docs/ directory, with a trailing slash. Each alert links to its runbook there.
     docsUrl: ""
   # Dashboards in a ConfigMap with the labels that Grafana's sidecar looks for.
   dashboards:
     enabled: false
-    # The release's own when empty.
+    # Defaults to the release's namespace.
     namespace: ""
     labels:
       grafana_dashboard: "1"

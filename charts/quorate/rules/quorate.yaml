@@ -1,14 +1,14 @@
-# Alert rules of clusters and of the operator, as Prometheus reads them. The chart wraps them into a PrometheusRule
-# (`monitoring.rules.enabled`); `cargo xtask e2e monitoring` runs their unit tests and asks a real Prometheus for each.
-# What to do about each is a section of its name in docs/alerts.md.
+# Prometheus alert rules for clusters and for the operator. The chart wraps them in a PrometheusRule
+# (`monitoring.rules.enabled`); `cargo xtask e2e monitoring` runs their unit tests and evaluates each in a real Prometheus.
+# Each alert has a runbook section of the same name in docs/alerts.md.
 #
-# Metrics of the operator say nothing of what it does not know. Members are asked by Prometheus itself, so that a cluster without a
-# leader is told of when there is no operator either.
+# The operator exports no value that it could not observe. Prometheus also scrapes the members directly, so that a cluster without a
+# leader raises an alert even while no operator runs.
 groups:
   - name: quorate-clusters
     rules:
       - alert: QuorateNotAvailable
-        # Where no member answers the operator, Kubernetes tells whether they are ready: if so, the way between them is at fault.
+        # If no member answers the operator but their pods are ready, the network between them is at fault, not the cluster.
         expr: >-
           (quorate_operator_available == 0 or (quorate_operator_pods_ready == 0 and quorate_operator_status_observation_age_seconds > 30))
           and quorate_operator_voters > 0
@@ -39,7 +39,7 @@ groups:
           description: "Elections take under a second; 30 s without a leader means that no majority of voters reaches each other."
           runbook_url: docs/alerts.md#quoratenoleader
       - alert: QuorateMembersLeaderless
-        # Only where no operator says how the cluster is.
+        # This alert fires only if no operator reports on the cluster.
         expr: >-
           max by (namespace, name) (label_replace(quorate_has_leader{quorate_dev_cluster!=""}, "name", "$1", "quorate_dev_cluster", "(.+)")) == 0
           unless on (namespace, name) quorate_operator_leader_serving
@@ -280,7 +280,7 @@ groups:
           description: "From then on new connections fail, and a member that restarts does not come back."
           runbook_url: docs/alerts.md#quoratecertificateendstoday
       - alert: QuorateOutOfMemory
-        # Of kube-state-metrics, which must be there; members are in containers of this name.
+        # This alert requires kube-state-metrics. Members run in containers of this name.
         expr: >-
           increase(kube_pod_container_status_restarts_total{container="member"}[15m]) > 0
           and on (namespace, pod, container) kube_pod_container_status_last_terminated_reason{container="member", reason="OOMKilled"} == 1

@@ -1,4 +1,4 @@
-{{- /* The rights of the backup controllers, besides those to pods, Secrets and NetworkPolicies. */ -}}
+{{- /* The permissions of the backup controllers, in addition to those for pods, Secrets and NetworkPolicies. */ -}}
 {{- define "quorate.backupRules" -}}
 - apiGroups: [quorate.dev]
   resources: [consistentscheduledbackups]

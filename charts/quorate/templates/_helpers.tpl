@@ -1,4 +1,4 @@
-{{- /* Names of objects. The label app.kubernetes.io/name stays: the NetworkPolicies of clusters let the operator in by it. */ -}}
+{{- /* The name of the chart's objects. The label app.kubernetes.io/name never changes, because NetworkPolicies admit the operator by it. */ -}}
 {{- define "quorate.name" -}}
 {{- .Values.nameOverride | default "quorate-operator" }}
 {{- end }}
@@ -33,7 +33,7 @@ app.kubernetes.io/name: quorate-operator
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{- /* What every object has in its metadata besides name and namespace. */ -}}
+{{- /* The labels and annotations of every object. */ -}}
 {{- define "quorate.metadata" -}}
 labels: {{- include "quorate.labels" . | nindent 2 }}
 {{- with .Values.commonAnnotations }}
@@ -41,12 +41,12 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{- /* Cluster-wide names carry the release's namespace, so that two namespaced installations do not meet. */ -}}
+{{- /* Cluster-wide names carry the release's namespace, so that two namespaced installations do not conflict. */ -}}
 {{- define "quorate.clusterName" -}}
 {{ include "quorate.name" . }}-{{ .Release.Namespace }}
 {{- end }}
 
-{{- /* OpenShift gives every namespace a range of users, and refuses a pod that names another. */ -}}
+{{- /* OpenShift assigns a range of user IDs to each namespace, and refuses a pod with another ID. */ -}}
 {{- define "quorate.podSecurityContext" -}}
 {{- $context := deepCopy .Values.podSecurityContext -}}
 {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" -}}
@@ -55,14 +55,14 @@ annotations: {{- toYaml . | nindent 2 }}
 {{- toYaml $context }}
 {{- end }}
 
-{{- /* Certificates, each by its name. */ -}}
+{{- /* Permissions for the Secrets that hold certificates. The operator accesses each Secret by name. */ -}}
 {{- define "quorate.secretRules" -}}
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, create, update]
 {{- end }}
 
-{{- /* What the operator may do to clusters and what they own. Every verb is one it uses. */ -}}
+{{- /* Permissions for clusters and the objects that they own. The operator uses every verb. */ -}}
 {{- define "quorate.rules" -}}
 - apiGroups: [quorate.dev]
   resources: [consistentclusters]
@@ -104,11 +104,11 @@ annotations: {{- toYaml . | nindent 2 }}
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices]
   verbs: [list, watch, create, patch]
-# Whether it ends, and must not be held up. A Role reaches its own.
+# To detect that a namespace is being deleted, which finalizers must not block. A Role grants this for its own namespace.
 - apiGroups: [""]
   resources: [namespaces]
   verbs: [get]
-# OpenShift asks for this besides, since the slice of a leader has the address of a pod.
+# OpenShift also requires this permission, because the leader's EndpointSlice contains a pod address.
 - apiGroups: [discovery.k8s.io]
   resources: [endpointslices/restricted]
   verbs: [create]
@@ -118,7 +118,7 @@ annotations: {{- toYaml . | nindent 2 }}
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create]
-# Why a pod is not made.
+# To report why a pod is not created.
 - apiGroups: [""]
   resources: [events]
   verbs: [list]

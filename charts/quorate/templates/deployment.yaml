@@ -1,6 +1,6 @@
 {{- include "quorate.fillDefaults" . -}}
 {{- if lt (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime) }}
-{{- fail (printf "authorityLifetime is %d, shorter than the certificateLifetime of %d: an authority must last at least as long as what it signs" (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime)) }}
+{{- fail (printf "authorityLifetime is %d, shorter than the certificateLifetime of %d: a CA must last at least as long as the certificates that it signs" (int64 .Values.authorityLifetime) (int64 .Values.certificateLifetime)) }}
 {{- end }}
 apiVersion: apps/v1
 kind: Deployment
@@ -39,7 +39,7 @@ spec:
           command: [quorate-operator]
           args: {{- toYaml (concat (list "run") .Values.additionalArgs) | nindent 12 }}
           env:
-            # One arena for all threads, and what is free goes back within a second.
+            # Uses one allocator arena for all threads, and returns free memory to the system within a second.
             - name: _RJEM_MALLOC_CONF
               value: narenas:1,dirty_decay_ms:1000,muzzy_decay_ms:0
             - name: QUORATE_IDENTITY
@@ -62,7 +62,7 @@ spec:
               value: {{ .Values.certificateLifetime | int64 | quote }}
             - name: QUORATE_AUTHORITY_LIFETIME
               value: {{ .Values.authorityLifetime | int64 | quote }}
-            # Members of new clusters run it too, unless their spec names another.
+            # Members of new clusters run this image too, unless their spec names another.
             - name: QUORATE_IMAGE
               value: {{ include "quorate.image" . | quote }}
             - name: QUORATE_LOG

@@ -1,5 +1,5 @@
 {{- include "quorate.fillDefaults" . -}}
-{{- /* All off by default: they need the kinds of the Prometheus operator, or a Grafana that watches ConfigMaps. */ -}}
+{{- /* These objects are off by default, because they need the CRDs of the Prometheus operator or a Grafana that watches ConfigMaps. */ -}}
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.operator.enabled }}
 ---
@@ -22,7 +22,7 @@ spec:
   podMetricsEndpoints:
     - port: metrics
       interval: {{ $monitoring.interval }}
-      # Clusters have a namespace and a name of their own in these metrics.
+      # These metrics have each cluster's own namespace and name as labels.
       honorLabels: true
 {{- end }}
 {{- /* OpenShift confines monitors and rules to their own namespace. */}}
@@ -57,7 +57,7 @@ spec:
       app.kubernetes.io/managed-by: quorate
   podTargetLabels: [quorate.dev/cluster, quorate.dev/member]
   podMetricsEndpoints:
-    # Members that speak TLS serve metrics on a port of their own, the others on the client port.
+    # Members with TLS serve metrics on a separate port. Other members serve them on the client port.
     - port: metrics
       path: /metrics
       interval: {{ $monitoring.interval }}

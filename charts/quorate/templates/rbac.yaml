@@ -29,7 +29,7 @@ metadata:
   {{- include "quorate.metadata" . | nindent 2 }}
 rules:
 {{ include "quorate.rules" . }}
-# The zones of members.
+# To read the zone of each member's node.
 - apiGroups: [""]
   resources: [nodes]
   verbs: [get]
@@ -71,7 +71,7 @@ subjects: {{- toYaml $subject | nindent 2 }}
 {{- end }}
 {{- end }}
 ---
-# One of several operators works: whoever holds the Lease.
+# For leader election: only the operator that holds the Lease is active.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -99,7 +99,7 @@ roleRef:
   name: {{ include "quorate.name" . }}-lease
 subjects: {{- toYaml $subject | nindent 2 }}
 {{- if and .Values.rbac.aggregateClusterRoles (not .Values.watchNamespace) }}
-{{- /* Who may view or edit a namespace may do so with its clusters; admin has what edit has. */ -}}
+{{- /* Extends the roles view and edit to Quorate's resources. The role admin includes edit. */ -}}
 {{- $verbs := dict "view" (list "get" "list" "watch") "edit" (list "create" "update" "patch" "delete" "deletecollection") }}
 {{- range $role, $allowed := $verbs }}
 ---
