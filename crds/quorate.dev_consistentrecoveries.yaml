@@ -1,4 +1,4 @@
-# Generated from operator/api. `cargo xtask crds` writes it anew.
+# Generated from operator/api. Do not edit; run `cargo xtask generate`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -34,6 +34,11 @@ spec:
           spec:
             description: A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.
             properties:
+              acceptDataLoss:
+                description: |-
+                  Reads a volume whose log is damaged up to the damage, and reports the loss in status.possibleLoss. By default, such a volume is
+                  unusable.
+                type: boolean
               approve:
                 description: Set this to status.planHash to accept status.possibleLoss and rebuild the cluster.
                 maxLength: 64
@@ -43,6 +48,9 @@ spec:
                 description: Backup to recover from. By default, the most complete surviving volume is used.
                 nullable: true
                 properties:
+                  acceptDataLoss:
+                    description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                    type: boolean
                   backupName:
                     description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
                     maxLength: 253
@@ -79,7 +87,7 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -177,6 +185,61 @@ spec:
                       rule: has(self.url) != has(self.claimName)
                     - message: object storage needs credentialsSecretRef or workloadIdentity
                       rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                  resources:
+                    description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                    nullable: true
+                    properties:
+                      limits:
+                        default: {}
+                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                      requests:
+                        default: {}
+                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                    type: object
                   toRevision:
                     description: Restores the state at this revision from the repository.
                     format: int64
@@ -197,6 +260,227 @@ spec:
                 description: Name of the ConsistentCluster in this namespace.
                 maxLength: 40
                 minLength: 1
+                type: string
+              fallbackBackup:
+                description: Backup to recover from if spec.backup is not set and no volume survives.
+                nullable: true
+                properties:
+                  acceptDataLoss:
+                    description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                    type: boolean
+                  backupName:
+                    description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
+                    maxLength: 253
+                    nullable: true
+                    pattern: ^[-._a-zA-Z0-9]+$
+                    type: string
+                  claimName:
+                    description: PersistentVolumeClaim in this namespace that holds a backup file. It is mounted read-only. Omit it in local mode.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  history:
+                    description: Selects one history in the cluster's folder. It is needed if unrelated clusters have used the folder.
+                    maxLength: 253
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  ifNoBackup:
+                    description: What a new cluster does if the repository is readable and has no backup of it. Defaults to Fail.
+                    enum:
+                    - Fail
+                    - StartEmpty
+                    - null
+                    nullable: true
+                    type: string
+                  path:
+                    description: |-
+                      With claimName, the path of the backup within the volume, by default its root; in local mode, relative to the manifest. A directory
+                      of backups selects the newest one. With repository, the cluster's folder, by default NAMESPACE/NAME.
+                    maxLength: 1024
+                    type: string
+                  repository:
+                    description: The repository of a ConsistentBackup or ConsistentScheduledBackup. By default, its latest restorable state is used.
+                    nullable: true
+                    properties:
+                      caSecretRef:
+                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
+                        nullable: true
+                        properties:
+                          key:
+                            description: Key within the Secret.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of a Secret in this namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      claimName:
+                        description: PersistentVolumeClaim in this namespace, instead of url.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      credentialsSecretRef:
+                        description: Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                        nullable: true
+                        properties:
+                          name:
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      encryptionSecretRef:
+                        description: Encryption keys of at least 32 characters, one per line. The first encrypts, and all decrypt. The default key is encryption.key.
+                        nullable: true
+                        properties:
+                          key:
+                            description: Key within the Secret.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^[-._a-zA-Z0-9]+$
+                            type: string
+                          name:
+                            description: Name of a Secret in this namespace.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      endpoint:
+                        description: URL of the storage service, such as https://minio.storage:9000. Defaults to the cloud provider's.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^https?://[^@\s]+$
+                        type: string
+                      pathStyle:
+                        description: Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
+                        nullable: true
+                        type: boolean
+                      region:
+                        description: S3 region. Defaults to us-east-1.
+                        maxLength: 64
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      timeout:
+                        description: Time limit of one storage request, including retries. Defaults to 60s.
+                        maxLength: 32
+                        nullable: true
+                        pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                        type: string
+                      url:
+                        description: Object storage, as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The bucket must exist.
+                        maxLength: 1024
+                        nullable: true
+                        pattern: ^(s3|gs|az)://[^/@?#\s]+(/[^?#]*)?$
+                        type: string
+                      workloadIdentity:
+                        description: Obtains credentials from the cloud provider.
+                        nullable: true
+                        properties:
+                          serviceAccountName:
+                            description: ServiceAccount in this namespace that is bound to a cloud identity.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - serviceAccountName
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: set exactly one of url and claimName
+                      rule: has(self.url) != has(self.claimName)
+                    - message: object storage needs credentialsSecretRef or workloadIdentity
+                      rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                  resources:
+                    description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                    nullable: true
+                    properties:
+                      limits:
+                        default: {}
+                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                      requests:
+                        default: {}
+                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                    type: object
+                  toRevision:
+                    description: Restores the state at this revision from the repository.
+                    format: int64
+                    maximum: 9007199254740991.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
+                  toTime:
+                    description: Restores the state at this time from the repository, such as "2026-03-01T14:05:00Z".
+                    maxLength: 64
+                    nullable: true
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: set exactly one of claimName and repository
+                  rule: has(self.claimName) != has(self.repository)
+              fromCluster:
+                description: |-
+                  Allows a backup of another cluster, by the ID that status.message reports for it. A history, or the folder of another cluster, in
+                  spec.backup allows it too.
+                maxLength: 16
+                minLength: 1
+                nullable: true
+                pattern: ^[0-9a-f]+$
                 type: string
               lostMembers:
                 description: |-
@@ -269,6 +553,9 @@ spec:
                 description: The copy from which the cluster is rebuilt.
                 nullable: true
                 properties:
+                  acceptDataLoss:
+                    description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                    type: boolean
                   backupName:
                     description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
                     maxLength: 253
@@ -305,7 +592,7 @@ spec:
                     nullable: true
                     properties:
                       caSecretRef:
-                        description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                        description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
                         nullable: true
                         properties:
                           key:
@@ -403,6 +690,61 @@ spec:
                       rule: has(self.url) != has(self.claimName)
                     - message: object storage needs credentialsSecretRef or workloadIdentity
                       rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                  resources:
+                    description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                    nullable: true
+                    properties:
+                      limits:
+                        default: {}
+                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                      requests:
+                        default: {}
+                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                    type: object
                   toRevision:
                     description: Restores the state at this revision from the repository.
                     format: int64

@@ -1,4 +1,4 @@
-# Generated from operator/api. `cargo xtask crds` writes it anew.
+# Generated from operator/api. Do not edit; run `cargo xtask generate`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -42,6 +42,78 @@ spec:
         properties:
           spec:
             properties:
+              archive:
+                description: Settings of the log archive.
+                nullable: true
+                properties:
+                  keepFor:
+                    description: Length of the point-in-time window, such as 3d. Defaults to retention.keepFor, or to 7d if that is not set.
+                    maxLength: 32
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  maxLag:
+                    description: Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests. Defaults to 10s.
+                    maxLength: 32
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  resources:
+                    description: Resources of the archiver's pod, instead of spec.resources.
+                    nullable: true
+                    properties:
+                      limits:
+                        default: {}
+                        description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                      requests:
+                        default: {}
+                        description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                        properties:
+                          cpu:
+                            description: CPU cores, such as 500m, 2 or 0.5.
+                            maxItems: 0
+                            maxLength: 20
+                            maxProperties: 0
+                            minimum: 0.0
+                            pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          ephemeral-storage:
+                            description: Node-local storage for logs, such as 1Gi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                          memory:
+                            description: Memory in bytes, such as 512Mi.
+                            maxLength: 20
+                            nullable: true
+                            pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                            x-kubernetes-int-or-string: true
+                        type: object
+                    type: object
+                type: object
               clusterName:
                 description: Name of the ConsistentCluster in this namespace.
                 maxLength: 40
@@ -77,7 +149,7 @@ spec:
                 description: A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.
                 properties:
                   caSecretRef:
-                    description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                    description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
                     nullable: true
                     properties:
                       key:
@@ -176,7 +248,9 @@ spec:
                 - message: object storage needs credentialsSecretRef or workloadIdentity
                   rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
               resources:
-                description: CPU and memory of each backup and archiver pod. Defaults to those of a member, because verification loads all data.
+                description: |-
+                  Resources of the backup, archiver and scan pods. A backup defaults to those of a member, because verification loads all data, with
+                  ephemeral storage in proportion to the quota.
                 nullable: true
                 properties:
                   limits:
@@ -242,7 +316,15 @@ spec:
                     nullable: true
                     type: integer
                   keepFor:
-                    description: Also keeps all backups younger than this, such as 30d. It is the length of the point-in-time window too, which defaults to 7d.
+                    description: Also keeps all backups younger than this, such as 30d.
+                    maxLength: 32
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  keepHistoriesFor:
+                    description: |-
+                      Removes the backups and the archive of each history that the cluster was restored from. The period begins with the first verified
+                      backup of the current history that is taken with this field set. By default, earlier histories remain.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -329,7 +411,7 @@ spec:
                     nullable: true
                     type: string
                   reason:
-                    description: Intact, BackupMissing, BackupDamaged, Expired, or the reason why the repository could not be checked.
+                    description: Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be checked.
                     type: string
                   time:
                     description: When the check began.
@@ -383,7 +465,7 @@ spec:
                     description: Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
                     type: string
                   time:
-                    description: When it was started. It has every write that was acknowledged before then.
+                    description: When the backup was started. It contains every write that was acknowledged before then.
                     type: string
                 required:
                 - backupName
@@ -432,7 +514,7 @@ spec:
                     description: Identifies the repository and the clusters' histories. When they change, a backup starts immediately.
                     type: string
                   time:
-                    description: When it was started. It has every write that was acknowledged before then.
+                    description: When the backup was started. It contains every write that was acknowledged before then.
                     type: string
                 required:
                 - backupName

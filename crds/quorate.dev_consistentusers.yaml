@@ -1,4 +1,4 @@
-# Generated from operator/api. `cargo xtask crds` writes it anew.
+# Generated from operator/api. Do not edit; run `cargo xtask generate`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:

@@ -89,7 +89,8 @@ impl Published {
 }
 
 fn changes(before: &ConsistentClusterStatus, pass: &PassResult) -> Vec<EventDraft> {
-    let mut notes: Vec<EventDraft> = leader_note(before, &pass.status).into_iter().collect();
+    let mut notes: Vec<EventDraft> = restore_note(before, &pass.status).into_iter().collect();
+    notes.extend(leader_note(before, &pass.status));
     notes.extend(violation_note(before, &pass.status));
     notes.extend(transactions_notes(before, pass));
     if pass.plan.report.operation != Some(Operation::Delete) {
@@ -159,10 +160,9 @@ fn changed_settings(settings: &BTreeMap<String, String>) -> String {
 
 fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<EventDraft> {
     Some(match step {
-        ObjectStep::RecordBootstrap { cluster_id } => EventDraft::new(
-            EventReason::Bootstrapped,
-            format!("cluster {cluster_id} was created, and its first member leads"),
-        ),
+        ObjectStep::RecordBootstrap { cluster_id } => {
+            EventDraft::new(EventReason::Bootstrapped, format!("the first member of cluster {cluster_id} leads"))
+        }
         ObjectStep::MarkRetiring { reason: RetireReason::Abandoned, .. } => EventDraft::new(
             EventReason::LearnerAbandoned,
             format!(
@@ -188,6 +188,8 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
                 EventReason::NoBackupFound,
                 "the repository has no data of this cluster, so it starts empty",
             ),
+            // A bootstrap from a backup ends with this origin too, but adopts nothing.
+            DataOrigin::Volumes if report.operation != Some(Operation::Recover) => return None,
             DataOrigin::Volumes => {
                 EventDraft::new(EventReason::VolumesAdopted, "the cluster continues with the data on its volumes")
             }
@@ -218,6 +220,12 @@ fn object_step_note(step: &ObjectStep, member: &str, report: &Report) -> Option<
         | ObjectStep::Recovery(_)
         | ObjectStep::RemoveFinalizer => return None,
     })
+}
+
+fn restore_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> Option<EventDraft> {
+    let restore = now.last_restore.as_ref().filter(|_| before.incarnation != now.incarnation)?;
+    let loss = restore.data.possible_loss.as_ref().map(|loss| format!("; {loss}")).unwrap_or_default();
+    Some(EventDraft::new(EventReason::Restored, format!("the cluster was restored from {}{loss}", restore.data)))
 }
 
 fn leader_note(before: &ConsistentClusterStatus, now: &ConsistentClusterStatus) -> Option<EventDraft> {
@@ -252,13 +260,13 @@ fn transactions_notes(before: &ConsistentClusterStatus, pass: &PassResult) -> Ve
     };
     let doubt = news("TransactionsInDoubt", ConditionStatus::True, EventReason::TransactionsInDoubt);
     let participants = news("ParticipantsReady", ConditionStatus::False, EventReason::ParticipantsNotReady);
+    let waited_for = before.plan.first().and_then(|step| step.waits.as_deref());
     let waits = match &pass.plan.next {
-        Decision::Wait(waiting @ Waiting::TransactionsOpen { .. }) => Some(waiting.to_string()),
+        Decision::Wait(waiting @ Waiting::TransactionsOpen { .. }) if waited_for != Some(waiting.reason()) => {
+            Some(EventDraft::new(EventReason::TransactionsOpen, waiting.to_string()))
+        }
         Decision::Wait(_) | Decision::Steady | Decision::Act(_) | Decision::Blocked(_) => None,
     };
-    let is_told =
-        before.condition("Progressing").is_some_and(|c| c.message.contains("with other clusters are not over"));
-    let waits = waits.filter(|_| !is_told).map(|text| EventDraft::new(EventReason::TransactionsOpen, text));
     doubt.into_iter().chain(participants).chain(waits).collect()
 }
 
@@ -325,7 +333,7 @@ fn still_upgrades(upgrading: bool, pass: &PassResult) -> bool {
     upgrades(&pass.status) || (upgrading && !is_over)
 }
 
-/// Some if every template is current, with the member that is still restarting, if any.
+/// Returns None until every template is current. Otherwise returns the member that is still restarting, if any.
 fn last_member(pass: &PassResult) -> Option<Option<&str>> {
     match &pass.plan.next {
         Decision::Steady => Some(None),
@@ -433,9 +441,9 @@ mod tests {
         assert_eq!(quorum_note(&down, &up).unwrap().reason.as_str(), "QuorumRestored");
         assert_eq!(quorum_note(&up, &up), None);
         let never = ConsistentClusterStatus::default();
-        assert_eq!(quorum_note(&never, &up), None, "a first reading is no restoration");
+        assert_eq!(quorum_note(&never, &up), None, "the first status does not restore a quorum");
         let unread = answering(0, available(ConditionStatus::Unknown));
-        assert_eq!(quorum_note(&up, &unread), None, "nobody could be asked");
+        assert_eq!(quorum_note(&up, &unread), None, "unreachable members do not prove a lost quorum");
         assert_eq!(quorum_note(&unread, &down).unwrap().reason.as_str(), "QuorumLost");
         let electing = answering(2, available(ConditionStatus::False));
         assert_eq!(quorum_note(&up, &electing), None, "two of three elect a leader");
@@ -503,8 +511,8 @@ mod tests {
         let mut told = Published::default();
         let (old, new) = (led("a", 4), found(led("b", 5), Decision::Steady));
         told.events_of(Some(&old), &new);
-        assert_eq!(published(&mut told, &old, &new), ["LeaderChanged"], "nobody heard of it yet");
-        assert_eq!(published(&mut told, &old, &new), NOTHING, "the status still says a");
+        assert_eq!(published(&mut told, &old, &new), ["LeaderChanged"], "the Event was not published yet");
+        assert_eq!(published(&mut told, &old, &new), NOTHING, "the Event is not repeated while the status is outdated");
         let news = told.events_of(Some(&old), &found(led("c", 6), Decision::Steady));
         assert!(news[0].text.contains("c leads term 6 after b"), "{news:?}");
         told.events_of(Some(&old), &new);
@@ -522,7 +530,11 @@ mod tests {
         let led_by_b = found(led("b", 5), Decision::Steady);
         let lost = told.events_of(Some(&nobody), &led_by_b);
         assert!(lost[0].text.contains("b leads term 5 after a"), "{lost:?}");
-        assert_eq!(published(&mut told, &nobody, &led_by_b), ["LeaderChanged"], "neither Event nor status had arrived");
+        assert_eq!(
+            published(&mut told, &nobody, &led_by_b),
+            ["LeaderChanged"],
+            "neither the Event nor the status was written"
+        );
         assert_eq!(published(&mut told, &nobody, &led_by_b), NOTHING);
     }
 
@@ -558,7 +570,33 @@ mod tests {
         assert_eq!(published(&mut after_a_restart, &upgrading, &end), NOTHING, "the status was not written in between");
         let mut asleep = found(steady, Decision::Steady);
         asleep.plan.report.operation = Some(Operation::ScaleToZero);
-        assert_eq!(published(&mut Published::default(), &upgrading, &asleep), NOTHING, "nobody runs it");
+        assert_eq!(
+            published(&mut Published::default(), &upgrading, &asleep),
+            NOTHING,
+            "a cluster without running members has not finished its upgrade"
+        );
+    }
+
+    #[test]
+    fn a_restore_is_reported_once_with_its_source_revision_and_time() {
+        let restore = serde_json::json!({
+            "source": "s3://backups/shop/orders", "revision": 159, "time": "2026-03-01T14:05:00Z",
+            "completionTime": "2026-03-01T15:00:00Z", "incarnation": 7,
+        });
+        let status = serde_json::json!({"incarnation": 7, "lastRestore": restore});
+        let pass = found(serde_json::from_value(status).unwrap(), Decision::Steady);
+        let text = "the cluster was restored from s3://backups/shop/orders (revision 159, as of 2026-03-01T14:05:00Z)";
+        assert_eq!(changes(&ConsistentClusterStatus::default(), &pass), [EventDraft::new(EventReason::Restored, text)]);
+        assert_eq!(changes(&pass.status, &pass), []);
+    }
+
+    #[test]
+    fn the_end_of_a_restore_is_not_reported_as_an_adoption() {
+        let identity = serde_json::json!({"resource": "a", "lineage": "a", "incarnation": 1, "origin": "volumes"});
+        let step = RecoveryStep::SetIdentity(serde_json::from_value(identity).unwrap()).into();
+        assert_eq!(step_note(&step, &Report::default()), None);
+        let adopting = Report { operation: Some(Operation::Recover), ..Report::default() };
+        assert_eq!(step_note(&step, &adopting).unwrap().reason, EventReason::VolumesAdopted);
     }
 
     #[test]

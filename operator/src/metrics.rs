@@ -52,17 +52,17 @@ struct ClusterHealth {
     ready: Option<f64>,
     available: Option<f64>,
     writable: Option<f64>,
-    /// By member, without those that do not answer the leader.
+    /// The lag of each member that responds to the leader.
     lags: Vec<(String, f64)>,
 }
 
-/// What is remembered of a cluster between passes.
+/// The metrics that are kept for a cluster between passes.
 #[derive(Debug)]
 struct ClusterMetrics {
     /// A re-created cluster with the same name starts with fresh values.
     uid: String,
     facts: ClusterFacts,
-    /// When the last pass was.
+    /// The time of the last pass.
     looked: Instant,
     /// When a member last gave a report.
     heard: Instant,
@@ -118,7 +118,7 @@ impl Default for Metrics {
     }
 }
 
-/// Name, help and value of each number a cluster has one of.
+/// The name, help text and value of each gauge that has one series per cluster.
 const OF_CLUSTER: [(&str, &str, GaugeReading); 15] = [
     ("quorum_tolerates", "How many voters may fail now without an outage", |f| f.health.tolerates),
     ("quorum_required", "Number of voters in a quorum", |f| f.health.required),
@@ -204,7 +204,7 @@ impl Metrics {
             Acted::Refused(..) | Acted::Nothing => {}
         }
         self.passes.with_label_values::<&str>(&[]).observe(took.as_secs_f64());
-        let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
+        let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
         let key = (identity.namespace.clone(), identity.name.clone());
         let known = clusters.entry(key).or_insert_with(|| ClusterMetrics::new(&identity.uid));
         if known.uid != identity.uid {
@@ -242,20 +242,20 @@ impl Metrics {
 
     /// Drops the metrics of a deleted cluster.
     pub fn forget(&self, namespace: &str, name: &str) {
-        let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
+        let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
         clusters.remove(&(namespace.to_owned(), name.to_owned()));
     }
 
     /// Drops the metrics of clusters whose deletion the operator missed.
     pub fn keep(&self, is_there: impl Fn(&str) -> bool) {
-        let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
+        let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
         clusters.retain(|_, known| is_there(&known.uid));
     }
 
     /// Renders the Prometheus text format.
     pub fn text(&self) -> String {
         // The lock is held throughout, so that a concurrent scrape sees no partial state.
-        let mut clusters = self.clusters.lock().expect("no panic happens while clusters are counted");
+        let mut clusters = self.clusters.lock().expect("the lock is not poisoned");
         let gauges = self.of_cluster.iter().map(|(gauge, _)| gauge);
         gauges.chain([&self.age, &self.lag, &self.waiting, &self.blocked]).for_each(GaugeVec::reset);
         for ((namespace, name), known) in &mut *clusters {
@@ -472,6 +472,8 @@ mod tests {
             rot_open: 0,
             replication: None,
             consistency_violation: String::new(),
+            dataset_id: 0,
+            last_restore: None,
             audit_age_ms: None,
             settings: None,
             transactions: None,
@@ -558,9 +560,9 @@ mod tests {
         let mut clusters = metrics.clusters.lock().unwrap();
         let known = clusters.values_mut().next().unwrap();
         known.looked =
-            Instant::now().checked_sub(HEALTH_KEPT * 2).expect("it goes back beyond the start of the machine");
+            Instant::now().checked_sub(HEALTH_KEPT * 2).expect("the monotonic clock reaches back far enough");
         drop(clusters);
-        assert!(!metrics.text().contains("quorate_operator_available{"), "nobody has looked since");
+        assert!(!metrics.text().contains("quorate_operator_available{"), "no pass has run recently");
     }
 
     #[test]
@@ -589,7 +591,7 @@ mod tests {
         let led = |term, index| pass(Decision::Steady, vec![report(1, Role::Leader, term, index)]);
         let before = promised(Promised::default(), &led(4, 9));
         assert_eq!(violations(&before, &led(5, 9)), []);
-        assert_eq!(violations(&before, &led(3, 8)), [], "an old leader's report is old");
+        assert_eq!(violations(&before, &led(3, 8)), [], "a former leader's report is not a violation");
         assert_eq!(promised(before, &led(3, 8)), before);
         assert_eq!(violations(&before, &led(4, 8)), [ImpossibleReading::ConfigurationWentBack]);
         let two = pass(Decision::Steady, vec![report(1, Role::Leader, 4, 9), report(2, Role::Leader, 4, 9)]);
@@ -597,6 +599,6 @@ mod tests {
         let mut other = led(4, 9);
         other.seen.observation.reports[0].cluster_id = ClusterId(2);
         assert_eq!(violations(&before, &other), [ImpossibleReading::AnotherCluster]);
-        assert_eq!(violations(&before, &pass(Decision::Steady, Vec::new())), [], "silence breaks nothing");
+        assert_eq!(violations(&before, &pass(Decision::Steady, Vec::new())), [], "a missing report is not a violation");
     }
 }

@@ -1,5 +1,5 @@
 {{- if .Values.installCRDs }}
-# Generated from operator/api. `cargo xtask crds` writes it anew.
+# Generated from operator/api. Do not edit; run `cargo xtask generate`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -71,7 +71,7 @@ spec:
                 description: A bucket or volume that holds backups. Each cluster uses the folder NAMESPACE/NAME in it.
                 properties:
                   caSecretRef:
-                    description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                    description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
                     nullable: true
                     properties:
                       key:
@@ -170,7 +170,9 @@ spec:
                 - message: object storage needs credentialsSecretRef or workloadIdentity
                   rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
               resources:
-                description: CPU and memory of each backup and archiver pod. Defaults to those of a member, because verification loads all data.
+                description: |-
+                  Resources of the backup, archiver and scan pods. A backup defaults to those of a member, because verification loads all data, with
+                  ephemeral storage in proportion to the quota.
                 nullable: true
                 properties:
                   limits:
@@ -236,7 +238,15 @@ spec:
                     nullable: true
                     type: integer
                   keepFor:
-                    description: Also keeps all backups younger than this, such as 30d. It is the length of the point-in-time window too, which defaults to 7d.
+                    description: Also keeps all backups younger than this, such as 30d.
+                    maxLength: 32
+                    nullable: true
+                    pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
+                    type: string
+                  keepHistoriesFor:
+                    description: |-
+                      Removes the backups and the archive of each history that the cluster was restored from. The period begins with the first verified
+                      backup of the current history that is taken with this field set. By default, earlier histories remain.
                     maxLength: 32
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -346,7 +356,7 @@ spec:
                     nullable: true
                     type: string
                   reason:
-                    description: Intact, BackupMissing, BackupDamaged, Expired, or the reason why the repository could not be checked.
+                    description: Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be checked.
                     type: string
                   time:
                     description: When the check began.

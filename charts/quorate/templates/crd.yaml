@@ -1,5 +1,5 @@
 {{- if .Values.installCRDs }}
-# Generated from operator/api. `cargo xtask crds` writes it anew.
+# Generated from operator/api. Do not edit; run `cargo xtask generate`.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -57,7 +57,7 @@ spec:
         description: A replicated key-value store that answers the etcd v3 API.
         properties:
           spec:
-            description: A replicated key-value store that answers the etcd v3 API.
+            description: A replicated key-value store that serves the etcd v3 API.
             properties:
               approval:
                 default: Automatic
@@ -139,6 +139,9 @@ spec:
                     description: Backup to install before the first client is served. It is ignored if the cluster already has data, including retained volumes.
                     nullable: true
                     properties:
+                      acceptDataLoss:
+                        description: If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+                        type: boolean
                       backupName:
                         description: Restores this backup from the repository, as status.backupName of a ConsistentBackup names it.
                         maxLength: 253
@@ -175,7 +178,7 @@ spec:
                         nullable: true
                         properties:
                           caSecretRef:
-                            description: PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+                            description: PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
                             nullable: true
                             properties:
                               key:
@@ -273,6 +276,61 @@ spec:
                           rule: has(self.url) != has(self.claimName)
                         - message: object storage needs credentialsSecretRef or workloadIdentity
                           rule: '!has(self.url) || has(self.credentialsSecretRef) || has(self.workloadIdentity)'
+                      resources:
+                        description: Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+                        nullable: true
+                        properties:
+                          limits:
+                            default: {}
+                            description: The most that each member may use. Members hold all data in memory, so the memory limit bounds how much they can store.
+                            properties:
+                              cpu:
+                                description: CPU cores, such as 500m, 2 or 0.5.
+                                maxItems: 0
+                                maxLength: 20
+                                maxProperties: 0
+                                minimum: 0.0
+                                pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                                x-kubernetes-preserve-unknown-fields: true
+                              ephemeral-storage:
+                                description: Node-local storage for logs, such as 1Gi.
+                                maxLength: 20
+                                nullable: true
+                                pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                                x-kubernetes-int-or-string: true
+                              memory:
+                                description: Memory in bytes, such as 512Mi.
+                                maxLength: 20
+                                nullable: true
+                                pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                                x-kubernetes-int-or-string: true
+                            type: object
+                          requests:
+                            default: {}
+                            description: What each member reserves. Defaults to 100m of CPU and 256Mi of memory where no limit is set either.
+                            properties:
+                              cpu:
+                                description: CPU cores, such as 500m, 2 or 0.5.
+                                maxItems: 0
+                                maxLength: 20
+                                maxProperties: 0
+                                minimum: 0.0
+                                pattern: ^[0-9]{1,6}(\.[0-9]{1,3})?m?$
+                                x-kubernetes-preserve-unknown-fields: true
+                              ephemeral-storage:
+                                description: Node-local storage for logs, such as 1Gi.
+                                maxLength: 20
+                                nullable: true
+                                pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                                x-kubernetes-int-or-string: true
+                              memory:
+                                description: Memory in bytes, such as 512Mi.
+                                maxLength: 20
+                                nullable: true
+                                pattern: ^[0-9]{1,15}(\.[0-9]{1,9})?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE]\+?[0-9]{1,2})?$
+                                x-kubernetes-int-or-string: true
+                            type: object
+                        type: object
                       toRevision:
                         description: Restores the state at this revision from the repository.
                         format: int64
@@ -292,18 +350,16 @@ spec:
                 type: object
               consistency:
                 default: {}
-                description: How members answer reads. Reads that ask for nothing are always linearizable; these fields are about reads that etcd calls serializable.
+                description: How members answer the reads that etcd calls serializable. A read that does not request a level is always linearizable.
                 properties:
                   followerReads:
                     description: |-
-                      Whether any member answers serializable reads from its own state. With false they are answered like linearizable ones. Defaults to
-                      true.
+                      Whether any member may answer serializable reads from its own state. If false, they are answered like linearizable reads. Defaults
+                      to true.
                     nullable: true
                     type: boolean
                   serializableReads:
-                    description: |-
-                      How old the state may be from which a serializable read is answered: eventual (any age), bounded=5s, or linearizable. Defaults to
-                      eventual.
+                    description: 'How stale the result of a serializable read may be: eventual (any age), bounded=5s, or linearizable. Defaults to eventual.'
                     maxLength: 64
                     minLength: 1
                     nullable: true
@@ -363,10 +419,10 @@ spec:
                 type: string
               network:
                 default: {}
-                description: Who may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
+                description: Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
                 properties:
                   allowFrom:
-                    description: Who may connect to the client port. Defaults to every pod in the cluster's namespace.
+                    description: The sources that may connect to the client port. Defaults to every pod in the cluster's namespace.
                     items:
                       description: Either pods, named by selectors, or a range of IP addresses.
                       properties:
@@ -520,7 +576,9 @@ spec:
                         type: string
                     type: object
                   monitoringFrom:
-                    description: Who may read metrics, besides the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any namespace.
+                    description: |-
+                      The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any
+                      namespace.
                     items:
                       description: Either pods, named by selectors, or a range of IP addresses.
                       properties:
@@ -635,7 +693,7 @@ spec:
                     type: string
                   autoCompactionRetention:
                     description: |-
-                      How much history of keys is kept, such as 30m; a plain number is in hours. Members remove older versions by themselves. With 0 they
+                      How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions automatically. With 0, they
                       keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
                     maxLength: 20
                     nullable: true
@@ -655,7 +713,7 @@ spec:
                     nullable: true
                     type: string
                   logLevel:
-                    description: How much members log. Defaults to info.
+                    description: Log level of the members. Defaults to info.
                     enum:
                     - error
                     - warn
@@ -667,14 +725,14 @@ spec:
                     type: string
                   maxBatchDelay:
                     description: |-
-                      Longest time that a write waits for others to join its batch, on the member it came to and on the leader, up to 1s. Defaults to
-                      10ms.
+                      Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At most 1s. Defaults
+                      to 10ms.
                     maxLength: 20
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
                     type: string
                   maxBatchSize:
-                    description: Most writes that wait for each other to be sent or logged as one batch. Defaults to 100; 1 turns batching off.
+                    description: Maximum number of writes that are sent or logged as one batch. Defaults to 100; 1 turns batching off.
                     format: int64
                     maximum: 100000.0
                     minimum: 1.0
@@ -1604,7 +1662,7 @@ spec:
               repair:
                 default:
                   replaceUnhealthyAfter: 10m
-                description: How the operator repairs members by itself.
+                description: How the operator repairs members automatically.
                 properties:
                   replaceUnhealthyAfter:
                     default: 10m
@@ -1627,8 +1685,8 @@ spec:
               replication:
                 default: {}
                 description: |-
-                  How many members must have a write before its client is answered. A majority always has it; these fields ask for more. A client can
-                  ask for something else for one request with the header quorate-ack.
+                  Which members must have a write before it is acknowledged, in addition to the majority that always has it. A client can choose another
+                  policy for one request with the header quorate-ack.
                 properties:
                   clientOverrides:
                     description: |-
@@ -1642,8 +1700,8 @@ spec:
                     type: string
                   onTimeout:
                     description: |-
-                      What happens when that time is over. Report: the write stands, and the client is told which members lack it. Rollback: the write never
-                      takes effect, and no reader ever sees it; each write then costs two commits. Defaults to Report.
+                      What happens when the timeout expires. Report: the write remains in effect, and the response names the members that lack it.
+                      Rollback: the write never takes effect and is never visible; each write then costs two commits. Defaults to Report.
                     enum:
                     - Report
                     - Rollback
@@ -1651,8 +1709,8 @@ spec:
                     type: string
                   onUnavailable:
                     description: |-
-                      What happens while a member that is asked for cannot be reached. Block: writes wait for it. Degrade: writes go on without it, and the
-                      condition ReplicationSatisfied says so. Defaults to Block.
+                      What happens while a required member is unreachable. Block: writes wait for it. Degrade: writes proceed without it, and the
+                      condition ReplicationSatisfied reports this. Defaults to Block.
                     enum:
                     - Block
                     - Degrade
@@ -1660,23 +1718,23 @@ spec:
                     type: string
                   synchronous:
                     description: |-
-                      Which members must have a write on disk before its client is answered, in the words of PostgreSQL: MAJORITY, ALL, FIRST 2 (zone-a,
-                      zone-b, zone-c) or ANY 2 (zone-a, zone-b, zone-c). The names are zones, or nodes where zones are not known. Defaults to MAJORITY.
+                      Which members must have a write on disk before it is acknowledged, in PostgreSQL's syntax: MAJORITY, ALL, FIRST 2 (zone-a, zone-b,
+                      zone-c) or ANY 2 (zone-a, zone-b, zone-c). The names are zones, or nodes if zones are unknown. Defaults to MAJORITY.
                     maxLength: 1024
                     minLength: 1
                     nullable: true
                     type: string
                   synchronousCommit:
                     description: |-
-                      What those members must have done. RemoteFlush: they have the write on disk, which PostgreSQL calls `on`. RemoteApply: they also serve it
-                      to readers. Defaults to RemoteFlush.
+                      How far the required members must have processed a write. RemoteFlush: they have it on disk, which PostgreSQL calls `on`.
+                      RemoteApply: they also serve it to readers. Defaults to RemoteFlush.
                     enum:
                     - RemoteFlush
                     - RemoteApply
                     nullable: true
                     type: string
                   timeout:
-                    description: How long a write waits for those members, such as 5s. More than 10m counts as 10m. Defaults to 5s.
+                    description: How long a write waits for the required members, such as 5s. More than 10m counts as 10m. Defaults to 5s.
                     maxLength: 20
                     nullable: true
                     pattern: ^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$
@@ -1757,7 +1815,7 @@ spec:
                     - Replace
                     type: string
                   metadata:
-                    description: Additional labels and annotations of new volume claims, for policies that ask for them. Claims that exist are not changed.
+                    description: Additional labels and annotations of new volume claims, for policies that require them. Existing claims are not changed.
                     properties:
                       annotations:
                         additionalProperties:
@@ -1860,7 +1918,7 @@ spec:
                         nullable: true
                         properties:
                           issuerRef:
-                            description: The cert-manager issuer that signs the certificates. It must copy the requested URI names, by which members tell roles apart.
+                            description: The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each certificate's role.
                             properties:
                               group:
                                 default: cert-manager.io
@@ -1945,7 +2003,7 @@ spec:
                         nullable: true
                         properties:
                           issuerRef:
-                            description: The cert-manager issuer that signs the certificates. It must copy the requested URI names, by which members tell roles apart.
+                            description: The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each certificate's role.
                             properties:
                               group:
                                 default: cert-manager.io
@@ -2058,7 +2116,7 @@ spec:
                 - message: 'spec.topology: podAntiAffinity Required needs kubernetes.io/hostname in failureDomainKeys; add it, or set Preferred'
                   rule: self.podAntiAffinity != 'Required' || self.failureDomainKeys.exists(key, key == 'kubernetes.io/hostname')
               transactions:
-                description: 'Other clusters with which this one can have transactions: all of a transaction takes effect in every cluster, or nothing of it.'
+                description: The other clusters that can share transactions with this cluster. A transaction takes effect in all of its clusters or in none.
                 properties:
                   allowedNamespaces:
                     description: |-
@@ -2088,8 +2146,8 @@ spec:
                           type: array
                         name:
                           description: |-
-                            Name of the ConsistentCluster, or any name for a cluster outside Kubernetes. Transactions call the participant by it; one in another
-                            namespace is called NAME.NAMESPACE.
+                            Name of the ConsistentCluster, or any name for a cluster outside Kubernetes. Transactions refer to the participant by this name, or
+                            by NAME.NAMESPACE if it is in another namespace.
                           maxLength: 63
                           minLength: 1
                           type: string
@@ -2100,16 +2158,16 @@ spec:
                           nullable: true
                           type: string
                         tls:
-                          description: By which certificates the members of a cluster outside Kubernetes are known. Needed where its endpoints begin with https://.
+                          description: How the members of a cluster outside Kubernetes are authenticated. Required if its endpoints begin with https://.
                           nullable: true
                           properties:
                             authorities:
-                              description: The authorities that sign the members' certificates, in PEM.
+                              description: The CA certificates that sign the certificates of those members, in PEM.
                               maxLength: 4000
                               minLength: 1
                               type: string
                             cluster:
-                              description: What the members of that cluster have as --tls-cluster.
+                              description: The value of --tls-cluster on the members of that cluster.
                               maxLength: 63
                               minLength: 1
                               type: string
@@ -2153,6 +2211,7 @@ spec:
                 - votersHash
                 type: object
               clusterID:
+                description: The ID that members report to clients. A rebuilt cluster has a new one.
                 nullable: true
                 type: string
               clusterVersion:
@@ -2198,6 +2257,10 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              datasetID:
+                description: Identifies the data across restores and recoveries. It is assigned by the first backup, and begins the name of each history.
+                nullable: true
+                type: string
               expandingFrom:
                 description: Capacity of the largest volume in bytes, while it is less than spec.storage.size.
                 maxLength: 20
@@ -2229,6 +2292,51 @@ spec:
                 description: When the members were last read.
                 nullable: true
                 type: string
+              lastRestore:
+                description: The source, revision and time of the latest restore or recovery.
+                nullable: true
+                properties:
+                  backupName:
+                    description: The backup in the repository. Not set if the log archive was replayed.
+                    nullable: true
+                    type: string
+                  completionTime:
+                    description: When the data was installed.
+                    type: string
+                  history:
+                    description: The history in the repository.
+                    nullable: true
+                    type: string
+                  incarnation:
+                    description: The value of status.incarnation that this restore began.
+                    format: int64
+                    type: integer
+                  keys:
+                    description: Number of keys that were restored.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  possibleLoss:
+                    description: Which acknowledged writes may be missing, as the recovery's plan stated.
+                    nullable: true
+                    type: string
+                  revision:
+                    description: The last revision of the source that was restored. The restored cluster continues at a higher revision.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  source:
+                    description: The repository folder, the claim and path, or the backup that a client uploaded.
+                    type: string
+                  time:
+                    description: The time at which the source had this revision. Not set if the source does not record it, as a member's volume does not.
+                    nullable: true
+                    type: string
+                required:
+                - completionTime
+                - incarnation
+                - source
+                type: object
               leader:
                 nullable: true
                 properties:
@@ -2370,6 +2478,11 @@ spec:
                 - namespace
                 - renewTime
                 type: object
+              participantHashes:
+                description: A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to these participants.
+                items:
+                  type: string
+                type: array
               participants:
                 description: The other clusters with which this one has transactions, by the names that transactions use.
                 items:

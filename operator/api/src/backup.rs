@@ -59,7 +59,8 @@ pub struct BackupSettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
     pub deadline: Option<String>,
-    /// CPU and memory of each backup and archiver pod. Defaults to those of a member, because verification loads all data.
+    /// Resources of the backup, archiver and scan pods. A backup defaults to those of a member, because verification loads all data, with
+    /// ephemeral storage in proportion to the quota.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
     /// Labels and annotations of these pods, in addition to those in the cluster's spec.podTemplate.
@@ -74,10 +75,31 @@ pub struct BackupRetention {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub keep: Option<i32>,
-    /// Also keeps all backups younger than this, such as 30d. It is the length of the point-in-time window too, which defaults to 7d.
+    /// Also keeps all backups younger than this, such as 30d.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
     pub keep_for: Option<String>,
+    /// Removes the backups and the archive of each history that the cluster was restored from. The period begins with the first verified
+    /// backup of the current history that is taken with this field set. By default, earlier histories remain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    pub keep_histories_for: Option<String>,
+}
+
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct ArchiveSettings {
+    /// Length of the point-in-time window, such as 3d. Defaults to retention.keepFor, or to 7d if that is not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    pub keep_for: Option<String>,
+    /// Longest time until a write is in the archive, from 1s to 1m. A longer time makes fewer storage requests. Defaults to 10s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32), pattern(DURATION_PATTERN))]
+    pub max_lag: Option<String>,
+    /// Resources of the archiver's pod, instead of spec.resources.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Resources>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
@@ -110,7 +132,7 @@ pub struct ConsistentBackupStatus {
 pub struct BackupCheck {
     /// When the check began.
     pub time: String,
-    /// Intact, BackupMissing, BackupDamaged, Expired, or the reason why the repository could not be checked.
+    /// Intact, BackupMissing, BackupDamaged, BackupUnreadable, Expired, or the reason why the repository could not be checked.
     pub reason: String,
     /// Explains any reason other than Intact.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -182,6 +204,9 @@ pub struct ConsistentScheduledBackupSpec {
     /// Archives the log for point-in-time restore. Defaults to true, unless togetherWith is set or the cluster version is below 0.3.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub point_in_time: Option<bool>,
+    /// Settings of the log archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveSettings>,
     #[serde(flatten)]
     pub settings: BackupSettings,
 }
@@ -223,7 +248,7 @@ pub struct ScheduledBackupStatus {
 pub struct VerifiedBackup {
     /// Name of the backup in the repository.
     pub backup_name: String,
-    /// When it was started. It has every write that was acknowledged before then.
+    /// When the backup was started. It contains every write that was acknowledged before then.
     pub time: String,
     /// What was stored of each cluster.
     pub clusters: Vec<BackedUpCluster>,
@@ -254,7 +279,9 @@ impl BackupCheck {
     pub const INTACT: &str = "Intact";
     pub const MISSING: &str = "BackupMissing";
     pub const DAMAGED: &str = "BackupDamaged";
-    /// Missing, as the retention of a later backup intends.
+    /// The backup exists, but is in cold storage, needs a key that is not available, or is denied to the credentials.
+    pub const UNREADABLE: &str = "BackupUnreadable";
+    /// The backup is missing because the retention of a later backup has removed it.
     pub const EXPIRED: &str = "Expired";
 
     /// Whether the backup is known to be unrestorable, as opposed to intact or not checked.

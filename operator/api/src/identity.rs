@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupLocation, ConsistentCluster, names};
+use crate::{BackupLocation, ConsistentCluster, RestoredData, names};
 
 /// The value of [`names::ANNOTATION_IDENTITY`]. Writing it is the commit point of an adoption or a recovery.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
@@ -18,18 +18,24 @@ pub struct StoredIdentity {
     /// UID of the ConsistentRecovery that started this incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<String>,
+    /// The data that this incarnation started from: as approved while `origin` is `Restore`, and as installed afterwards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Box<RestoredData>>,
+    /// `status.participantHashes` at the start of this incarnation. The operator confirms only these participants after the rebuild.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub participant_hashes: Vec<String>,
 }
 
 /// Where the members of an incarnation get their data.
 #[derive(Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub enum DataOrigin {
-    /// From `spec.bootstrap`, or nowhere.
+    /// The data comes from `spec.bootstrap`. Without that field, the cluster starts empty.
     #[default]
     Spec,
-    /// From nowhere: the repository in `spec.bootstrap` was read, and holds no data.
+    /// The cluster starts empty, because the repository in `spec.bootstrap` was read and holds no data.
     Empty,
-    /// From their own volumes. The cluster is never bootstrapped again.
+    /// The members resume from their own volumes. The cluster is never bootstrapped again.
     Volumes,
     /// The volumes may be copies that have forgotten votes and writes, so members must not resume from them.
     Copies,
@@ -49,6 +55,8 @@ impl StoredIdentity {
             incarnation: names::FIRST_INCARNATION,
             origin: DataOrigin::Spec,
             recovery: None,
+            restored: None,
+            participant_hashes: Vec::new(),
         })
     }
 }

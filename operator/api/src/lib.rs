@@ -27,7 +27,7 @@ pub use network::{ClientService, ExternalTrafficPolicy, Labels, Network, Network
 pub use pods::{EnvVar, Metadata, PodSecurityContext, PodTemplate, TaintEffect, Toleration, TolerationOperator};
 pub use recovery::{
     BackupLocation, ClusterBootstrap, ConsistentRecovery, ConsistentRecoverySpec, InspectedCopy, RecoveryPhase,
-    RecoveryStatus,
+    RecoveryStatus, RestoreStatus, RestoredData,
 };
 pub use requests::{Requests, Transfer};
 pub use spec::{
@@ -72,6 +72,6 @@ pub fn definitions() -> Vec<GeneratedCrd> {
 fn definition<K: CustomResourceExt>() -> GeneratedCrd {
     let crd = K::crd();
     let body = serde_yaml_ng::to_string(&serde_json::json!(crd)).expect("plain data has a YAML form");
-    let yaml = format!("# Generated from operator/api. `cargo xtask crds` writes it anew.\n{body}");
+    let yaml = format!("# Generated from operator/api. Do not edit; run `cargo xtask generate`.\n{body}");
     GeneratedCrd { kind: crd.spec.names.kind, plural: crd.spec.names.plural, yaml }
 }

@@ -1,28 +1,10 @@
 //! Reads a ConsistentCluster from a file without an API server, in the forms that kubectl accepts.
 
 use kube_core::CustomResourceExt;
-use serde::Deserialize;
+pub use quorate_yaml::decode;
 use serde_json::{Value, json};
 
 use crate::ConsistentCluster;
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark as Windows PowerShell writes it.
-///
-/// # Errors
-/// The bytes have another encoding.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Option<Vec<u16>> = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit)).collect();
-        String::from_utf16(&units?).ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    };
-    text.filter(|text| !text.contains('\0'))
-        .ok_or_else(|| "the encoding is not supported; save the file as UTF-8".to_owned())
-}
 
 /// Finds the one ConsistentCluster among the YAML or JSON documents of `text`. Returns it as written, and parsed.
 ///
@@ -59,18 +41,10 @@ pub fn has_kind(text: &str, kind: &str) -> bool {
     documents(text).is_ok_and(|all| all.iter().any(|document| document["kind"] == kind))
 }
 
-fn documents(text: &str) -> Result<Vec<Value>, serde_yaml_ng::Error> {
-    let mut all = Vec::new();
-    for document in serde_yaml_ng::Deserializer::from_str(text) {
-        let mut yaml = serde_yaml_ng::Value::deserialize(document)?;
-        yaml.apply_merge()?;
-        let value: Value = serde_yaml_ng::from_value(yaml)?;
-        match value["items"].as_array() {
-            Some(items) => all.extend(items.iter().cloned()),
-            None => all.push(value),
-        }
-    }
-    Ok(all)
+/// The documents of `text`, with each list replaced by its items.
+fn documents(text: &str) -> Result<Vec<Value>, quorate_yaml::Error> {
+    let items = |document: Value| document["items"].as_array().cloned().unwrap_or_else(|| vec![document]);
+    Ok(quorate_yaml::documents(text)?.into_iter().flat_map(items).collect())
 }
 
 /// Drops nulls, as the API server does, and reports fields that the schema lacks.
@@ -128,12 +102,12 @@ mod tests {
             ("  podTemplate: {env: [{name: A, valu: b}]}", "spec.podTemplate.env[0].valu is not a field"),
             ("  paused: maybe", "spec.paused: invalid type"),
             ("  replicas: 3", "duplicate entry"),
+            ("\tpaused: true", "line 6 is indented with a tab"),
             ("extra: 1", "extra is not a field"),
             ("---\nkind: ConsistentCluster", "2 documents"),
         ] {
             let problems = parse(&format!("{PLAIN}{more}")).unwrap_err().join("; ");
             assert!(problems.contains(expected), "{problems}");
         }
-        assert!(decode(b"caf\xe9").unwrap_err().contains("UTF-8"));
     }
 }

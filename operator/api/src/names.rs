@@ -1,6 +1,6 @@
 //! Names, labels and annotations of owned objects, and the token that keeps members of different clusters apart.
 //!
-//! A name is never an identity: destructive calls go by UID and member id. Names only have to be fresh and readable.
+//! Names only have to be unique and readable. Destructive calls identify objects by UID, and members by ID.
 
 /// On every owned object: the UID of the ConsistentCluster that first created the cluster. Adoption keeps it.
 pub const LABEL_CLUSTER_UID: &str = "quorate.dev/cluster-uid";
@@ -100,7 +100,7 @@ pub fn member(cluster: &str, seed: u64, config_index: u64, attempt: u64) -> Stri
     name
 }
 
-/// Says whether a member's name is one this operator could have given.
+/// Whether the operator could have generated this member name for the cluster.
 pub fn is_member_of(cluster: &str, name: &str) -> bool {
     name.strip_prefix(cluster)
         .and_then(|rest| rest.strip_prefix('-'))
@@ -115,7 +115,7 @@ fn mix(mut x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Token that members of one cluster and incarnation share; checked at start, at joining and between peers.
+/// The token that the members of one cluster and incarnation share. Members check it at startup, when joining and between peers.
 pub fn token(cluster_uid: &str, incarnation: u64) -> String {
     format!("{cluster_uid}-{incarnation}")
 }
@@ -124,11 +124,11 @@ pub fn token(cluster_uid: &str, incarnation: u64) -> String {
 pub fn peer_service(cluster: &str) -> String {
     format!("{cluster}-peer")
 }
-/// Service of clients.
+/// The Service through which clients reach any ready member.
 pub fn client_service(cluster: &str) -> String {
     cluster.to_owned()
 }
-/// Service without selector whose endpoint is the leader that serves, or nothing.
+/// The Service without a selector whose only endpoint is the serving leader, if there is one.
 pub fn leader_service(cluster: &str) -> String {
     format!("{cluster}-leader")
 }

@@ -9,18 +9,19 @@ use serde::{Deserialize, Serialize};
 use crate::pods::bounded;
 use crate::scheduling::LabelSelectorRequirement;
 
-/// Who may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
+/// Which sources may connect to the members. The operator turns this into a NetworkPolicy that denies all other connections.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct Network {
     /// Whether the operator creates a NetworkPolicy. Defaults to Enabled. Clusters created before that was the default keep Disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<NetworkPolicyMode>,
-    /// Who may connect to the client port. Defaults to every pod in the cluster's namespace.
+    /// The sources that may connect to the client port. Defaults to every pod in the cluster's namespace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub allow_from: Vec<NetworkPeer>,
-    /// Who may read metrics, besides the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any namespace.
+    /// The sources that may read metrics, in addition to the operator. Defaults to pods labelled app.kubernetes.io/name=prometheus in any
+    /// namespace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub monitoring_from: Vec<NetworkPeer>,

@@ -5,6 +5,7 @@ use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Resources;
 use crate::repository::BackupRepository;
 
 /// The initial data of a new cluster.
@@ -53,6 +54,12 @@ pub struct BackupLocation {
     /// What a new cluster does if the repository is readable and has no backup of it. Defaults to Fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_no_backup: Option<NoBackupPolicy>,
+    /// If the source is a data directory with a damaged log, restores the writes before the damage. By default, such a source is refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
+    /// Resources of the pods that read this backup. Defaults to those of a member, with ephemeral storage for the download.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resources: Option<Box<Resources>>,
 }
 
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +77,77 @@ impl BackupLocation {
     pub fn name(&self) -> &str {
         self.repository.as_ref().map_or(&self.claim_name, |repository| repository.location())
     }
+
+    /// The path within the claim or repository, without outer slashes, when the given cluster reads this location.
+    pub fn folder(&self, namespace: &str, cluster: &str) -> String {
+        match self.path.trim_matches('/') {
+            _ if self.path.is_empty() && self.repository.is_some() => format!("{namespace}/{cluster}"),
+            "." => String::new(),
+            path => path.to_owned(),
+        }
+    }
+
+    /// The claim or the URL, followed by the [folder](Self::folder).
+    pub fn address(&self, namespace: &str, cluster: &str) -> String {
+        match (self.name(), self.folder(namespace, cluster)) {
+            // Local mode has no claims.
+            ("", _) => self.path.clone(),
+            (name, folder) if folder.is_empty() => name.to_owned(),
+            (name, folder) => format!("{name}/{folder}"),
+        }
+    }
+}
+
+/// The data that a restore or a recovery installed.
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoredData {
+    /// The repository folder, the claim and path, or the backup that a client uploaded.
+    pub source: String,
+    /// The backup in the repository. Not set if the log archive was replayed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_name: Option<String>,
+    /// The history in the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<String>,
+    /// The last revision of the source that was restored. The restored cluster continues at a higher revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<i64>,
+    /// The time at which the source had this revision. Not set if the source does not record it, as a member's volume does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<String>,
+    /// Number of keys that were restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<i64>,
+    /// Which acknowledged writes may be missing, as the recovery's plan stated.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub possible_loss: Option<String>,
+}
+
+/// Completes the phrase "restored from".
+impl std::fmt::Display for RestoredData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let facts = [
+            self.backup_name.as_ref().map(|name| format!("backup {name}")),
+            self.revision.map(|revision| format!("revision {revision}")),
+            self.time.as_ref().map(|time| format!("as of {time}")),
+            self.keys.map(|keys| format!("{keys} keys")),
+        ];
+        let facts: Vec<String> = facts.into_iter().flatten().collect();
+        if facts.is_empty() { f.write_str(&self.source) } else { write!(f, "{} ({})", self.source, facts.join(", ")) }
+    }
+}
+
+/// The latest restore or recovery of a cluster.
+#[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreStatus {
+    #[serde(flatten)]
+    pub data: RestoredData,
+    /// When the data was installed.
+    pub completion_time: String,
+    /// The value of status.incarnation that this restore began.
+    pub incarnation: i64,
 }
 
 /// A one-time request to rebuild a cluster that has lost its quorum, or to return it to an earlier state.
@@ -101,6 +179,18 @@ pub struct ConsistentRecoverySpec {
     /// Backup to recover from. By default, the most complete surviving volume is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupLocation>,
+    /// Backup to recover from if spec.backup is not set and no volume survives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback_backup: Option<BackupLocation>,
+    /// Allows a backup of another cluster, by the ID that status.message reports for it. A history, or the folder of another cluster, in
+    /// spec.backup allows it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 16), pattern(r"^[0-9a-f]+$"))]
+    pub from_cluster: Option<String>,
+    /// Reads a volume whose log is damaged up to the damage, and reports the loss in status.possibleLoss. By default, such a volume is
+    /// unusable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_data_loss: bool,
     /// Replaces the data of a cluster that still has a quorum with spec.backup. The cluster serves clients until the plan is approved.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace_data: bool,
@@ -162,6 +252,14 @@ pub struct InspectedCopy {
 }
 
 impl ConsistentRecovery {
+    /// Whether the operator has found that the current spec cannot proceed. A newer request then replaces this one.
+    pub fn is_blocked(&self) -> bool {
+        let generation = self.metadata.generation.unwrap_or_default();
+        self.status
+            .as_ref()
+            .is_some_and(|status| status.phase == RecoveryPhase::Blocked && status.observed_generation == generation)
+    }
+
     /// Whether the operator will never act on this request again.
     pub fn is_finished(&self) -> bool {
         self.status

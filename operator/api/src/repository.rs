@@ -35,7 +35,7 @@ pub struct BackupRepository {
     /// Whether S3 requests have the bucket in the path rather than in the host name. Defaults to true if endpoint is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path_style: Option<bool>,
-    /// PEM certificates that verify the endpoint, instead of the public CAs. The default key is ca.crt.
+    /// PEM certificates that are trusted for the endpoint, in addition to the public CAs. The default key is ca.crt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<SecretFileRef>,
     /// Secret whose keys are the provider's environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.

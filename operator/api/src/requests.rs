@@ -30,7 +30,7 @@ pub struct Requests {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
     pub to: String,
-    /// The term in which it was asked for.
+    /// The term in which the transfer was requested.
     pub term: u64,
 }
 

@@ -1,6 +1,6 @@
 //! `Affinity` and `TopologySpreadConstraint` of Kubernetes' `core/v1`, field by field.
 //!
-//! There is one addition: a selector of pods that is left out selects the members of the cluster.
+//! Unlike in Kubernetes, an omitted pod selector selects the members of the cluster.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! `quorate.dev/v1alpha1`, kind `ConsistentCluster`: what is wanted.
+//! The spec of a `ConsistentCluster` in `quorate.dev/v1alpha1`.
 //!
-//! The API server refuses what the schema and its CEL rules can see. The planner's validation refuses the rest, and a refused spec changes
-//! nothing. Doc comments of fields are what `kubectl explain` prints.
+//! The API server rejects what the schema and its CEL rules can detect, and the planner's validation rejects the rest. A rejected spec
+//! changes nothing. `kubectl explain` prints the doc comments of the fields.
 
 use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
@@ -17,16 +17,16 @@ use crate::transactions::ClusterTransactions;
 use crate::units;
 use crate::user::ClusterAuthentication;
 
-/// Fewest and most voters. With 0 all members are stopped; beyond nine, more members only make writes slower.
+/// The range of the number of voters. With 0, all members are stopped. More than nine members only make writes slower.
 pub const REPLICAS_MIN: i32 = 0;
 pub const REPLICAS_MAX: i32 = 9;
 /// Longest cluster name, in bytes: member, pod and volume names derived from it stay within 63.
 pub const NAME_BYTES_MAX: usize = 40;
-/// The image of members when the operator does not know its own: the one that `cargo xtask` loads into a kind cluster.
+/// The members' image if the operator does not know its own. `cargo xtask` loads this image into a kind cluster.
 pub const DEFAULT_IMAGE: &str = "quorate:dev";
 pub const DEFAULT_SIZE: &str = "1Gi";
 
-/// A replicated key-value store that answers the etcd v3 API.
+/// A replicated key-value store that serves the etcd v3 API.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[kube(
     group = "quorate.dev",
@@ -34,7 +34,7 @@ pub const DEFAULT_SIZE: &str = "1Gi";
     kind = "ConsistentCluster",
     plural = "consistentclusters",
     shortname = "cc",
-    // Cluster API has a `cc`, too.
+    // Cluster API also uses the short name `cc`.
     shortname = "qcc",
     namespaced,
     doc = "A replicated key-value store that answers the etcd v3 API.",
@@ -191,7 +191,7 @@ pub enum ImagePullPolicy {
     Never,
 }
 
-/// Which changes need a person's approval.
+/// Which changes need manual approval.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Approval {
     #[default]
@@ -236,12 +236,12 @@ pub enum FailureDomainKey {
 }
 
 impl FailureDomainKey {
-    /// The widest first.
+    /// All kinds of failure domain, the widest first.
     pub fn all() -> Vec<FailureDomainKey> {
         vec![FailureDomainKey::Zone, FailureDomainKey::Hostname]
     }
 
-    /// The label as nodes carry it.
+    /// The key of the node label.
     pub fn as_str(self) -> &'static str {
         match self {
             FailureDomainKey::Zone => "topology.kubernetes.io/zone",
@@ -250,7 +250,7 @@ impl FailureDomainKey {
     }
 }
 
-/// How the operator repairs members by itself.
+/// How the operator repairs members automatically.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct Repair {
@@ -305,7 +305,7 @@ pub struct Storage {
     /// Whether a member's volume is kept (Retain) or deleted (Delete) when the member is removed.
     #[serde(default = "ReclaimPolicy::delete")]
     pub removed_member: ReclaimPolicy,
-    /// Additional labels and annotations of new volume claims, for policies that ask for them. Claims that exist are not changed.
+    /// Additional labels and annotations of new volume claims, for policies that require them. Existing claims are not changed.
     #[serde(default, skip_serializing_if = "Metadata::is_empty")]
     pub metadata: Metadata,
 }
@@ -428,7 +428,7 @@ pub struct Options {
     /// Unit of autoCompactionRetention. Periodic: a time. Revision: a number of revisions. Defaults to Periodic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_compaction_mode: Option<AutoCompactionMode>,
-    /// How much history of keys is kept, such as 30m; a plain number is in hours. Members remove older versions by themselves. With 0 they
+    /// How much key history is kept, such as 30m; a plain number is in hours. Members compact older versions automatically. With 0, they
     /// keep everything until a client compacts. Defaults to 30m. Clusters created before this field existed keep everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = format!("^[0-9]{{1,9}}$|{}", units::DURATION_PATTERN)))]
@@ -438,7 +438,7 @@ pub struct Options {
     #[serde(default, deserialize_with = "quantity::read_optional", skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "quantity::size")]
     pub quota_backend_bytes: Option<String>,
-    /// How much members log. Defaults to info.
+    /// Log level of the members. Defaults to info.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_level: Option<LogLevel>,
     /// Format of the members' log lines. Defaults to text.
@@ -465,12 +465,12 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub max_txn_ops: Option<i64>,
-    /// Most writes that wait for each other to be sent or logged as one batch. Defaults to 100; 1 turns batching off.
+    /// Maximum number of writes that are sent or logged as one batch. Defaults to 100; 1 turns batching off.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100_000))]
     pub max_batch_size: Option<i64>,
-    /// Longest time that a write waits for others to join its batch, on the member it came to and on the leader, up to 1s. Defaults to
-    /// 10ms.
+    /// Longest time that a write waits for its batch to fill, both on the member that received it and on the leader. At most 1s. Defaults
+    /// to 10ms.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 20), regex(pattern = units::DURATION_PATTERN))]
     pub max_batch_delay: Option<String>,
@@ -575,7 +575,7 @@ pub enum TlsMode {
 }
 
 impl TlsMode {
-    /// As the spec writes it.
+    /// The value as it appears in the spec.
     pub fn as_str(self) -> &'static str {
         match self {
             TlsMode::Disabled => "Disabled",
@@ -605,7 +605,7 @@ pub enum PrivateKeyAlgorithm {
     Rsa,
 }
 
-/// The cert-manager issuer that signs the certificates. It must copy the requested URI names, by which members tell roles apart.
+/// The cert-manager issuer that signs the certificates. It must copy the requested URI names, which identify each certificate's role.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq)]
 #[serde(rename_all = "camelCase")]
 pub struct IssuerRef {

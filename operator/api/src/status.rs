@@ -5,10 +5,12 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Most members a status lists.
+use crate::RestoreStatus;
+
+/// The maximum number of members in a status.
 pub const MEMBERS_MAX: usize = 15;
 
-// Tools that wait for a cluster take one without a status to be done.
+// The status has a default because deployment tools consider a resource without a status to be ready.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("default" = {"observedGeneration": -1}))]
@@ -31,8 +33,15 @@ pub struct ConsistentClusterStatus {
     /// Label selector of the members' pods, for the scale subresource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
+    /// The ID that members report to clients. A rebuilt cluster has a new one.
     #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// Identifies the data across restores and recoveries. It is assigned by the first backup, and begins the name of each history.
+    #[serde(default, rename = "datasetID", skip_serializing_if = "Option::is_none")]
+    pub dataset_id: Option<String>,
+    /// The source, revision and time of the latest restore or recovery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_restore: Option<RestoreStatus>,
     /// Starts at 1 and rises when the cluster is recovered or restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<i64>,
@@ -76,6 +85,9 @@ pub struct ConsistentClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 30), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub participants: Vec<ParticipantStatus>,
+    /// A hash of the name and endpoints of each transaction participant in use. A recovery reconnects the cluster to these participants.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub participant_hashes: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 16), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
@@ -269,7 +281,7 @@ pub enum ConditionStatus {
 }
 
 impl ConsistentClusterStatus {
-    /// Says whether an operator wrote it: until then, an API server fills in a generation that never was.
+    /// Whether an operator has written this status. Until then, the API server supplies the default generation of -1.
     pub fn is_written(&self) -> bool {
         self.observed_generation.is_none_or(|generation| generation >= 0)
     }
@@ -279,13 +291,13 @@ impl ConsistentClusterStatus {
     }
 }
 
-/// Says whether a status is worth a write: volatile numbers alone are not, they ride with a real change.
+/// Whether the new status must be written. Changes to volatile numbers alone are written only together with another change.
 pub fn status_differs(old: &ConsistentClusterStatus, new: &ConsistentClusterStatus) -> bool {
     steady(old) != steady(new)
 }
 
-/// The status without what moves on a healthy, idle cluster: observation time, commit, applied, lags, heartbeat age, and the
-/// numbers that messages and plan lines repeat.
+/// The status without the values that change on a healthy, idle cluster: the observation time, the commit and applied indexes, lags,
+/// heartbeat ages, and the numbers that messages and plan lines repeat.
 fn steady(status: &ConsistentClusterStatus) -> ConsistentClusterStatus {
     let mut status = status.clone();
     status.last_observed_time = None;

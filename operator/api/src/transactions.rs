@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of participants, and of allowed namespaces.
 pub const PARTICIPANTS_MAX: usize = 15;
 
-/// Other clusters with which this one can have transactions: all of a transaction takes effect in every cluster, or nothing of it.
+/// The other clusters that can share transactions with this cluster. A transaction takes effect in all of its clusters or in none.
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterTransactions {
@@ -37,8 +37,8 @@ impl ClusterTransactions {
         .message("spec.transactions.participants: tls is only for clusters with endpoints, because the operator knows the certificates of a ConsistentCluster; remove it")
 )]
 pub struct ParticipantRef {
-    /// Name of the ConsistentCluster, or any name for a cluster outside Kubernetes. Transactions call the participant by it; one in another
-    /// namespace is called NAME.NAMESPACE.
+    /// Name of the ConsistentCluster, or any name for a cluster outside Kubernetes. Transactions refer to the participant by this name, or
+    /// by NAME.NAMESPACE if it is in another namespace.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
     /// Namespace of the ConsistentCluster. Defaults to the namespace of this one.
@@ -49,7 +49,7 @@ pub struct ParticipantRef {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 9), inner(length(min = 1, max = 300)))]
     pub endpoints: Vec<String>,
-    /// By which certificates the members of a cluster outside Kubernetes are known. Needed where its endpoints begin with https://.
+    /// How the members of a cluster outside Kubernetes are authenticated. Required if its endpoints begin with https://.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<ParticipantCertificates>,
 }
@@ -57,10 +57,10 @@ pub struct ParticipantRef {
 #[derive(JsonSchema, Serialize, Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(rename_all = "camelCase")]
 pub struct ParticipantCertificates {
-    /// What the members of that cluster have as --tls-cluster.
+    /// The value of --tls-cluster on the members of that cluster.
     #[schemars(length(min = 1, max = 63))]
     pub cluster: String,
-    /// The authorities that sign the members' certificates, in PEM.
+    /// The CA certificates that sign the certificates of those members, in PEM.
     #[schemars(length(min = 1, max = 4000))]
     pub authorities: String,
 }

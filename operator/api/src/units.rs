@@ -4,7 +4,7 @@ use k8s_openapi::jiff::Timestamp;
 
 /// The grammar of [`duration_ms`], for CRD schemas.
 pub(crate) const DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h|d))+)$";
-/// The same without days, for fields that a CEL rule passes to `duration()`.
+/// The duration grammar without days, for fields that a CEL rule passes to `duration()`.
 pub(crate) const CEL_DURATION_PATTERN: &str = r"^\+?(0|(([0-9]+\.?[0-9]*|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$";
 
 /// Parses a size such as `20Gi` or `1.5Gi` into bytes. Returns `None` if it is invalid or uses the suffix `m`, since `512m` is a typo for

@@ -251,6 +251,8 @@ vocabulary! {
         NoCertificates [ParticipantsReady],
         /// There are more participants than a cluster supports.
         TooManyParticipants [ParticipantsReady],
+        /// The cluster was restored with the participants of its source, and does not write to them until they are confirmed.
+        Unconfirmed [ParticipantsReady],
         /// All certificates are valid.
         CertificatesValid [TLSReady],
         /// The CA or a TLS mode is being changed.
@@ -299,6 +301,8 @@ vocabulary! {
         VolumesAdopted [Normal],
         /// Retained volumes may be copies, so the cluster is rebuilt from them.
         VolumesFound [Normal],
+        /// A restore or recovery installed data. The message gives its source, revision and time, as does `status.lastRestore`.
+        Restored [Normal],
         /// A rolling update began.
         UpgradeStarted [Normal],
         /// All members have the changed spec.

@@ -86,16 +86,16 @@ pub use concerns::delete::STOP_WAIT_MS;
 pub use concerns::health::LEARNER_DEADLINE_MS;
 pub use model::defaults::Defaults;
 pub use model::intent::{
-    CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, Intent, ListenerIntent, NetworkIntent,
+    CertificateSource, ClusterIdentity, ClusterKey, DeletionPolicy, Intent, LastKnown, ListenerIntent, NetworkIntent,
     ParticipantSettings, RefusedSpec, StorageIntent, TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
 };
 pub use model::member::{
-    ClusterId, ConfigId, Deletion, MemberId, MemberRecord, NOT_EXPANDABLE, Pod, PodPhase, PodReadiness, RecordRef,
-    RetireReason, Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
+    ClusterId, ConfigId, Deletion, MemberId, MemberRecord, Pod, PodPhase, PodReadiness, RecordRef, RetireReason,
+    Retirement, Running, StartAs, Termination, TlsModes, VOLUME_ELSEWHERE, Volume, VolumeRef,
 };
 pub use model::member_report::{
-    AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, Probe, ReplicationHealth, Role,
-    TransactionsReport,
+    AlarmReport, AuthenticationReport, ConfigMember, MemberProgress, MemberReport, Probe, ReplicationHealth,
+    RestoreReport, Role, TransactionsReport,
 };
 pub use model::observation::{
     ClusterAccess, Neighbours, Observation, OtherCluster, Presence, PutOff, SharedObjects, TlsReport,

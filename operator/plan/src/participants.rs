@@ -12,11 +12,14 @@ use crate::model::intent::{
     CertificateSource, ClusterIdentity, ClusterKey, ParticipantSettings, TransactionsIntent, ValidatedCluster,
 };
 use crate::model::member::TlsModes;
+use crate::model::member_report::MemberReport;
 use crate::model::observation::{ClusterAccess, Observation, OtherCluster};
 
 /// The prefixes of the participants' settings. See docs/reference/settings.md.
 pub(crate) const PARTICIPANT: &str = "participant/";
 pub(crate) const PARTICIPANT_TLS: &str = "participant-tls/";
+/// A restore into a new cluster moves each participant to this prefix. Setting the participant again confirms it.
+pub(crate) const UNCONFIRMED: &str = "unconfirmed-participant/";
 const CLIENT_PORT: u16 = 2379;
 /// The maximum number of participants in the status.
 const FOUND_MAX: usize = 2 * PARTICIPANTS_MAX;
@@ -60,9 +63,9 @@ pub struct FoundParticipant {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     Ready(ParticipantSettings),
-    /// The operator has not reconciled it since starting, so the existing settings are kept.
+    /// The operator has not reconciled the participant since it started, so the existing settings are kept.
     NotSeenYet,
-    /// It is not usable. The message includes the remedy.
+    /// The participant is not usable. The message includes the remedy.
     Lacks(ConditionReason, String),
 }
 
@@ -142,7 +145,7 @@ fn standing(
         };
     }
     let (Some(here), Some(there)) = (own_access, &other.access) else { return Standing::NotSeenYet };
-    // The other one must reach this one as well.
+    // Each of the two clusters must be able to reach the other.
     match (spoken((own, here), (key, there)), spoken((key, there), (own, here))) {
         (Ok(there_to), Ok(back)) => {
             let authorities = there.authorities.as_ref().filter(|_| [there_to, back] != [Spoken::Plain; 2]);
@@ -247,6 +250,41 @@ pub(crate) fn settings(
         put(&mut all, &own.name, settings_for(&own, &cluster.identity.lineage, spoken, authorities));
     }
     all
+}
+
+fn participant_hash(name: &str, urls: &str) -> String {
+    format!("{:016x}", names::seed(&format!("{name}={urls}")))
+}
+
+/// The names and URLs of the participants in the settings that have this prefix.
+fn with_prefix<'a>(
+    settings: &'a BTreeMap<String, String>,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    settings.iter().filter_map(move |(setting, urls)| Some((setting.strip_prefix(prefix)?, urls.as_str())))
+}
+
+/// The value of `status.participantHashes`.
+pub(crate) fn participant_hashes(settings: &BTreeMap<String, String>) -> Vec<String> {
+    with_prefix(settings, PARTICIPANT).map(|(name, urls)| participant_hash(name, urls)).collect()
+}
+
+/// A participant that came with restored data, and to which the cluster does not write yet.
+pub(crate) struct UnconfirmedParticipant<'a> {
+    pub name: &'a str,
+    pub urls: &'a str,
+    /// The cluster used it, with the same URLs, until the operator rebuilt the cluster. This is never true of the participants that a
+    /// copy inherited from its source, even if the copy is rebuilt later.
+    pub was_in_use: bool,
+}
+
+pub(crate) fn unconfirmed<'a>(identity: &ClusterIdentity, report: &'a MemberReport) -> Vec<UnconfirmedParticipant<'a>> {
+    let found = report.settings.iter().flat_map(|settings| with_prefix(settings, UNCONFIRMED));
+    let participant = |(name, urls): (&'a str, &'a str)| {
+        let is_known = identity.participant_hashes.contains(&participant_hash(name, urls));
+        UnconfirmedParticipant { name, urls, was_in_use: is_known && report.has_initial_data() }
+    };
+    found.map(participant).collect()
 }
 
 /// The CAs that verify the members of other clusters, in PEM, by cluster UID.

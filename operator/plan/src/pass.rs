@@ -78,7 +78,7 @@ impl<'a> Pass<'a> {
         (0..)
             .map(|attempt| names::member(&self.cluster.identity.name, seed, index, attempt))
             .find(|name| !taken(name))
-            .expect("eleven million names are more than one cluster can take")
+            .expect("a cluster cannot use up eleven million names")
     }
 
     /// Why the step failed when it was last tried, if that was recently.
@@ -118,7 +118,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-#[allow(clippy::unnecessary_wraps, reason = "every concern answers with an Option, and this is its short form")]
+#[allow(clippy::unnecessary_wraps, reason = "every concern returns an Option, and this function builds one")]
 pub(crate) fn act(step: impl Into<Step>) -> Next {
     Some(Decision::act(step))
 }

@@ -103,7 +103,11 @@ mod tests {
             assert_eq!(builds_majority(&before, &after), Some((worse, 2)));
         }
         let before = [at("m"), at("m"), at("n"), at("o")];
-        assert_eq!(builds_majority(&before, &[at("m"), at("m"), at("o"), at("p")]), None, "no worse than it was");
+        assert_eq!(
+            builds_majority(&before, &[at("m"), at("m"), at("o"), at("p")]),
+            None,
+            "the domain had as many voters before"
+        );
     }
 
     #[test]

@@ -56,7 +56,7 @@ pub(crate) struct KubernetesPlatform {
     client: Client,
     /// The namespace the operator runs in.
     home: String,
-    /// The image it runs.
+    /// The operator's own image.
     image: String,
     zones: observe::Zones,
     cache: cache::Cache,
@@ -114,7 +114,7 @@ impl Observer for KubernetesPlatform {
 
 impl KubernetesPlatform {
     fn put_off(&self, uid: &str) -> Vec<PutOff> {
-        self.tries.lock().expect("no panic happens while tries are counted").put_off(uid, Instant::now())
+        self.tries.lock().expect("the lock is not poisoned").put_off(uid, Instant::now())
     }
 
     /// Adds the last known state of the certificates, and the credentials, to the observation.
@@ -144,7 +144,7 @@ impl Executor for KubernetesPlatform {
     }
 
     fn note(&self, intent: &Intent, step: &Step, outcome: &Result<(), ActError>) {
-        let mut tries = self.tries.lock().expect("no panic happens while tries are counted");
+        let mut tries = self.tries.lock().expect("the lock is not poisoned");
         tries.note(&intent.identity().uid, step, outcome, Instant::now());
     }
 
@@ -161,7 +161,7 @@ impl Executor for KubernetesPlatform {
 /// Reconciles until the process is signalled. Losing the Lease is an error, so that the next process starts from a clean state.
 ///
 /// # Errors
-/// Flags contradict each other, there is no API server to talk to, or the Lease was lost.
+/// The flags contradict each other, no API server is configured, or the Lease was lost.
 pub async fn run(args: RunArgs) -> Result<()> {
     args.check()?;
     let mut config =

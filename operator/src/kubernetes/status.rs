@@ -39,7 +39,7 @@ pub(super) struct Publisher {
     reporter: Reporter,
     /// The namespace of this operator.
     home: String,
-    /// What has been published, by cluster UID.
+    /// The state of the published Events and status, by cluster UID.
     told: Mutex<HashMap<String, PublishState>>,
 }
 
@@ -275,11 +275,11 @@ impl Publisher {
 
     /// Drops the state of a deleted cluster.
     pub fn forget(&self, uid: &str) {
-        self.told.lock().expect("no panic happens while this is noted").remove(uid);
+        self.told.lock().expect("the lock is not poisoned").remove(uid);
     }
 
     fn told<T>(&self, uid: &str, look: impl FnOnce(&mut PublishState) -> T) -> T {
-        look(self.told.lock().expect("no panic happens while this is noted").entry(uid.to_owned()).or_default())
+        look(self.told.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
 }
 
@@ -384,6 +384,6 @@ mod tests {
         };
         assert!(may(yes, at("orders-b", "10.0.0.2")));
         assert!(may(unknown, at("orders-a", "10.0.0.1")));
-        assert!(!may(unknown, at("orders-a", "10.0.0.9")), "a pod that was made anew does not lead for its name");
+        assert!(!may(unknown, at("orders-a", "10.0.0.9")), "a recreated pod with the same name is not the leader");
     }
 }

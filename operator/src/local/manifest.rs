@@ -119,7 +119,7 @@ fn parse(text: &str) -> Result<ConsistentCluster, Vec<String>> {
 }
 
 fn read(file: &Path) -> Result<String> {
-    manifest::decode(&std::fs::read(file)?).map_err(anyhow::Error::msg)
+    Ok(manifest::decode(&std::fs::read(file)?)?)
 }
 
 /// The incarnation in a local cluster's token. It never changes.

@@ -1,6 +1,6 @@
 //! The local platform, which implements records, pods and volumes as files, processes and directories.
 //!
-//! Preconditions hold here as on an API server: a record's UID and version, a volume's, a process's UID.
+//! Preconditions are checked as on an API server: the UID and version of a record or a volume, and the UID of a process.
 
 use std::fs;
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ struct PlatformState {
     supervisor: Supervisor,
 }
 
-/// Where a member is reached by clients.
+/// The address at which clients reach a member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MemberEndpoint {
     pub record: String,
@@ -48,14 +48,14 @@ impl LocalPlatform {
     }
 
     fn lock(&self) -> MutexGuard<'_, PlatformState> {
-        self.inner.lock().expect("a panic while the platform is held ends the command")
+        self.inner.lock().expect("the lock is not poisoned")
     }
 
     /// Starts and stops processes to match the records.
     pub fn tend(&self, intent: &Intent) {
         let PlatformState { store, supervisor } = &mut *self.lock();
         if let Intent::Run(cluster) = intent {
-            supervisor.restore_from = cluster.seed_source().map(|source| source.path.clone());
+            supervisor.restore_from = cluster.seed_source().cloned();
         }
         supervisor.tend(store);
     }
@@ -85,7 +85,7 @@ impl LocalPlatform {
             manifest.clone_into(&mut cluster.manifest);
         }
         let identity = ClusterIdentity::new(&cluster.name, namespace, &cluster.uid, cluster.generation);
-        // An invalid manifest must not name a new directory.
+        // An invalid manifest must not determine the cluster name of a new data directory.
         if store.cluster.as_ref() != Some(&cluster) && !cluster.name.is_empty() {
             store.cluster = Some(cluster);
             store.save_cluster()?;

@@ -11,6 +11,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use quorate_api::BackupLocation;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
@@ -54,7 +55,7 @@ pub(super) struct MemberProcess {
 pub(super) struct Supervisor {
     node_bin: PathBuf,
     /// The backup from which the seed member restores.
-    pub restore_from: Option<String>,
+    pub restore_from: Option<BackupLocation>,
     processes: BTreeMap<String, MemberProcess>,
 }
 
@@ -114,10 +115,8 @@ impl Supervisor {
         }
         let process = self.processes.get_mut(&record.name).expect("the process was inserted above");
         if process.child.is_none() && process.stopping.is_none() && process.restart_at <= Instant::now() {
-            process.spawn(
-                &self.node_bin,
-                self.restore_from.as_deref().filter(|_| record.start == Some(StartMode::Seed)),
-            )?;
+            process
+                .spawn(&self.node_bin, self.restore_from.as_ref().filter(|_| record.start == Some(StartMode::Seed)))?;
         }
         Ok(())
     }
@@ -172,12 +171,13 @@ impl MemberProcess {
         })
     }
 
-    fn spawn(&mut self, node_bin: &Path, restore_from: Option<&str>) -> Result<()> {
+    fn spawn(&mut self, node_bin: &Path, restore_from: Option<&BackupLocation>) -> Result<()> {
         let log = open_log(&self.log)?;
         let mut command = Command::new(node_bin);
         command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(self.max_cluster_version.iter().map(|version| (crate::flags::MAX_CLUSTER_VERSION, version)));
-        command.args(restore_from.map(|path| format!("--restore-from={path}")));
+        command.args(restore_from.map(|source| format!("--restore-from={}", source.path)));
+        command.args(restore_from.filter(|source| source.accept_data_loss).map(|_| "--accept-data-loss"));
         // Use a separate process group, so that Ctrl-C reaches only the operator, which then stops the members in order.
         command.process_group(0).kill_on_drop(true);
         let spawned = command.spawn().with_context(|| format!("cannot start {}", node_bin.display()));

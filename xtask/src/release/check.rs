@@ -36,7 +36,10 @@ pub fn chart() -> Result<()> {
     for crd in
         expected.lines().filter_map(|line| line.strip_prefix("  name: ")).filter(|name| name.ends_with(".quorate.dev"))
     {
-        ensure!(protected.contains(&crd), "templates/crd-policy.yaml does not protect {crd}; run `cargo xtask crds`");
+        ensure!(
+            protected.contains(&crd),
+            "templates/crd-policy.yaml does not protect {crd}; run `cargo xtask generate`"
+        );
     }
     let work = tempfile::tempdir()?;
     Run::new("cp", "copying the chart").arg("-RT").arg(&chart).arg(work.path()).run()?;

@@ -21,7 +21,7 @@ fn committed_crds_match_the_generated_ones() {
             std::fs::write(&path, &generated).unwrap();
         }
         let stored = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(stored == generated, "{} is out of date; run `cargo xtask crds`", path.display());
+        assert!(stored == generated, "{} is out of date; run `cargo xtask generate`", path.display());
     }
 }
 
@@ -115,7 +115,7 @@ fn quantities_can_be_strings_or_numbers() {
         "storage": {"size": 1_073_741_824}, "options": {"quotaBackendBytes": "1.5Gi", "maxRequestBytes": 1_048_576},
         "resources": {"limits": {"cpu": 1, "memory": "1Gi"}},
     });
-    let spec: quorate_api::ConsistentClusterSpec = serde_json::from_value(spec).expect("it is read");
+    let spec: quorate_api::ConsistentClusterSpec = serde_json::from_value(spec).expect("the spec is deserialized");
     assert_eq!(
         (spec.storage.size.as_str(), spec.options.max_request_bytes.as_deref()),
         ("1073741824", Some("1048576"))
@@ -126,7 +126,7 @@ fn quantities_can_be_strings_or_numbers() {
     let mut found = Vec::new();
     schemas("", &version["schema"]["openAPIV3Schema"], &mut found);
     let quantities = found.iter().filter(|(_, schema)| schema["x-kubernetes-int-or-string"] == true);
-    assert_eq!(quantities.count(), 7);
+    assert_eq!(quantities.count(), 11);
 }
 
 /// Deployment tools consider a resource ready if its status has no `observedGeneration`.

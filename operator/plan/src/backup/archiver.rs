@@ -1,14 +1,15 @@
 //! Keeps one archiver pod for a schedule, and reports the restorable window.
 
 use quorate_api::backup::{ARCHIVING, PointInTimeWindow, ScheduledBackupStatus};
+use quorate_api::units;
 use serde::Deserialize;
 
 use super::conditions::ConditionWriter;
 use super::schedule::ScheduleInput;
 use crate::model::backup::BackupProblem;
 
-/// Three times the archiver's own limit, so that one slow upload does not change the condition.
-const LAG_SECONDS_MAX: f64 = 30.0;
+/// The archiver's default for `--max-lag`.
+const DEFAULT_MAX_LAG_MS: u64 = 10_000;
 /// A younger pod may report its predecessor's window before it has tried an upload.
 const PROVEN_AFTER_MS: u64 = 20_000;
 /// A pod reads its credentials once. If they are refused, it is replaced at this age.
@@ -33,9 +34,9 @@ pub struct ArchiverReport {
 pub struct ArchiverPod {
     pub name: String,
     pub age_ms: u64,
-    /// It has the wanted template and Secrets.
+    /// The pod has the current template and Secrets.
     pub is_current: bool,
-    /// It was evicted, or its node stopped responding.
+    /// The pod was evicted, or its node stopped responding.
     pub is_lost: bool,
     pub report: Result<ArchiverReport, BackupProblem>,
 }
@@ -66,16 +67,23 @@ pub fn plan_archiver(input: &ScheduleInput<'_>, pods: &[ArchiverPod]) -> Archive
             let message = "archiving needs cluster version 0.3; upgrade spec.image of the cluster";
             stop(spec.point_in_time.map(|_| Err(BackupProblem::new("Unsupported", message))))
         }
-        Ok(_) => replace_outdated(pods),
+        Ok(_) => replace_outdated(pods, lag_seconds_max(input)),
     }
 }
 
-fn replace_outdated(pods: &[ArchiverPod]) -> ArchiverPlan {
+/// Three times the archiver's own limit, and at least 30 s, so that one slow upload does not change the condition.
+fn lag_seconds_max(input: &ScheduleInput<'_>) -> f64 {
+    let requested = input.schedule.spec.archive.as_ref().and_then(|archive| archive.max_lag.as_deref());
+    let max_lag_ms = requested.and_then(units::duration_ms).unwrap_or_default().max(DEFAULT_MAX_LAG_MS);
+    3.0 * max_lag_ms as f64 / 1_000.0
+}
+
+fn replace_outdated(pods: &[ArchiverPod], lag_max: f64) -> ArchiverPlan {
     let kept = pods.iter().find(|pod| pod.is_current && !pod.is_lost && !pod.needs_reload());
     // One working predecessor continues until its successor works, so that no write waits for a pod to start.
-    let is_proven = kept.is_some_and(|pod| pod.is_working() && pod.age_ms >= PROVEN_AFTER_MS);
+    let is_proven = kept.is_some_and(|pod| pod.is_working(lag_max) && pod.age_ms >= PROVEN_AFTER_MS);
     let is_earlier = |pod: &ArchiverPod| kept.is_none_or(|kept| kept.name != pod.name);
-    let predecessor = pods.iter().find(|pod| pod.is_working() && is_earlier(pod) && !is_proven);
+    let predecessor = pods.iter().find(|pod| pod.is_working(lag_max) && is_earlier(pod) && !is_proven);
     let is_obsolete = |pod: &&ArchiverPod| kept.into_iter().chain(predecessor).all(|stays| stays.name != pod.name);
     let starting = || Err(BackupProblem::in_progress("the archiver is starting"));
     ArchiverPlan {
@@ -86,17 +94,18 @@ fn replace_outdated(pods: &[ArchiverPod]) -> ArchiverPlan {
 }
 
 impl ArchiverPod {
-    fn is_working(&self) -> bool {
-        !self.is_lost && self.report.clone().and_then(health).is_ok()
+    fn is_working(&self, lag_max: f64) -> bool {
+        !self.is_lost && self.report.clone().and_then(|report| health(report, lag_max)).is_ok()
     }
 
     fn needs_reload(&self) -> bool {
-        let is_refused = |problem: BackupProblem| matches!(problem.reason.as_str(), "AccessDenied" | "WrongKey");
-        self.age_ms >= RELOAD_AFTER_MS && self.report.clone().and_then(health).is_err_and(is_refused)
+        let is_refused = |problem: &BackupProblem| matches!(problem.reason.as_str(), "AccessDenied" | "WrongKey");
+        let problem = self.report.as_ref().map_or_else(Some, |report| report.error.as_ref());
+        self.age_ms >= RELOAD_AFTER_MS && problem.is_some_and(is_refused)
     }
 }
 
-fn health(report: ArchiverReport) -> Result<(&'static str, String), BackupProblem> {
+fn health(report: ArchiverReport, lag_max: f64) -> Result<(&'static str, String), BackupProblem> {
     match report {
         ArchiverReport { error: Some(problem), .. } => Err(problem),
         ArchiverReport { window: None, gaps: 1.., .. } => Err(BackupProblem::new(
@@ -106,7 +115,7 @@ fn health(report: ArchiverReport) -> Result<(&'static str, String), BackupProble
         ArchiverReport { window: None, .. } => {
             Err(BackupProblem::in_progress("the archiver is storing its first snapshot"))
         }
-        ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > LAG_SECONDS_MAX => {
+        ArchiverReport { window: Some(window), lag_seconds: Some(lag), .. } if lag > lag_max => {
             Err(BackupProblem::new("Lagging", format!("writes after {} are not archived", window.to_time)))
         }
         ArchiverReport { gaps: gaps @ 1.., .. } => Ok((
@@ -130,5 +139,6 @@ pub fn report_archiver(input: &ScheduleInput<'_>, plan: ArchiverPlan, status: &m
     }
     let previous = input.schedule.status.as_ref().map_or(&[][..], |status| &status.conditions);
     let writer = ConditionWriter { previous, generation: input.schedule.metadata.generation, now_ms: input.now_ms };
-    status.conditions.push(writer.write(ARCHIVING, report.and_then(health)));
+    let outcome = report.and_then(|report| health(report, lag_seconds_max(input)));
+    status.conditions.push(writer.write(ARCHIVING, outcome));
 }

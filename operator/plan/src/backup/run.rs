@@ -12,14 +12,14 @@ use crate::model::backup::{BackupOutput, BackupProblem};
 
 /// The state of a backup's Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant, reason = "there is one at a time")]
+#[allow(clippy::large_enum_variant, reason = "only one value exists at a time")]
 pub enum BackupJob {
-    /// With the reason why it does not exist.
+    /// The Job does not exist, for this reason.
     Absent(BackupProblem),
-    /// With what holds up its pod, or why an earlier attempt failed.
+    /// The Job runs. The problem is what holds up its pod, or why an earlier attempt failed.
     Active(Option<BackupProblem>),
     Succeeded(BackupOutput),
-    /// With the cause, unless its pods are gone.
+    /// The Job has failed. The cause is unknown if its pods are gone.
     Failed(Option<BackupProblem>),
 }
 
@@ -55,7 +55,7 @@ pub fn start_refusal(backup: &ConsistentBackup, now_ms: u64) -> Option<BackupPro
     if backup.phase() == BackupPhase::Running {
         Some(BackupProblem::new("JobDeleted", format!("Job {} was deleted before it finished", backup_name(backup))))
     } else if schedule.is_some_and(|uid| meta.owner_references.iter().flatten().all(|owner| owner.uid != *uid)) {
-        // Tools that restore a namespace drop owners and status. Repeating each old backup would expire the real ones.
+        // Tools that restore a namespace drop owners and status. If each copied backup ran again, retention would delete the real backups.
         Some(BackupProblem::new("Orphaned", "this is a copy of an earlier scheduled backup, and is not repeated"))
     } else if remaining_ms(backup, now_ms) == 0 {
         Some(expired(reported_problem(backup)))

@@ -1,4 +1,4 @@
-//! Keeps the reported backups true to the repository.
+//! Checks that the backups which statuses report still exist in the repository.
 //!
 //! The operator has no access to the storage. An archiver scans the backups of its history anyway. For all others, a
 //! short-lived pod runs `quorate-backup scan`. One resource does this for each folder: a schedule if there is one, and
@@ -23,12 +23,12 @@ use crate::model::backup::{BackupOutput, BackupProblem, ScannedState};
 const MINUTE_MS: u64 = 60_000;
 /// The longest interval for the backups in a schedule's status. An archiver's scan counts for this long too.
 const SCHEDULED_INTERVAL_MS: u64 = 5 * MINUTE_MS;
-/// The longest interval for other backups,
+/// The longest interval for backups that no schedule's status names.
 const INTERVAL_MAX_MS: u64 = 60 * MINUTE_MS;
-/// unless their last check has failed.
+/// The longest interval for such a backup after its last check has failed.
 const RETRY_INTERVAL_MS: u64 = 10 * MINUTE_MS;
-/// Their results fit a termination message.
-const PATHS_MAX: usize = 200;
+/// The results of this many backups fit the 2,000 bytes of a termination message that remain beside sidecar containers.
+const PATHS_MAX: usize = 120;
 
 /// The response to `GET /backups` of `quorate-backup archive`.
 #[derive(Deserialize, Debug, Clone, PartialEq, Default)]
@@ -55,21 +55,21 @@ pub struct ScanRequest {
 #[derive(Debug, Clone)]
 pub enum ScanPod {
     Running,
-    /// Also if it could not start.
+    /// The pod has ended, or could not start.
     Finished(ScanRequest, Result<Box<BackupOutput>, BackupProblem>),
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct ScanInput<'a> {
-    /// Those of the resource that scans the folder.
+    /// The settings of the resource that scans the folder.
     pub settings: &'a BackupSettings,
-    /// Its status, if it is a schedule.
+    /// The status of that resource, if it is a schedule.
     pub schedule: Option<&'a ScheduledBackupStatus>,
     /// The backups in the namespace.
     pub backups: &'a [ConsistentBackup],
     pub archiver: Option<&'a ArchiverScan>,
     pub pod: Option<&'a ScanPod>,
-    /// From before the archiver was asked, so that its scan is never taken for more recent than it is.
+    /// The time before the archiver was queried, so that the age of its scan is never understated.
     pub now_ms: u64,
 }
 
@@ -207,12 +207,18 @@ impl ScanInput<'_> {
             Ok(ScannedState::Missing) if known.check.reason != BackupCheck::DAMAGED && known.check.is_lost() => {
                 (known.check.reason, known.check.message)
             }
-            Err(_) if known.check.is_lost() => (known.check.reason, known.check.message),
+            Ok(ScannedState::Unreadable) | Err(_) if known.check.is_lost() => (known.check.reason, known.check.message),
             Ok(ScannedState::Missing) if known.is_expired(folder, self.now_ms) => {
                 (BackupCheck::EXPIRED.to_owned(), Some(format!("retention has removed backup {name} from {location}")))
             }
             Ok(ScannedState::Missing) => {
                 (BackupCheck::MISSING.to_owned(), Some(format!("backup {name} is no longer in {location}")))
+            }
+            Ok(ScannedState::Unreadable) => {
+                let message = format!(
+                    "backup {name} in {location} cannot be read now; check its storage class, the encryption keys and the permissions"
+                );
+                (BackupCheck::UNREADABLE.to_owned(), Some(message))
             }
             Ok(ScannedState::Damaged) => {
                 let message = format!("backup {name} in {location} is incomplete or damaged, and cannot be restored");

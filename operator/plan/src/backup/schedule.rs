@@ -16,11 +16,11 @@ use super::cron::CronSchedule;
 use super::run::{backup_name, created_ms, reported_problem, verified_message};
 use super::source::BackupSource;
 use super::stored::{CheckedBackup, check_problem, update_last_backup};
-use super::validate::{check_settings, deadline_ms, invalid_spec};
+use super::validate::{check_archive, check_settings, deadline_ms, invalid_spec};
 use super::{short_hash, suffixed};
 use crate::model::backup::BackupProblem;
 
-/// Finished ConsistentBackups that remain. This also limits the delay of a retry, which doubles with each failed one.
+/// The number of finished ConsistentBackups that are kept. It also limits the retry delay, which doubles with each failure.
 const HISTORY_MAX: usize = 7;
 const FIRST_RETRY_MS: u64 = 30_000;
 
@@ -39,7 +39,7 @@ pub struct SchedulePlan {
     pub start: Option<ScheduledRun>,
     /// ConsistentBackups to delete first. Their stored data is not affected.
     pub delete: Vec<String>,
-    /// Its only condition is Ready; see [`crate::backup::archiver::report_archiver`].
+    /// The new status. Its only condition is Ready; [`crate::backup::archiver::report_archiver`] adds the other.
     pub status: ScheduledBackupStatus,
 }
 
@@ -59,6 +59,7 @@ pub fn check_schedule<'a>(
 ) -> Result<(), BackupProblem> {
     let (spec, meta) = (&schedule.spec, &schedule.metadata);
     check_settings(&spec.settings)?;
+    spec.archive.iter().try_for_each(check_archive)?;
     CronSchedule::parse(spec).map_err(invalid_spec)?;
     if spec.point_in_time == Some(true) && !spec.settings.together_with.is_empty() {
         return Err(invalid_spec(
@@ -178,7 +179,7 @@ impl ScheduleInput<'_> {
         status.last_verified_backup.as_ref().filter(|backup| self.is_current(backup) && status.lost_backup.is_none())
     }
 
-    /// How many of the newest backups each replaced a lost one.
+    /// The number of consecutive newest backups that each replaced a lost backup.
     fn replacements(&self) -> usize {
         let replaces = |pair: &&[ConsistentBackup]| {
             let lost =

@@ -55,12 +55,25 @@ impl CheckedBackup {
         let later = folder.iter().filter(|other| {
             created_ms(other) > self.started_ms()
                 && matches!(other.phase(), BackupPhase::Running | BackupPhase::Completed)
-                && other.status.as_ref().is_some_and(has_same_history)
         });
-        later.zip(1..).any(|(other, count)| {
-            let Some(retention) = &other.spec.settings.retention else { return false };
+        let age_ms_at = |other: &ConsistentBackup| {
             let completed_ms = other.status.as_ref().and_then(|status| unix_ms(status.completion_time.as_ref()?));
-            let age_ms = completed_ms.unwrap_or(now_ms).saturating_sub(self.started_ms());
+            completed_ms.unwrap_or(now_ms).saturating_sub(self.started_ms())
+        };
+        let removes_history = |other: &ConsistentBackup| {
+            let retention = other.spec.settings.retention.as_ref();
+            let keep_ms = retention.and_then(|retention| duration_ms(retention.keep_histories_for.as_deref()?));
+            let mut theirs = other.status.iter().flat_map(|status| &status.clusters);
+            theirs.any(|theirs| self.backup.clusters.iter().any(|own| is_related(&own.history, &theirs.history)))
+                && keep_ms.is_some_and(|keep_ms| age_ms_at(other) > keep_ms)
+        };
+        if later.clone().any(removes_history) {
+            return true;
+        }
+        let successors = later.filter(|other| other.status.as_ref().is_some_and(has_same_history));
+        successors.zip(1..).any(|(other, count)| {
+            let Some(retention) = &other.spec.settings.retention else { return false };
+            let age_ms = age_ms_at(other);
             let keep_for_ms = retention.keep_for.as_deref().and_then(duration_ms);
             (retention.keep.is_some() || keep_for_ms.is_some())
                 && retention.keep.is_none_or(|keep| count >= keep)
@@ -69,11 +82,16 @@ impl CheckedBackup {
     }
 }
 
+/// Whether two different histories have the same dataset ID, which is the first field of a history's name.
+fn is_related(history: &str, other: &str) -> bool {
+    history != other && history.split_once('-').map(|(id, _)| id) == other.split_once('-').map(|(id, _)| id)
+}
+
 fn intact(time: &str) -> BackupCheck {
     BackupCheck { time: time.to_owned(), reason: BackupCheck::INTACT.to_owned(), message: None }
 }
 
-/// What keeps a check from confirming its backup.
+/// Why a check did not confirm its backup. None if the backup is intact.
 pub(super) fn check_problem(check: &BackupCheck) -> Option<BackupProblem> {
     (check.reason != BackupCheck::INTACT)
         .then(|| BackupProblem::new(&check.reason, check.message.clone().unwrap_or_default()))

@@ -9,7 +9,7 @@ use crate::model::report::Decision;
 use crate::model::step::{MemberStep, Step};
 use crate::parse::settings::{OF_SPEC, OVERRIDES};
 use crate::participants;
-use crate::participants::participant_of;
+use crate::participants::{PARTICIPANT, UNCONFIRMED, participant_of};
 use crate::pass::{Next, Pass};
 use crate::topology::domain_of;
 use crate::view::ConfirmedLeader;
@@ -29,14 +29,23 @@ pub(crate) fn configure(pass: &mut Pass<'_>, leader: ConfirmedLeader<'_>) -> Nex
     let awaited = leader.report.transactions.as_ref().map(|report| report.awaited.clone()).unwrap_or_default();
     let participants = participants::settings(pass.cluster, pass.view.observed, told, &awaited);
     let domains = failure_domains(pass, leader.report, told);
-    let wanted: BTreeMap<String, String> = of_spec.chain(domains).chain(participants).collect();
+    // A cluster that was rebuilt in place gets back the participants that it had. The spec's values come later and take precedence.
+    let unconfirmed = participants::unconfirmed(&pass.cluster.identity, leader.report);
+    let former = unconfirmed.iter().filter(|participant| participant.was_in_use);
+    let former = former.map(|participant| (format!("{PARTICIPANT}{}", participant.name), participant.urls.to_owned()));
+    let wanted: BTreeMap<String, String> = of_spec.chain(domains).chain(former).chain(participants).collect();
     let keeps_participants = participants::are_kept(pass.cluster, told);
     let is_ours = |name: &str| match participant_of(name) {
         Some(_) => keeps_participants,
         None => OF_SPEC.contains(&name) || name == TRANSACTIONS || name.starts_with(FAILURE_DOMAIN),
     };
     let outdated = told.keys().filter(|name| is_ours(name) && !wanted.contains_key(*name));
-    let to_default = outdated.map(|name| (name.clone(), String::new()));
+    let is_unused = |name: &&str| {
+        keeps_participants && !awaited.contains(*name) && !wanted.contains_key(&format!("{PARTICIPANT}{name}"))
+    };
+    let unused = unconfirmed.iter().map(|participant| participant.name).filter(is_unused);
+    let outdated = outdated.cloned().chain(unused.map(|name| format!("{UNCONFIRMED}{name}")));
+    let to_default = outdated.map(|name| (name, String::new()));
     let changed = wanted.iter().filter(|(name, value)| told.get(*name) != Some(value));
     let changed = changed.map(|(name, value)| (name.clone(), value.clone())).chain(to_default);
     let mut steps = BTreeMap::<Option<String>, BTreeMap<String, String>>::new();

@@ -46,6 +46,8 @@ impl std::fmt::Display for BackupProblem {
 #[derive(Deserialize, Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScannedState {
     Intact,
+    /// The backup's objects are listed, but cannot be read now.
+    Unreadable,
     Missing,
     Damaged,
 }
@@ -64,6 +66,7 @@ pub struct BackupOutput {
     /// This field and the following ones describe a fetched state.
     pub history: Option<String>,
     pub revision: i64,
+    pub time: Option<String>,
     pub keys: u64,
     pub empty: bool,
     #[serde(rename = "clusterVersion")]

@@ -10,8 +10,8 @@ use quorate_api::user::ClusterAuthentication;
 use quorate_api::{
     Approval, BackupLocation, ChangePolicy, ClientService, ConsistentCluster, DataOrigin, FailureDomainKey,
     ImagePullPolicy, IssuerRef, Metadata, NetworkPeer, NetworkPolicyMode, Options, PodAntiAffinity,
-    PodDisruptionBudget, PodTemplate, PrivateKeyAlgorithm, ReclaimPolicy, Requests, ResourceAmounts, StoredIdentity,
-    TlsMode, names, units,
+    PodDisruptionBudget, PodTemplate, PrivateKeyAlgorithm, ReclaimPolicy, Requests, ResourceAmounts, RestoredData,
+    StoredIdentity, TlsMode, names, units,
 };
 
 use super::defaults::Defaults;
@@ -60,6 +60,8 @@ pub struct ClusterIdentity {
     pub incarnation: u64,
     pub origin: DataOrigin,
     pub recovery: Option<String>,
+    pub restored: Option<Box<RestoredData>>,
+    pub participant_hashes: Vec<String>,
 }
 
 impl ClusterIdentity {
@@ -74,11 +76,14 @@ impl ClusterIdentity {
             incarnation: names::FIRST_INCARNATION,
             origin: DataOrigin::Spec,
             recovery: None,
+            restored: None,
+            participant_hashes: Vec::new(),
         }
     }
 
     pub fn of(cluster: &ConsistentCluster) -> ClusterIdentity {
-        let StoredIdentity { resource: uid, lineage, incarnation, origin, recovery } = StoredIdentity::of(cluster);
+        let StoredIdentity { resource: uid, lineage, incarnation, origin, recovery, restored, participant_hashes } =
+            StoredIdentity::of(cluster);
         let meta = &cluster.metadata;
         ClusterIdentity {
             name: meta.name.clone().unwrap_or_default(),
@@ -89,10 +94,12 @@ impl ClusterIdentity {
             incarnation,
             origin,
             recovery,
+            restored,
+            participant_hashes,
         }
     }
 
-    /// Shared by the members of this cluster and incarnation, checked at start, at joining and between peers.
+    /// The token that the members of this cluster and incarnation share. Members check it at startup, when joining and between peers.
     pub fn token(&self) -> String {
         names::token(&self.lineage, self.incarnation)
     }
@@ -102,13 +109,14 @@ impl ClusterIdentity {
     }
 
     pub(crate) fn stored(&self) -> StoredIdentity {
-        let ClusterIdentity { uid: resource, lineage, incarnation, origin, recovery, .. } = self.clone();
-        StoredIdentity { resource, lineage, incarnation, origin, recovery }
+        let ClusterIdentity {
+            uid: resource, lineage, incarnation, origin, recovery, restored, participant_hashes, ..
+        } = self.clone();
+        StoredIdentity { resource, lineage, incarnation, origin, recovery, restored, participant_hashes }
     }
 }
 
-/// A spec that makes sense, in units the planner works with.
-/// Only validation makes one: the type is the proof.
+/// A valid spec, in the units that the planner uses. Only validation can construct this type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValidatedCluster {
@@ -164,6 +172,28 @@ pub struct ValidatedCluster {
     pub restore: Option<BackupLocation>,
     /// The value of `names::ANNOTATION_ADOPT`.
     pub adopt: Option<String>,
+    pub last_known: LastKnown,
+}
+
+/// Facts from the status that a recovery needs when no member is left to report them.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LastKnown {
+    pub dataset_id: Option<String>,
+    pub cluster_id: Option<String>,
+    /// The incarnation of the data.
+    pub incarnation: Option<i64>,
+    pub participant_hashes: Vec<String>,
+}
+
+impl LastKnown {
+    pub(crate) fn of(cluster: &ConsistentCluster) -> LastKnown {
+        cluster.status.as_ref().map_or_else(LastKnown::default, |status| LastKnown {
+            dataset_id: status.dataset_id.clone(),
+            cluster_id: status.cluster_id.clone(),
+            incarnation: status.incarnation,
+            participant_hashes: status.participant_hashes.clone(),
+        })
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -239,7 +269,7 @@ pub struct ListenerIntent {
     pub extra_names: Vec<String>,
 }
 
-/// Who issues the certificates.
+/// The issuer of a listener's certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum CertificateSource {
     #[default]

@@ -1,7 +1,7 @@
 //! Facts about all objects that carry a cluster's name, including those of earlier resources and incarnations.
 
-use quorate_api::ConsistentRecovery;
-use serde::Deserialize;
+use quorate_api::{ConsistentRecovery, RestoredData, units};
+use serde::{Deserialize, Deserializer};
 
 use super::backup::{BackupOutput, BackupProblem};
 use super::member::{Deletion, RecordRef, Termination, Volume};
@@ -26,7 +26,7 @@ pub enum SeedAdmission {
     #[default]
     Unchecked,
     Admitted,
-    /// With the API server's message.
+    /// The API server would refuse an object, with this message.
     Refused(String),
 }
 
@@ -64,6 +64,8 @@ pub struct FoundPod {
     /// A terminating pod loses this label.
     pub incarnation: Option<u64>,
     pub termination: Termination,
+    /// The end of a terminating pod's grace period, in milliseconds since the Unix epoch.
+    pub ends_ms: Option<u64>,
     /// Its init containers have not finished. Backup tools use one to wait for the volume's files.
     pub is_initializing: bool,
 }
@@ -80,9 +82,9 @@ pub struct FoundClaim {
 pub enum ClaimProvenance {
     Original,
     Copy,
-    /// It has no annotation: it is new, or was last managed by 0.1.
+    /// The claim has no annotation, because it is new or was last managed by 0.1.
     Unknown,
-    /// It has no annotation, was never bound, and has no data source.
+    /// The claim has no annotation, was never bound, and has no data source.
     Blank,
 }
 
@@ -101,14 +103,17 @@ pub struct FoundTask {
     pub uid: String,
     pub is_restore: bool,
     pub termination: Termination,
+    pub created_ms: u64,
     pub state: VolumeTaskState,
+    /// The state that a restore has downloaded from a repository.
+    pub download: Option<Box<BackupOutput>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VolumeTaskState {
-    /// With what the pod is doing or waiting for.
+    /// The pod has not finished. The text says what it is doing or waiting for.
     Pending(String),
-    /// With the termination message.
+    /// The pod has succeeded, with this termination message.
     Succeeded(String),
     Failed(String),
     /// The result of reading a repository. A restore has this state only if the result leaves it nothing to install.
@@ -119,17 +124,25 @@ pub enum VolumeTaskState {
 #[derive(Deserialize, Debug, Clone, PartialEq, Eq, Default)]
 #[serde(default)]
 pub struct CopyContents {
+    /// The cluster ID and the dataset ID are hexadecimal. Each is empty or zero if the copy does not record it.
+    #[serde(deserialize_with = "null_as_empty")]
     pub cluster_id: String,
+    #[serde(deserialize_with = "null_as_empty")]
+    pub dataset_id: String,
     /// None for a backup that does not record it.
     pub cluster_version: Option<String>,
     pub incarnation: u64,
     pub last_term: u64,
     pub last_index: u64,
     pub revision: i64,
+    /// The time that a backup represents.
+    pub time: Option<String>,
     pub keys: u64,
     pub registers: u64,
     pub voters: Vec<String>,
     pub warnings: Vec<String>,
+    /// Describes the part of a member's log that could not be read.
+    pub log_damage: Option<String>,
     /// The file that was selected from a directory of backups.
     pub path: Option<String>,
     /// The history that was selected from a repository.
@@ -140,16 +153,59 @@ pub struct CopyContents {
     pub backup_name: Option<String>,
 }
 
+fn null_as_empty<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
 impl CopyContents {
     pub(crate) fn of_fetch(outcome: Result<Box<BackupOutput>, BackupProblem>) -> Result<CopyContents, String> {
-        let BackupOutput { backup, history, revision, keys, warnings, empty, cluster_version, .. } =
+        let BackupOutput { backup, history, revision, time, keys, warnings, empty, cluster_version, .. } =
             *outcome.map_err(|problem| problem.to_string())?;
         if empty {
             return Err(format!("the cluster had no data at revision {revision}"));
         }
-        let backup_name = backup.and_then(|backup| backup.name);
-        Ok(CopyContents { revision, keys, warnings, history, backup_name, cluster_version, ..CopyContents::default() })
+        let (dataset_id, cluster_id) = history.as_deref().and_then(ids_of_history).unwrap_or_default();
+        Ok(CopyContents {
+            dataset_id: dataset_id.to_owned(),
+            cluster_id: cluster_id.to_owned(),
+            revision,
+            time,
+            keys,
+            warnings,
+            backup_name: backup.and_then(|backup| backup.name),
+            cluster_version,
+            history: history.clone(),
+            ..CopyContents::default()
+        })
     }
+
+    /// The time of a backup, rounded down to seconds.
+    pub(crate) fn rounded_time(&self) -> Option<String> {
+        self.time.as_deref().and_then(units::unix_ms).map(units::rfc3339)
+    }
+
+    /// Describes this copy as the source of a restore from `source`.
+    pub(crate) fn as_restored(&self, source: String) -> RestoredData {
+        RestoredData {
+            source,
+            backup_name: self.backup_name.clone(),
+            history: self.history.clone(),
+            revision: Some(self.revision),
+            time: self.rounded_time(),
+            keys: self.keys.try_into().ok(),
+            possible_loss: None,
+        }
+    }
+}
+
+/// The dataset ID and the cluster ID in the name of a history, which is `DATASET-CLUSTER-INCARNATION`.
+pub(crate) fn ids_of_history(history: &str) -> Option<(&str, &str)> {
+    history.rsplit_once('-')?.0.split_once('-')
+}
+
+/// Parses a hexadecimal cluster ID or dataset ID. Zero stands for an unknown ID.
+pub(crate) fn parse_id(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok().filter(|id| *id != 0)
 }
 
 impl NamespaceInventory {

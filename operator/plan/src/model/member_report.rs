@@ -17,6 +17,10 @@ pub struct MemberReport {
     pub member_id: MemberId,
     /// Incarnation of the data. It rises with every restore, independently of `config_at` and of `ClusterIdentity`.
     pub incarnation: u64,
+    /// Identifies the data across restores. 0 before the first backup, and for members that do not report it.
+    pub dataset_id: u64,
+    /// None if the cluster was not restored at cluster version 0.4 or later.
+    pub last_restore: Option<RestoreReport>,
     pub version: String,
     /// Empty if the members have not agreed on one.
     pub cluster_version: String,
@@ -26,28 +30,28 @@ pub struct MemberReport {
     pub commit_index: u64,
     pub applied_index: u64,
     pub last_index: u64,
-    /// How long the operator has seen it receive neither a log entry nor a snapshot chunk.
+    /// How long the operator has seen the member receive neither a log entry nor a snapshot chunk.
     pub idle_ms: u64,
     /// How long the operator has seen log entries wait for the disk without any becoming durable.
     pub flush_wait_ms: u64,
     /// Leader only: how long the operator has seen log entries wait for a majority without any being committed.
     pub commit_wait_ms: u64,
     pub pending_entries: u64,
-    /// Follower: since the leader's last report.
+    /// Follower only: the time since the last message from the leader.
     pub leader_contact_age_ms: u64,
     pub elections: u64,
-    /// Leader: index of its own no-op.
+    /// Leader only: the index of the first entry of its term.
     pub own_term_index: u64,
     pub own_term_committed: bool,
     pub own_term_applied: bool,
-    /// Leader: since it became leader of this term. 0 for members that do not report it.
+    /// Leader only: the time since its election. 0 for members that do not report it.
     pub led_ms: u64,
-    /// Leader: since a majority last confirmed it.
+    /// Leader only: the time since a majority last confirmed its leadership.
     pub quorum_confirmed_age_ms: u64,
     pub config_at: ConfigId,
     pub change_in_flight: bool,
     pub joint: bool,
-    /// Of the committed configuration.
+    /// The members of the committed configuration.
     pub members: Vec<ConfigMember>,
     /// Leader only.
     pub progress: Vec<MemberProgress>,
@@ -57,7 +61,7 @@ pub struct MemberReport {
     /// The result of its readiness check.
     pub ready: bool,
     pub not_ready_reason: String,
-    /// Why it must not take part in the cluster, such as corruption or a lost identity. Empty if there is no fault.
+    /// Why the member must not take part in the cluster, such as corruption or a lost identity. Empty if there is no fault.
     pub fault: String,
     /// Its disk is nearly full. If it leads, it refuses writes that add data.
     pub disk_low: bool,
@@ -75,6 +79,28 @@ pub struct MemberReport {
     pub transactions: Option<TransactionsReport>,
     /// None if the request failed, or if the member is too old to serve alarms on its admin port.
     pub alarms: Option<AlarmReport>,
+}
+
+impl MemberReport {
+    /// Whether the data is still that of the incarnation in which the log was created. A restore through the client API begins a new
+    /// incarnation of the data in the same log.
+    pub(crate) fn has_initial_data(&self) -> bool {
+        self.incarnation == self.config_at.incarnation
+    }
+}
+
+/// The latest restore, as the replicated state records it. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct RestoreReport {
+    /// The incarnation that the restore began.
+    pub incarnation: u64,
+    /// The backup, as the restoring program named it. It may be empty.
+    pub source: String,
+    pub revision: i64,
+    pub keys: u64,
+    /// When the backup was taken, if the backup records that.
+    pub source_ms: Option<u64>,
+    pub restored_ms: u64,
 }
 
 /// The active alarms, as one member knows them.
@@ -103,7 +129,7 @@ pub struct TransactionsReport {
     pub open_since_ms: Option<u64>,
     /// When the newest of all these began or became in doubt.
     pub newest_ms: Option<u64>,
-    /// The participants that all of these need.
+    /// The participants that the unfinished transactions need.
     pub awaited: BTreeSet<String>,
 }
 
@@ -112,9 +138,9 @@ pub struct TransactionsReport {
 pub struct ReplicationHealth {
     pub policy: String,
     pub is_satisfied: bool,
-    /// Writes are acknowledged without those that are missing; otherwise they wait for them.
+    /// Writes are acknowledged without the missing replicas. If false, writes wait for those replicas.
     pub is_degraded: bool,
-    /// Failure domains.
+    /// The failure domains of the missing replicas.
     pub missing: Vec<String>,
 }
 
@@ -132,7 +158,7 @@ impl Role {
     pub const ALL: [Role; 6] =
         [Role::Leader, Role::Follower, Role::Candidate, Role::PreCandidate, Role::Learner, Role::Removed];
 
-    /// As the admin service and the status spell it.
+    /// The role as it appears in the admin service and the status.
     pub fn as_str(self) -> &'static str {
         match self {
             Role::Leader => "Leader",
@@ -155,7 +181,7 @@ pub struct ConfigMember {
     pub id: MemberId,
     pub name: String,
     pub is_learner: bool,
-    /// Old half of a joint configuration only.
+    /// The member is only in the old half of a joint configuration.
     pub is_outgoing: bool,
 }
 
@@ -163,9 +189,9 @@ pub struct ConfigMember {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemberProgress {
     pub member_id: MemberId,
-    /// Durable at that member, verified in the leader's term.
+    /// The highest log index that is durable at the member, as verified in the leader's term.
     pub matched: u64,
-    /// Since its last answer; `u64::MAX`: never in this term.
+    /// The time since the member's last response, or `u64::MAX` if it has not responded in this term.
     pub last_ack_age_ms: u64,
     /// It responded within the election timeout.
     pub active: bool,

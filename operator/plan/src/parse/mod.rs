@@ -18,8 +18,8 @@ use quorate_api::{
 
 use crate::model::defaults::Defaults;
 use crate::model::intent::{
-    ClusterIdentity, DeletionPolicy, Intent, ListenerIntent, NetworkIntent, RefusedSpec, StorageIntent, TimingIntent,
-    TlsIntent, TransactionsIntent, ValidatedCluster,
+    ClusterIdentity, DeletionPolicy, Intent, LastKnown, ListenerIntent, NetworkIntent, RefusedSpec, StorageIntent,
+    TimingIntent, TlsIntent, TransactionsIntent, ValidatedCluster,
 };
 use authentication::check_authentication;
 use pods::{check_annotations, check_labels, check_pods, is_name};
@@ -37,7 +37,7 @@ const REQUEST_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=8 << 20;
 const COUNT_MAX: i64 = 100_000_000;
 /// A recreated pod is briefly unreachable, and replacing its member would needlessly copy all data.
 const REPLACE_AFTER_MS_MIN: u64 = 60_000;
-/// Faster than this, scheduling noise alone starts elections.
+/// With a shorter heartbeat interval, scheduling delays alone would start elections.
 const HEARTBEAT_MS_MIN: u64 = 5;
 
 impl Intent {
@@ -64,12 +64,14 @@ impl Intent {
         let (approved, rotate_authority) = (text(names::ANNOTATION_APPROVE), text(names::ANNOTATION_ROTATE_AUTHORITY));
         let mut spec = cluster.spec.clone();
         spec.max_cluster_version = spec.max_cluster_version.or_else(|| text(names::ANNOTATION_MAX_CLUSTER_VERSION));
+        let last_known = LastKnown::of(cluster);
         match validate(identity, &spec) {
             Ok(cluster) => Intent::Run(ValidatedCluster {
                 asked,
                 approved,
                 rotate_authority,
                 adopt: text(names::ANNOTATION_ADOPT),
+                last_known,
                 ..cluster
             }),
             Err(refused) => {
@@ -208,6 +210,7 @@ pub fn validate(identity: ClusterIdentity, spec: &ConsistentClusterSpec) -> Resu
         rotate_authority: None,
         restore,
         adopt: None,
+        last_known: LastKnown::default(),
     })
 }
 

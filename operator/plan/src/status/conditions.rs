@@ -13,7 +13,7 @@ use crate::model::member::MemberRecord;
 use crate::model::member_report::{MemberReport, ReplicationHealth, TransactionsReport};
 use crate::model::observation::TlsReport;
 use crate::model::report::{Blocked, Decision};
-use crate::participants::Standing;
+use crate::participants::{Standing, unconfirmed};
 use crate::topology::{domain_of, majority_domain};
 use crate::view::quorum;
 
@@ -117,7 +117,7 @@ fn ready(facts: &StatusFacts<'_>, available: &ConditionText, writable: &Conditio
 }
 
 fn ready_when_steady(facts: &StatusFacts<'_>, (writable, _, why): &ConditionText) -> ConditionText {
-    // A client that waits for this condition connects next.
+    // A client that waits for Ready connects immediately afterwards, so the Services must have an endpoint.
     if !facts.has_ready_pod() {
         return no(
             Reason::NoEndpoints,
@@ -297,8 +297,9 @@ fn participants_ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     let lacking: Vec<_> = lacking.collect();
     let names: Vec<_> = all.iter().map(|one| one.name.as_str()).collect();
     match lacking.first() {
-        _ if all.is_empty() => None,
         Some((reason, _)) => Some(no(*reason, lacking.iter().map(|(_, why)| *why).collect::<Vec<_>>().join("; "))),
+        None if let Some(message) = unconfirmed_participants(facts) => Some(no(Reason::Unconfirmed, message)),
+        None if all.is_empty() => None,
         None if all.iter().any(|one| one.standing == Standing::NotSeenYet) => {
             Some(unknown(Reason::NotSeenYet, "the operator has not reconciled all of these clusters yet"))
         }
@@ -306,7 +307,24 @@ fn participants_ready(facts: &StatusFacts<'_>) -> Option<ConditionText> {
     }
 }
 
-/// What the auditor inside the cluster found.
+/// Names the participants that came with restored data, except those that the operator is about to confirm.
+fn unconfirmed_participants(facts: &StatusFacts<'_>) -> Option<String> {
+    let identity = facts.input.intent.identity();
+    // A cluster with participants in its spec is also its own participant.
+    let is_in_spec = |name: &str| facts.participants.iter().any(|found| found.name == name || identity.name == name);
+    let inherited = unconfirmed(identity, facts.leader?.report);
+    let left = inherited.iter().filter(|participant| !participant.was_in_use && !is_in_spec(participant.name));
+    let names: Vec<&str> = left.map(|participant| participant.name).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "the restored data names the participants {}, and this cluster does not write to them. If it should, add them to \
+             spec.transactions.participants, or set participant/NAME with `quoratectl settings`",
+            names.join(", ")
+        )
+    })
+}
+
+/// The findings of the cluster's built-in auditor.
 fn data_consistent(facts: &StatusFacts<'_>) -> ConditionText {
     // The alarm outlasts the auditor's report, which a member forgets when it restarts.
     let alarms = facts.leader.and_then(|leader| leader.report.alarms.as_ref());

@@ -6,6 +6,7 @@
 mod availability;
 mod conditions;
 mod progress;
+mod restore;
 mod storage;
 mod writable;
 
@@ -21,7 +22,7 @@ use crate::model::member::{MemberId, MemberRecord, Pod};
 use crate::model::member_report::{ConfigMember, MemberReport, Role};
 use crate::model::observation::Observation;
 use crate::model::report::{Decision, Plan, Waiting};
-use crate::participants::{FoundParticipant, Standing, participants};
+use crate::participants::{FoundParticipant, Standing, participant_hashes, participants};
 use crate::topology::{VoterPlace, survives};
 use crate::view::{ClusterView, ConfirmedLeader, EVIDENCE_AGE_MS_MAX, quorum};
 
@@ -46,6 +47,8 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
     };
     let facts = StatusFacts { input, leader: view.leader, told: view.configuration(), view, participants };
     let previous = input.previous;
+    let last_restore = restore::last_restore(&facts);
+    let settings = facts.leader.and_then(|leader| leader.report.settings.as_ref());
     ConsistentClusterStatus {
         observed_generation: Some(identity.generation),
         // A cluster that is scaled to zero has no members to observe.
@@ -63,6 +66,8 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
         ready_replicas: count(facts.ready_voters()),
         selector: Some(names::selector(&identity.lineage)),
         cluster_id: cluster_id(&facts),
+        dataset_id: restore::dataset_id(&facts, last_restore.as_ref()),
+        last_restore,
         incarnation: facts.leader.map(|l| number(l.report.incarnation)).or_else(|| previous?.incarnation),
         cluster_version: facts
             .leader
@@ -86,6 +91,10 @@ pub fn status(input: StatusInput<'_>) -> ConsistentClusterStatus {
             .map_or_else(|| previous.is_some_and(|p| p.authentication_enabled), |report| report.enabled),
         expanding_from: expanding_from(input.intent, input.observed).map(|bytes| bytes.to_string()),
         participants: facts.participants.iter().map(participant).collect(),
+        participant_hashes: settings
+            .map(participant_hashes)
+            .or_else(|| Some(previous?.participant_hashes.clone()))
+            .unwrap_or_default(),
         conditions: conditions::conditions(&facts),
     }
 }

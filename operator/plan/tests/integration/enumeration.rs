@@ -10,7 +10,7 @@ use crate::world::World;
 use crate::world::run::{Phase, Scenario, enumerate, run, run_with_two};
 use crate::world::scenarios;
 
-/// All of them, or those whose names contain the word in SCENARIO.
+/// All scenarios, or those whose names contain the value of the variable SCENARIO.
 fn chosen() -> Vec<Scenario> {
     let word = std::env::var("SCENARIO").unwrap_or_default();
     scenarios::all().into_iter().filter(|s| s.name.contains(&word)).collect()
@@ -83,7 +83,8 @@ fn a_second_edit_after_any_step_converges_to_that_edit() {
         (3, new, old, 7),
         (5, new, three, 11),
     ] {
-        let direct = run(&flip(replicas, second, 0, second), None).expect("the direct way ends well").summary;
+        let direct =
+            run(&flip(replicas, second, 0, second), None).expect("the run with a single edit converges").summary;
         for steps in 0..=longest {
             let outcome = run(&flip(replicas, first, steps, second), None).unwrap_or_else(|text| panic!("{text}"));
             let image = if outcome.summary.contains("quorate:2") {
@@ -106,7 +107,7 @@ fn two_concurrent_operators_reach_the_same_state_as_one() {
     let mut failures = Vec::new();
     // A second operator changes the step count, on which these scenarios depend.
     for scenario in chosen().iter().filter(|s| !s.phases.iter().any(|p| matches!(p, Phase::Steps(_)))) {
-        let alone = run(scenario, None).expect("it ends well alone").summary;
+        let alone = run(scenario, None).expect("the run with one operator converges").summary;
         match run_with_two(scenario) {
             Ok(outcome) if outcome.summary == alone => {}
             Ok(outcome) => failures.push(format!("{}: {alone}\n  {}", scenario.name, outcome.summary)),

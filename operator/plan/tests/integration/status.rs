@@ -16,7 +16,7 @@ fn settled() -> World {
     for _ in 0..200 {
         let next = plan(&world.intent(), &world.observe(), world.now_ms, names::seed("c1")).next;
         if let quorate_plan::Decision::Act(step) = &next {
-            world.apply(step).expect("nothing disturbs");
+            world.apply(step).expect("no other actor interferes");
         }
         world.tick();
     }
@@ -24,7 +24,7 @@ fn settled() -> World {
 }
 
 fn reason(status: &ConsistentClusterStatus, kind: &str) -> String {
-    let condition = status.condition(kind).expect("the condition is there");
+    let condition = status.condition(kind).expect("the condition exists");
     format!("{:?} {}", condition.status, condition.reason)
 }
 
@@ -37,8 +37,8 @@ fn an_idle_cluster_needs_no_status_write_and_keeps_its_transition_times() {
         world.tick();
     }
     let later = tell(&world, Some(&first), None);
-    assert_ne!(first, later, "the numbers moved");
-    assert!(!status_differs(&first, &later), "and none of them is worth a write");
+    assert_ne!(first, later, "the volatile numbers have changed");
+    assert!(!status_differs(&first, &later), "volatile numbers alone need no write");
     for (before, after) in first.conditions.iter().zip(&later.conditions) {
         assert_eq!(before.last_transition_time, after.last_transition_time, "{}", before.kind);
     }
@@ -144,7 +144,7 @@ fn a_cluster_scaled_to_zero_reports_certificate_faults() {
         if let quorate_plan::Decision::Act(step) =
             plan(&world.intent(), &world.observe(), world.now_ms, names::seed("c1")).next
         {
-            world.apply(&step).expect("nothing disturbs");
+            world.apply(&step).expect("no other actor interferes");
         }
         world.tick();
     }
@@ -157,7 +157,7 @@ fn a_cluster_scaled_to_zero_reports_certificate_faults() {
     let told = status(input);
     assert_eq!(reason(&told, "Ready"), "True ScaledToZero");
     assert_eq!(reason(&told, "TLSReady"), "False CertificateFault");
-    assert!(told.last_observed_time.is_some(), "there is nobody to be heard, which does not make the status old");
+    assert!(told.last_observed_time.is_some(), "the status of a cluster without running members stays current");
 }
 
 #[test]
@@ -176,10 +176,14 @@ fn consistency_is_unknown_without_audits_except_just_after_an_election() {
     assert_eq!(
         reason(&tell(None, hour_ms, None), "DataConsistent"),
         "True NoViolation",
-        "an earlier version tells nothing"
+        "members of an earlier version do not report audits"
     );
     assert_eq!(reason(&tell(never, 1_000, Some(&audited)), "DataConsistent"), "True NoViolation");
-    assert_eq!(reason(&tell(never, 1_000, None), "DataConsistent"), "Unknown NotAudited", "nobody ever did");
+    assert_eq!(
+        reason(&tell(never, 1_000, None), "DataConsistent"),
+        "Unknown NotAudited",
+        "no member has ever run an audit"
+    );
     assert_eq!(reason(&tell(never, hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
     assert_eq!(reason(&tell(Some(hour_ms), hour_ms, Some(&audited)), "DataConsistent"), "Unknown NotAudited");
 }

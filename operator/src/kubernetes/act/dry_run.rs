@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{ListParams, PostParams};
 use kube::{Api, Client, Resource, ResourceExt};
-use quorate_api::{BackupLocation, names};
+use quorate_api::{BackupLocation, ConsistentRecoverySpec, names};
 use quorate_plan::recovery::{SeedAdmission, VolumeTask};
-use quorate_plan::{Observation, Running, StartAs, ValidatedCluster};
+use quorate_plan::{Deletion, Observation, Running, StartAs, ValidatedCluster};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -63,9 +63,10 @@ pub(crate) async fn check_restart(client: &Client, set: &StatefulSet) -> Result<
 
 /// Sets `seed_admission` in the inventory while a recovery has not reached its commit point.
 pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, observed: &mut Observation) {
-    let mut requests = observed.inventory.iter().flat_map(|inventory| &inventory.requests);
-    let Some(request) = requests.find(|request| request.metadata.uid != cluster.identity.recovery) else { return };
-    let admission = match seed_refusal(client, cluster, observed, request.spec.backup.clone()).await {
+    let Some(spec) = pending_request(cluster, observed) else { return };
+    let has_volume = observed.volumes.iter().any(|volume| volume.deletion == Deletion::No);
+    let backup = spec.backup.or(spec.fallback_backup.filter(|_| !has_volume));
+    let admission = match seed_refusal(client, cluster, observed, backup).await {
         Ok(None) => SeedAdmission::Admitted,
         Ok(Some(why)) => SeedAdmission::Refused(why),
         Err(error) => {
@@ -76,6 +77,14 @@ pub(crate) async fn check_recovery(client: &Client, cluster: &ValidatedCluster, 
     if let Some(inventory) = &mut observed.inventory {
         inventory.seed_admission = admission;
     }
+}
+
+/// The oldest request before its commit point. A blocked request gives way to a newer one, as it does in the planner.
+fn pending_request(cluster: &ValidatedCluster, observed: &Observation) -> Option<ConsistentRecoverySpec> {
+    let requests = observed.inventory.iter().flat_map(|inventory| &inventory.requests);
+    let mut pending = requests.filter(|request| request.metadata.uid != cluster.identity.recovery);
+    let request = pending.clone().find(|request| !request.is_blocked()).or_else(|| pending.next_back())?;
+    Some(request.spec.clone())
 }
 
 async fn seed_refusal(

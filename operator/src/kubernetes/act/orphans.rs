@@ -103,20 +103,32 @@ mod tests {
         };
         let (ours, cluster) = ([names::FINALIZER_LEAVE], Some("ConsistentCluster"));
         assert_eq!(owner(true, &ours, cluster, &LABELS).as_deref(), Some("orders c1"));
-        assert_eq!(owner(false, &ours, cluster, &[]), None, "it is not being deleted yet");
-        assert_eq!(owner(true, &["foregroundDeletion"], cluster, &[]), None, "others hold it");
-        assert_eq!(owner(true, &ours, None, &[]), None, "its cluster is unknown");
-        assert_eq!(owner(true, &ours, Some("Fleet"), &LABELS), None, "it has another owner");
+        assert_eq!(owner(false, &ours, cluster, &[]), None, "the StatefulSet is not being deleted yet");
+        assert_eq!(
+            owner(true, &["foregroundDeletion"], cluster, &[]),
+            None,
+            "only other finalizers block the StatefulSet"
+        );
+        assert_eq!(owner(true, &ours, None, &[]), None, "the StatefulSet's cluster is unknown");
+        assert_eq!(owner(true, &ours, Some("Fleet"), &LABELS), None, "the object has another owner");
     }
 
     #[test]
     fn restored_statefulsets_can_be_deleted_and_differ_from_foreign_ones() {
         let restored = set(true, &[names::FINALIZER_LEAVE], None, &LABELS);
         assert_eq!(owner(&restored), Some(("orders", "c0")));
-        assert_eq!(owner(&set(false, &[names::FINALIZER_LEAVE], None, &LABELS)), None, "it is not being deleted");
+        assert_eq!(
+            owner(&set(false, &[names::FINALIZER_LEAVE], None, &LABELS)),
+            None,
+            "the object is not being deleted"
+        );
         assert!(remedy(&restored.metadata, "rename it").contains("#adoption"));
         assert_eq!(remedy(&ObjectMeta::default(), "rename it"), "rename it");
         let going = set(false, &[], Some("ConsistentCluster"), &LABELS);
-        assert_eq!(remedy(&going.metadata, "rename it"), "rename it", "it is being deleted with the previous cluster");
+        assert_eq!(
+            remedy(&going.metadata, "rename it"),
+            "rename it",
+            "the object is being deleted with the previous cluster"
+        );
     }
 }

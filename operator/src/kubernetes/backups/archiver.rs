@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use super::command::STATUS_PORT;
 use super::schedule::mark_owned;
 use super::sources::BackupInputs;
-use super::{BackupScope, command, diagnose, workload};
+use super::{BackupScope, command, diagnose, resources, workload};
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Enough for a scan of 100,000 backups.
@@ -30,7 +30,7 @@ const STARTUP_MS: u64 = 60_000;
 pub(super) struct ObservedArchivers {
     pods: Vec<ArchiverPod>,
     wanted: Option<Pod>,
-    /// Only that of a current pod counts, because a predecessor may use another repository.
+    /// The last scan of the current archiver pod. A predecessor's scan is ignored, because it may be of another repository.
     pub scan: Option<ArchiverScan>,
 }
 
@@ -111,9 +111,11 @@ async fn request<T: DeserializeOwned>(pod: &Pod, path: &str) -> Result<T> {
 }
 
 fn render(schedule: &ConsistentScheduledBackup, inputs: &BackupInputs) -> Pod {
-    let settings = &schedule.spec.settings;
-    let mut template = workload::template(settings, inputs, command::archive(settings, &inputs.sources[0]));
-    workload::request_little(&mut template);
+    let (settings, source) = (&schedule.spec.settings, &inputs.sources[0]);
+    let archive = schedule.spec.archive.clone().unwrap_or_default();
+    let resources =
+        resources::for_streaming(&source.cluster, archive.resources.as_ref().or(settings.resources.as_ref()));
+    let template = workload::template(settings, inputs, command::archive(settings, archive, source), resources);
     let hash = short_hash(&json!([template, inputs.secret_versions]).to_string());
     let mut metadata = template.metadata.unwrap_or_default();
     metadata.generate_name = Some(suffixed(&schedule.name_any(), "archiver-"));

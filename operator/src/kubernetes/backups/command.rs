@@ -1,6 +1,6 @@
 //! The command lines of `quorate-backup`, and the paths at which they expect their files. Pure.
 
-use quorate_api::backup::BackupSettings;
+use quorate_api::backup::{ArchiveSettings, BackupSettings};
 use quorate_api::repository::{BackupRepository, SecretFileRef};
 use quorate_api::{BackupLocation, names};
 use quorate_plan::ClusterIdentity;
@@ -40,15 +40,17 @@ pub(super) fn backup(settings: &BackupSettings, sources: &[BackupSource], name: 
         ("name", Some(name.to_owned())),
         ("keep", retention.keep.map(|count| count.to_string())),
         ("keep-for", retention.keep_for),
+        ("keep-histories-for", retention.keep_histories_for),
     ]));
     args
 }
 
-pub(super) fn archive(settings: &BackupSettings, source: &BackupSource) -> Vec<String> {
+pub(super) fn archive(settings: &BackupSettings, archive: ArchiveSettings, source: &BackupSource) -> Vec<String> {
     let mut args = of_cluster("archive", source, connection(source, false));
     args.extend(flags([
         ("listen-status", Some(format!("0.0.0.0:{STATUS_PORT}"))),
-        ("keep-for", settings.retention.clone().unwrap_or_default().keep_for),
+        ("keep-for", archive.keep_for.or_else(|| settings.retention.as_ref()?.keep_for.clone())),
+        ("max-lag", archive.max_lag),
     ]));
     args
 }
@@ -61,9 +63,9 @@ pub(super) fn scan(namespace: &str, request: &ScanRequest) -> Vec<String> {
 
 /// Writes the selected state to [`FETCHED_FILE`].
 pub(in crate::kubernetes) fn fetch(location: &BackupLocation, identity: &ClusterIdentity) -> Vec<String> {
-    let prefix = if location.path.is_empty() { folder(identity) } else { location.path.trim_matches('/').to_owned() };
+    let prefix = location.folder(&identity.namespace, &identity.name);
     let selection = flags([
-        ("prefix", Some(prefix).filter(|prefix| !matches!(prefix.as_str(), "" | "."))),
+        ("prefix", Some(prefix).filter(|prefix| !prefix.is_empty())),
         ("history", location.history.clone()),
         ("backup", location.backup_name.clone()),
         ("to-revision", location.to_revision.map(|revision| revision.to_string())),
@@ -123,4 +125,25 @@ fn connection(source: &BackupSource, prefers_followers: bool) -> Vec<String> {
 
 fn flags<const N: usize>(all: [(&'static str, Option<String>); N]) -> impl Iterator<Item = String> {
     all.into_iter().filter_map(|(name, value)| Some(format!("--{name}={}", value?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::kubernetes::testing;
+
+    #[test]
+    fn the_archive_has_its_own_window_and_lag_and_a_backup_prunes_old_histories() {
+        let retention = json!({"keepFor": "30d", "keepHistoriesFor": "90d"});
+        let settings = json!({"clusterName": "orders", "repository": {"url": "s3://backups"}, "retention": retention});
+        let settings: BackupSettings = from_value(settings).unwrap();
+        let sources = [BackupSource { cluster: testing::cluster(), status: Default::default() }];
+        let ending = |args: Vec<String>, count: usize| args[args.len() - count..].join(" ");
+        assert_eq!(ending(backup(&settings, &sources, "first"), 2), "--keep-for=30d --keep-histories-for=90d");
+        assert_eq!(ending(archive(&settings, ArchiveSettings::default(), &sources[0]), 1), "--keep-for=30d");
+        let own = from_value(json!({"keepFor": "2d", "maxLag": "30s"})).unwrap();
+        assert_eq!(ending(archive(&settings, own, &sources[0]), 2), "--keep-for=2d --max-lag=30s");
+    }
 }

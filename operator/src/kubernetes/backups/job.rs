@@ -14,7 +14,7 @@ use quorate_plan::backup::run::{BackupJob, backup_name, backup_status, remaining
 use quorate_plan::backup::scan::{ScanInput, scans_folder};
 use quorate_plan::backup::schedule::check_backup;
 
-use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, workload};
+use super::{BUSY, BackupContext, BackupScope, IDLE, command, diagnose, resources, workload};
 use crate::clock::now_ms;
 
 /// A second pod outlasts an eviction or an election. A schedule adds its own retries.
@@ -69,10 +69,17 @@ impl BackupScope<'_> {
         check_backup(backup, self.context.schedules.state().iter().map(Arc::as_ref))?;
         let (settings, name) = (&backup.spec.settings, backup_name(backup));
         let inputs = self.inputs(settings).await?;
+        let clusters: Vec<_> = inputs.sources.iter().map(|source| &source.cluster).collect();
+        let resources = resources::for_data(&clusters, settings.resources.as_ref());
         let spec = JobSpec {
-            template: workload::template(settings, &inputs, command::backup(settings, &inputs.sources, &name)),
+            template: workload::template(
+                settings,
+                &inputs,
+                command::backup(settings, &inputs.sources, &name),
+                resources,
+            ),
             backoff_limit: Some(RETRIES),
-            // It expires after the resource, which can then still report what the pod was waiting for.
+            // The Job expires later than the resource, so that the status can still report what the pod was waiting for.
             active_deadline_seconds: Some((remaining_ms(backup, now_ms()) / 1_000 + IDLE.as_secs()).cast_signed()),
             ..JobSpec::default()
         };

@@ -5,6 +5,7 @@ pub(super) mod command;
 pub(super) mod diagnose;
 mod job;
 mod policy;
+pub(super) mod resources;
 mod scan;
 mod schedule;
 mod sources;
@@ -34,9 +35,9 @@ use super::observe::cache;
 use crate::args::RunArgs;
 use crate::metrics::Metrics;
 
-/// Jobs and pods are polled rather than watched: at this interval while something is in progress,
+/// Jobs and pods are polled rather than watched. This is the interval while a backup or a scan is in progress.
 const BUSY: Duration = Duration::from_secs(2);
-/// and at this one otherwise.
+/// The polling interval while nothing is in progress.
 const IDLE: Duration = Duration::from_secs(10);
 const EVENT_BYTES_MAX: usize = 1024;
 

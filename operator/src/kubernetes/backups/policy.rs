@@ -1,6 +1,6 @@
 //! NetworkPolicies that admit backup pods to the members, and the operator to the archiver.
 //!
-//! A policy isolates the pods that it selects. These therefore exist only beside the cluster's own policy, which owns them.
+//! A policy isolates the pods that it selects, so these policies exist only while the cluster's own policy does. That policy owns them.
 
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -86,8 +86,8 @@ mod tests {
             let [members, _] = policies(&source, &NetworkPolicy::default(), "quorate-system");
             let inputs =
                 BackupInputs { sources: vec![source], secret_versions: Vec::new(), image: "operator".to_owned() };
-            let pod =
-                json!(workload::template(&settings, &inputs, command::backup(&settings, &inputs.sources, "first")));
+            let args = command::backup(&settings, &inputs.sources, "first");
+            let pod = json!(workload::template(&settings, &inputs, args, quorate_api::Resources::default()));
 
             let (rule, labels) = (&json!(members.spec)["ingress"][0], &pod["metadata"]["labels"]);
             let admitted = rule["from"][0]["podSelector"]["matchLabels"].as_object().unwrap();

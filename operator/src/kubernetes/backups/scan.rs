@@ -12,13 +12,13 @@ use super::{BackupScope, NamespacedKind, command, diagnose, workload};
 const ANNOTATION_REQUEST: &str = "quorate.dev/scan";
 /// A pod that is still pending at this age has failed. A shorter limit would not let a new node pull the image.
 const START_MS: u64 = 180_000;
-/// The same for a running pod, whose requests have their own time limit.
+/// A pod that is still running at this age has failed. Each of its storage requests also has a time limit.
 const RUN_MS: u64 = 900_000;
 
 pub(super) struct FolderScan {
     pub plan: ScanPlan,
     pub is_running: bool,
-    /// To delete once its findings are written.
+    /// The pods to delete once their findings are written.
     pub finished_pods: Vec<String>,
 }
 
@@ -94,8 +94,7 @@ impl BackupScope<'_> {
         self.secret_versions(settings).await?;
         let cluster = self.pod_model(&settings.cluster_name).await?;
         let args = command::scan(&self.namespace, request);
-        let mut template = workload::offline_template(settings, &cluster, &self.image(&cluster), args);
-        workload::request_little(&mut template);
+        let template = workload::offline_template(settings, &cluster, &self.image(&cluster), args);
         let mut metadata = template.metadata.unwrap_or_default();
         metadata.name = Some(name.to_owned());
         metadata.annotations.get_or_insert_default().insert(ANNOTATION_REQUEST.to_owned(), json!(request).to_string());

@@ -8,14 +8,15 @@ use k8s_openapi::api::core::v1::{
     Affinity, Container, EmptyDirVolumeSource, EnvFromSource, EnvVar, PersistentVolumeClaimVolumeSource, PodAffinity,
     PodAffinityTerm, PodSpec, PodTemplateSpec, SecretEnvSource, SecretVolumeSource, Volume, VolumeMount,
 };
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use quorate_api::Resources;
 use quorate_api::backup::BackupSettings;
 use quorate_api::repository::BackupRepository;
 use quorate_plan::ValidatedCluster;
 use quorate_plan::backup::{BackupSource, short_hash};
 
 use super::command::{REPOSITORY, SCRATCH, repository_flags, secret_directory};
+use super::resources;
 use super::sources::BackupInputs;
 use crate::kubernetes::render::network::selector;
 use crate::kubernetes::render::objects::{RecordFacts, as_written, beside};
@@ -23,7 +24,6 @@ use crate::kubernetes::render::pod;
 
 pub(in crate::kubernetes) const CONTAINER: &str = "backup";
 const LABEL_VOLUME: &str = "quorate.dev/backup-volume";
-const SMALL_REQUESTS: [(&str, &str); 2] = [("cpu", "50m"), ("memory", "64Mi")];
 
 /// The label that admits a pod to the members of a cluster.
 pub(super) fn access_label(cluster: &str) -> (String, String) {
@@ -37,6 +37,7 @@ pub(in crate::kubernetes) struct RepositoryPod<'a> {
     pub image: &'a str,
     pub args: Vec<String>,
     pub tls_secrets: Vec<String>,
+    pub resources: Resources,
 }
 
 impl RepositoryPod<'_> {
@@ -81,11 +82,6 @@ impl RepositoryPod<'_> {
             secret_ref: Some(SecretEnvSource { name: secret.name.clone(), optional: None }),
             ..EnvFromSource::default()
         });
-        let mut resources = member.resources;
-        // A member needs ephemeral storage only for logs. Its limit would evict a pod that holds a backup.
-        if let Some(limits) = resources.as_mut().and_then(|resources| resources.limits.as_mut()) {
-            limits.remove("ephemeral-storage");
-        }
         Container {
             name: CONTAINER.to_owned(),
             image: Some(self.image.to_owned()),
@@ -94,7 +90,7 @@ impl RepositoryPod<'_> {
             args: Some(self.args.iter().cloned().chain(repository_flags(self.repository)).collect()),
             env: Some(inherited.chain([scratch]).collect()),
             env_from: Some(credentials.collect()),
-            resources,
+            resources: Some(as_written(&self.resources)),
             security_context: member.security_context,
             termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
             volume_mounts: Some(mounts),
@@ -147,10 +143,16 @@ fn same_node(claim: &str) -> PodAffinity {
 }
 
 /// The pod of a Job or an archiver. It has none of the labels by which Services and budgets select members.
-pub(super) fn template(settings: &BackupSettings, inputs: &BackupInputs, args: Vec<String>) -> PodTemplateSpec {
+pub(super) fn template(
+    settings: &BackupSettings,
+    inputs: &BackupInputs,
+    args: Vec<String>,
+    resources: Resources,
+) -> PodTemplateSpec {
     let cluster = &inputs.sources[0].cluster;
     let tls_secrets = inputs.sources.iter().filter_map(BackupSource::tls_secret).collect();
-    let pod = RepositoryPod { cluster, repository: &settings.repository, image: &inputs.image, args, tls_secrets };
+    let pod =
+        RepositoryPod { cluster, repository: &settings.repository, image: &inputs.image, args, tls_secrets, resources };
     render(settings, &pod, settings.cluster_names().map(|name| access_label(name)).collect())
 }
 
@@ -161,27 +163,17 @@ pub(super) fn offline_template(
     image: &str,
     args: Vec<String>,
 ) -> PodTemplateSpec {
-    let pod = RepositoryPod { cluster, repository: &settings.repository, image, args, tls_secrets: Vec::new() };
+    let resources = resources::for_streaming(cluster, settings.resources.as_ref());
+    let pod =
+        RepositoryPod { cluster, repository: &settings.repository, image, args, tls_secrets: Vec::new(), resources };
     render(settings, &pod, Vec::new())
 }
 
-/// For a pod that never holds the data, and so need not reserve what a Job needs for verification.
-pub(super) fn request_little(template: &mut PodTemplateSpec) {
-    for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
-        let requests = SMALL_REQUESTS.map(|(resource, amount)| (resource.to_owned(), Quantity(amount.to_owned())));
-        container.resources.get_or_insert_default().requests = Some(requests.into());
-    }
-}
-
 fn render(settings: &BackupSettings, pod: &RepositoryPod<'_>, access: Vec<(String, String)>) -> PodTemplateSpec {
-    let mut spec = pod.spec();
-    if let Some(resources) = &settings.resources {
-        spec.containers[0].resources = Some(as_written(resources));
-    }
     let (inherited, wanted) = (&pod.cluster.pods.metadata, &settings.pod_metadata);
     let mut labels = beside(&inherited.labels, beside(&wanted.labels, pod.labels()));
     labels.extend(access);
     let annotations = beside(&inherited.annotations, wanted.annotations.clone());
     let metadata = ObjectMeta { labels: Some(labels), annotations: Some(annotations), ..ObjectMeta::default() };
-    PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+    PodTemplateSpec { metadata: Some(metadata), spec: Some(pod.spec()) }
 }

@@ -50,14 +50,14 @@ struct Context {
     metrics: Arc<Metrics>,
     /// By cluster UID.
     known: Mutex<HashMap<String, ClusterMemory>>,
-    /// When clusters that are gone were last looked for.
+    /// When the last sweep for deleted clusters ran.
     swept: Mutex<Instant>,
 }
 
-/// What is remembered of a cluster from one pass to the next.
+/// The state that is kept for a cluster between passes.
 #[derive(Debug, Default)]
 struct ClusterMemory {
-    /// Refusals in a row.
+    /// The number of consecutive passes that failed.
     refusals: u32,
     /// The last live pass, if it read everything and took no step.
     steady: Option<LastSteady>,
@@ -259,7 +259,7 @@ impl Context {
     }
 
     fn note<T>(&self, uid: &str, look: impl FnOnce(&mut ClusterMemory) -> T) -> T {
-        look(self.known.lock().expect("no panic happens while this is noted").entry(uid.to_owned()).or_default())
+        look(self.known.lock().expect("the lock is not poisoned").entry(uid.to_owned()).or_default())
     }
 
     /// Drops the state of a deleted cluster.
@@ -269,19 +269,19 @@ impl Context {
     }
 
     fn forget_uid(&self, uid: &str) {
-        self.known.lock().expect("no panic happens while this is noted").remove(uid);
+        self.known.lock().expect("the lock is not poisoned").remove(uid);
         self.publisher.forget(uid);
         self.platform.users.forget(uid);
         self.platform.certificates.forget(uid);
         self.platform.neighbours.forget(uid);
-        self.platform.tries.lock().expect("no panic happens while tries are counted").forget(uid);
+        self.platform.tries.lock().expect("the lock is not poisoned").forget(uid);
     }
 
     /// Periodically drops the state of clusters whose deletion this operator missed, because the finalizer was removed externally or
     /// a response was lost.
     fn sweep(&self) {
         {
-            let mut swept = self.swept.lock().expect("no panic happens while this is noted");
+            let mut swept = self.swept.lock().expect("the lock is not poisoned");
             if swept.elapsed() < SWEEP_EVERY {
                 return;
             }
@@ -289,7 +289,7 @@ impl Context {
         }
         let there = self.platform.cache.uids();
         let known: Vec<String> = {
-            let known = self.known.lock().expect("no panic happens while this is noted");
+            let known = self.known.lock().expect("the lock is not poisoned");
             known.keys().filter(|uid| !there.contains(*uid)).cloned().collect()
         };
         known.iter().for_each(|uid| self.forget_uid(uid));
@@ -337,7 +337,7 @@ mod tests {
         let after = |known: &ClusterMemory, cluster: &ConsistentCluster, pause: Duration| {
             known.may_use_cache(&Intent::of(cluster), cluster, now + pause)
         };
-        assert!(!after(&known(None), &cluster, Duration::ZERO), "never read live");
+        assert!(!after(&known(None), &cluster, Duration::ZERO), "the cluster was never read live");
         let steady = known(Some(LastSteady { at: now, requested: RequestedState::of(&cluster) }));
         assert!(after(&steady, &cluster, LIVE_EVERY / 2));
         assert!(!after(&steady, &cluster, LIVE_EVERY));
@@ -346,9 +346,9 @@ mod tests {
         assert!(!after(&steady, &newer, Duration::ZERO), "the spec was edited");
         let mut asked = cluster.clone();
         asked.annotations_mut().insert("quorate.dev/restart".to_owned(), "all".to_owned());
-        assert!(!after(&steady, &asked, Duration::ZERO), "an annotation asks for something");
+        assert!(!after(&steady, &asked, Duration::ZERO), "an annotation has changed");
         let since = k8s_openapi::jiff::Timestamp::UNIX_EPOCH;
         cluster.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(since));
-        assert!(!after(&steady, &cluster, Duration::ZERO), "it is being deleted");
+        assert!(!after(&steady, &cluster, Duration::ZERO), "the cluster is being deleted");
     }
 }

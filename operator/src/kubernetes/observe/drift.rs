@@ -118,6 +118,10 @@ mod tests {
         assert!(is_touched(&edited, TEMPLATE));
         take_back(&mut edited);
         assert!(!is_touched(&edited, TEMPLATE));
-        assert_eq!(edited.managed_fields.expect("a list").len(), 2, "ours, and the status");
+        assert_eq!(
+            edited.managed_fields.expect("a list").len(),
+            2,
+            "only the operator and the status subresource manage fields"
+        );
     }
 }

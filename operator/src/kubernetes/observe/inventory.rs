@@ -11,7 +11,7 @@ use quorate_plan::recovery::{
 };
 use quorate_plan::{ClusterIdentity, RecordRef};
 
-use super::{Objects, annotation, deletion, is_controlled_by, termination, volume, volume_task};
+use super::{Objects, annotation, deletion, is_controlled_by, millis, termination, volume, volume_task};
 
 pub(crate) fn read(objects: &Objects, identity: &ClusterIdentity) -> NamespaceInventory {
     let peer = objects.services.iter().find(|service| service.name_any() == names::peer_service(&identity.name));
@@ -79,6 +79,7 @@ fn member_pod(pod: &Pod) -> Option<FoundPod> {
         lineage: pod.labels().get(names::LABEL_CLUSTER_UID)?.clone(),
         incarnation: group(&pod.metadata).map(|group| group.incarnation),
         termination: termination(&pod.metadata),
+        ends_ms: pod.metadata.deletion_timestamp.as_ref().map(|time| millis(Some(time))),
         is_initializing: has_init && !conditions.any(|c| c.type_ == "Initialized" && c.status == "True"),
     })
 }

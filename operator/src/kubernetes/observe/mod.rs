@@ -502,8 +502,7 @@ fn last_exit(member: &core::ContainerStatus) -> Option<String> {
     ended.reason.or_else(|| Some(format!("exit code {}", ended.exit_code)))
 }
 
-/// The scheduler's words for nodes that cannot reach the volume of a pod.
-/// Kubernetes 1.33 changed them.
+/// The scheduler's messages for nodes that cannot mount a pod's volume. Kubernetes 1.33 changed the wording.
 const VOLUME_CONFLICT: [&str; 2] = ["volume node affinity conflict", "didn't match PersistentVolume's node affinity"];
 
 pub(super) fn waiting_reason(pod: &core::Pod) -> Option<String> {
@@ -576,7 +575,7 @@ pub(super) fn volume(claim: &PersistentVolumeClaim) -> Option<Volume> {
 }
 
 impl Zones {
-    /// Zones of the nodes these pods run on. A node that may not be read has none.
+    /// Returns the zones of the nodes that run these pods. A node that the operator may not read has no zone.
     async fn of(&self, client: &Client, pods: &[Arc<core::Pod>]) -> BTreeMap<String, String> {
         let nodes = pods.iter().filter_map(|p| p.spec.as_ref()?.node_name.clone());
         let mut found = BTreeMap::new();
@@ -589,7 +588,7 @@ impl Zones {
     }
 
     async fn zone(&self, client: &Client, node: &str) -> Option<String> {
-        let known = self.0.lock().expect("no panic happens while zones are looked up").get(node).cloned();
+        let known = self.0.lock().expect("the lock is not poisoned").get(node).cloned();
         if let Some((_, zone)) = known.as_ref().filter(|(read, _)| read.elapsed() < ZONE_KEPT) {
             return zone.clone();
         }
@@ -600,7 +599,7 @@ impl Zones {
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             Err(_) => return known.and_then(|(_, zone)| zone),
         };
-        let mut zones = self.0.lock().expect("no panic happens while zones are looked up");
+        let mut zones = self.0.lock().expect("the lock is not poisoned");
         zones.retain(|_, (read, _)| read.elapsed() < 2 * ZONE_KEPT);
         zones.insert(node.to_owned(), (Instant::now(), zone.clone()));
         zone
@@ -612,7 +611,7 @@ mod tests {
     use super::*;
     use crate::kubernetes::testing;
 
-    /// What is read of the Services and the NetworkPolicy that were rendered under these defaults.
+    /// Reads back the Services and the NetworkPolicy that were rendered under these defaults.
     fn read(services: Option<Defaults>, policy: Option<Defaults>) -> (Option<Defaults>, Option<String>) {
         let identity = testing::identity();
         let rendered = |of| {
@@ -656,7 +655,7 @@ mod tests {
             }))
             .expect("a pod");
             let pod = observed_pod(&pod, &BTreeMap::new());
-            assert_eq!(pod.image, "quorate:1", "it may be all that is left to tell what members run");
+            assert_eq!(pod.image, "quorate:1", "the annotation may be the only record of the members' image");
             (pod.waiting_reason, pod.last_exit, pod.has_started)
         };
         let (none, text) = (serde_json::json!({}), |text: &str| Some(text.to_owned()));
@@ -716,7 +715,7 @@ mod tests {
         assert_eq!(read("orders-peer", whole), (true, founded, Some(ClusterId(0xc1))));
         assert_eq!(read("orders-peer", ports.clone()), (false, founded, Some(ClusterId(0xc1))));
         assert_eq!(read("orders", ports.clone()), (false, founded, None));
-        assert_eq!(read("orders-leader", ports), (true, founded, None), "it has no selector");
+        assert_eq!(read("orders-leader", ports), (true, founded, None), "the Service has no selector");
     }
 
     #[test]
@@ -745,10 +744,10 @@ mod tests {
         };
         let newest = Some("orders-x-2".to_owned());
         assert_eq!(read("h", None, 5), (false, newest.clone()));
-        assert_eq!(read("h", Some("2026-01-01T00:00:00Z"), 5), (false, newest), "it was restarted");
+        assert_eq!(read("h", Some("2026-01-01T00:00:00Z"), 5), (false, newest), "the pod was restarted");
         assert_eq!(read("h", Some("2026-02-02T00:00:00Z"), 5), (true, None));
         assert_eq!(read("h", None, 4), (false, None), "Kubernetes has not seen the template yet");
-        assert_eq!(read("old", None, 5), (false, None), "it is to be restarted");
+        assert_eq!(read("old", None, 5), (false, None), "the pod is about to be restarted");
     }
 
     #[test]
@@ -773,9 +772,9 @@ mod tests {
         };
         let named = TerminatingPod { name: "orders-x-0".to_owned(), uid: "p1".to_owned() };
         assert_eq!(ending(&pod(true, true, &[names::LABEL_INCARNATION, names::LABEL_MEMBER])), Some(named));
-        assert_eq!(ending(&pod(true, true, &[names::LABEL_MEMBER])), None, "it was done");
+        assert_eq!(ending(&pod(true, true, &[names::LABEL_MEMBER])), None, "the pod is already detached");
         assert_eq!(ending(&pod(true, false, &[names::LABEL_INCARNATION])), None, "it stays");
-        assert_eq!(ending(&pod(false, true, &[names::LABEL_INCARNATION])), None, "its node may be cut off");
+        assert_eq!(ending(&pod(false, true, &[names::LABEL_INCARNATION])), None, "the pod's node may be unreachable");
     }
 
     #[test]
@@ -801,13 +800,13 @@ mod tests {
             (None, None, None, &again),
             // A cluster from an operator that recorded no defaults is left unchanged.
             (Some(V1), None, Some(V1), &there),
-            // The same, and its spec asks for a policy.
+            // The same cluster, with a NetworkPolicy in its spec.
             (Some(V1), Some(V1), Some(V1), &there),
             (Some(V2), Some(V2), Some(V2), &there),
             (Some(V2), None, Some(V2), &there),
             (Some(V3), Some(V3), Some(V3), &there),
             (Some(V4), Some(V4), Some(V4), &there),
-            // The Services, or the mark on one of them, were taken away by hand.
+            // The Services, or the annotation on one of them, were removed manually.
             (None, Some(V2), Some(V2), &again),
             (Some(V1), Some(V2), Some(V2), &again),
         ] {

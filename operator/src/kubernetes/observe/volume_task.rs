@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use quorate_api::names;
 use quorate_plan::recovery::{FoundTask, VolumeTaskState};
 
-use super::{member_container, termination, unplaced, waiting_reason};
+use super::{member_container, millis, termination, unplaced, waiting_reason};
 use crate::kubernetes::backups::{diagnose, workload};
 use crate::kubernetes::render::volume_task::RESTORE;
 
@@ -20,7 +20,9 @@ pub(super) fn read(pod: &Pod) -> Option<FoundTask> {
         uid: pod.uid()?,
         is_restore,
         termination: termination(&pod.metadata),
+        created_ms: millis(pod.metadata.creation_timestamp.as_ref()),
         state: fetch_state(pod, is_restore).unwrap_or_else(|| state(pod)),
+        download: diagnose::outcome(pod).and_then(Result::ok).filter(|_| is_restore).map(Box::new),
     })
 }
 
@@ -57,7 +59,10 @@ fn state(pod: &Pod) -> VolumeTaskState {
 fn failure(exit: &ContainerStateTerminated) -> String {
     let log = exit.message.as_deref().unwrap_or_default().trim();
     if exit.exit_code == USAGE_ERROR {
-        return format!("{}; set spec.image to version 0.2 or later", log.lines().next().unwrap_or_default());
+        return format!(
+            "{}; the members' image is too old, so set spec.image to the operator's version",
+            log.lines().next().unwrap_or_default()
+        );
     }
     match log.lines().next_back() {
         // The timestamp would make every retry look like a new failure.

@@ -11,8 +11,8 @@ use quorate_plan::{StartAs, ValidatedCluster};
 use super::objects::RecordFacts;
 use super::pod::DATA;
 use super::{objects, pod};
-use crate::kubernetes::backups::command;
 use crate::kubernetes::backups::workload::{RepositoryPod, scratch_mount};
+use crate::kubernetes::backups::{command, resources};
 
 const SOURCE: &str = "source";
 
@@ -50,7 +50,9 @@ pub(crate) fn render(cluster: &ValidatedCluster, task: &VolumeTask) -> Pod {
     let mut labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
     if let Some(repository) = &task.source.repository {
         let args = command::fetch(&task.source, &cluster.identity);
-        let fetch = RepositoryPod { cluster, repository, image: &task.fetch_image, args, tls_secrets: Vec::new() };
+        let resources = resources::for_data(&[cluster], task.source.resources.as_deref());
+        let fetch =
+            RepositoryPod { cluster, repository, image: &task.fetch_image, args, tls_secrets: Vec::new(), resources };
         labels.extend(fetch.labels());
         spec = with_fetch(fetch.spec(), is_restore.then_some(spec));
     } else {
@@ -99,7 +101,11 @@ fn container(mut member: Container, task: &VolumeTask) -> Container {
         member.args =
             Some(["inspect", &path, "--json", "--output-file=/dev/termination-log"].map(str::to_owned).into());
     }
+    if task.source.accept_data_loss && task.source.repository.is_none() {
+        member.args.get_or_insert_default().push("--accept-data-loss".to_owned());
+    }
     Container {
+        resources: task.source.resources.as_ref().map(objects::as_written).or(member.resources),
         ports: None,
         startup_probe: None,
         liveness_probe: None,
@@ -107,5 +113,43 @@ fn container(mut member: Container, task: &VolumeTask) -> Container {
         lifecycle: None,
         termination_message_policy: Some("FallbackToLogsOnError".to_owned()),
         ..member
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+    use crate::kubernetes::testing;
+
+    fn pod_spec(source: &Value, is_restore: bool) -> Value {
+        let task = VolumeTask {
+            name: "task".to_owned(),
+            source: from_value(source.clone()).unwrap(),
+            fetch_image: "operator".to_owned(),
+            restore_into: is_restore.then(|| "orders-b7xk2".to_owned()),
+        };
+        json!(render(&testing::cluster(), &task).spec)
+    }
+
+    #[test]
+    fn a_damaged_log_is_read_only_on_request() {
+        for (is_accepted, is_restore) in [(false, false), (false, true), (true, false), (true, true)] {
+            let spec = pod_spec(&json!({"claimName": "data", "acceptDataLoss": is_accepted}), is_restore);
+            assert_eq!(spec["containers"][0]["args"].to_string().contains("--accept-data-loss"), is_accepted, "{spec}");
+        }
+    }
+
+    #[test]
+    fn the_resources_of_a_backup_location_apply_to_the_download_and_the_restore() {
+        let resources = json!({"limits": {"memory": "3Gi", "ephemeral-storage": "1Gi"}});
+        let from_bucket = pod_spec(&json!({"repository": {"url": "s3://backups"}, "resources": resources}), true);
+        let from_claim = pod_spec(&json!({"claimName": "backups", "resources": resources}), true);
+        for container in
+            [&from_bucket["initContainers"][0], &from_bucket["containers"][0], &from_claim["containers"][0]]
+        {
+            assert_eq!(container["resources"]["limits"], resources["limits"]);
+        }
     }
 }

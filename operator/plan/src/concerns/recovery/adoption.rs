@@ -148,7 +148,9 @@ fn newest_group(cluster: &ValidatedCluster, inventory: &NamespaceInventory, line
 
 fn set_identity(cluster: &ValidatedCluster, group: ObjectGroup, origin: DataOrigin) -> Next {
     let ObjectGroup { lineage, incarnation } = group;
-    act(RecoveryStep::SetIdentity(StoredIdentity { lineage, incarnation, origin, ..cluster.identity.stored() }))
+    // These two fields describe the incarnation that is being replaced.
+    let stored = StoredIdentity { restored: None, participant_hashes: Vec::new(), ..cluster.identity.stored() };
+    act(RecoveryStep::SetIdentity(StoredIdentity { lineage, incarnation, origin, ..stored }))
 }
 
 fn choices(lineages: &BTreeMap<&str, Vec<&FoundClaim>>) -> Vec<String> {

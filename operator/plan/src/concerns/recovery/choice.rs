@@ -2,8 +2,10 @@
 
 use std::cmp::Reverse;
 
-use quorate_api::{BackupLocation, InspectedCopy};
+use quorate_api::{BackupLocation, DataOrigin, InspectedCopy, RestoredData};
 
+use super::provenance::BackupProvenance;
+use crate::model::intent::ClusterIdentity;
 use crate::model::inventory::CopyContents;
 use crate::model::step::recovery::VolumeTask;
 use crate::view::quorum;
@@ -18,8 +20,9 @@ pub(super) struct CandidateCopy {
 
 pub(super) struct ChosenCopy {
     pub source: BackupLocation,
+    pub data: RestoredData,
     pub possible_loss: String,
-    /// All voters' volumes were read, and the source holds everything that they hold.
+    /// All voters' volumes were read to their end, and the source holds everything that they hold.
     pub is_complete: bool,
 }
 
@@ -31,47 +34,96 @@ pub(super) fn rank(copies: &mut [CandidateCopy]) {
     });
 }
 
-/// `ranked` is not empty. `are_copies` means that the volumes may be older than the cluster's last write.
-pub(super) fn choose(ranked: &[CandidateCopy], are_copies: bool) -> Result<ChosenCopy, String> {
+/// Plans the recovery from the first of the `ranked` copies, whose contents are `best`.
+pub(super) fn choose(
+    ranked: &[CandidateCopy],
+    best: &CopyContents,
+    provenance: BackupProvenance,
+    identity: &ClusterIdentity,
+) -> ChosenCopy {
     let first = &ranked[0];
-    let best = first.contents.as_ref().map_err(|error| format!("{} is unusable: {error}", first.location.name()))?;
-    let usable = || ranked.iter().filter_map(|copy| Some((copy.member.as_ref()?, copy.contents.as_ref().ok()?)));
-    let (mut source, revision) = (first.location.clone(), best.revision);
-    let read = usable().filter(|(member, c)| c.cluster_id == best.cluster_id && best.voters.contains(member)).count();
-    let voters = best.voters.len();
-    let mut loss = vec![match &first.member {
-        None => format!("all writes after the backup (revision {revision}) are lost"),
-        Some(_) if read < quorum(voters) => format!(
-            "only {read} of {voters} voters' volumes were read, so writes after revision {revision} that only the other voters held are lost"
-        ),
-        Some(_) => format!(
-            "{read} of {voters} voters' volumes were read, so no key-value write that they acknowledged is lost"
-        ),
-    }];
-    let has_registers = usable().any(|(_, c)| c.registers > 0);
-    if first.member.is_none() {
-        // A backup that appears in the directory later was not approved.
-        if let Some(file) = best.path.as_deref().and_then(|path| path.strip_prefix(VolumeTask::MOUNT)) {
-            file.trim_start_matches('/').clone_into(&mut source.path);
-        }
-        source.history.clone_from(&best.history);
-        if best.backup_name.is_some() && source.to_revision.is_none() && source.to_time.is_none() {
-            source.backup_name.clone_from(&best.backup_name);
-        }
-        let newer = usable().find(|(_, c)| c.revision > revision);
-        loss.extend(newer.map(|(member, c)| format!("the volume of {member} is newer (revision {})", c.revision)));
+    let volumes: Vec<ReadVolume<'_>> =
+        ranked.iter().filter_map(|copy| Some((copy.member.as_ref()?, copy.contents.as_ref().ok()?))).collect();
+    // Damage that appears after the inspection was not approved.
+    let accept_data_loss = first.location.accept_data_loss && best.log_damage.is_some();
+    let mut source = BackupLocation { accept_data_loss, ..first.location.clone() };
+    let (mut loss, is_complete) = if first.member.is_some() {
+        let (loss, is_complete) = volume_loss(best, &volumes, identity.origin == DataOrigin::Copies);
+        (loss, is_complete && volumes.len() == ranked.len())
     } else {
-        loss.extend(usable().filter(|(_, c)| c.cluster_id != best.cluster_id).map(|(member, c)| {
-format!("{member} holds another history ({} keys), which is not used unless the other members are declared lost", c.keys)
-}));
-        loss.extend(are_copies.then(|| "if the volumes are copies, writes made after copying are lost".to_owned()));
-        loss.extend(has_registers.then(|| "quorum registers revert to the values on this one volume".to_owned()));
+        pin_backup(&mut source, best);
+        (backup_loss(best, &source, provenance, &volumes), false)
+    };
+    for remark in best.log_damage.iter().chain(&best.warnings) {
+        if !loss.contains(remark) {
+            loss.push(remark.clone());
+        }
     }
-    loss.extend(best.warnings.iter().cloned());
-    let is_same_cluster = |copy: &CandidateCopy| copy.contents.as_ref().is_ok_and(|c| c.cluster_id == best.cluster_id);
-    let is_complete =
-        voters > 0 && read == voters && ranked.iter().all(is_same_cluster) && (voters == 1 || !has_registers);
-    Ok(ChosenCopy { source, possible_loss: loss.join("; "), is_complete })
+    let data = best.as_restored(source.address(&identity.namespace, &identity.name));
+    ChosenCopy { source, data, possible_loss: loss.join("; "), is_complete }
+}
+
+/// A member and the contents of its volume.
+type ReadVolume<'a> = (&'a String, &'a CopyContents);
+
+/// Narrows the location to the inspected backup, because a backup that is stored later was not approved.
+fn pin_backup(source: &mut BackupLocation, inspected: &CopyContents) {
+    if let Some(file) = inspected.path.as_deref().and_then(|path| path.strip_prefix(VolumeTask::MOUNT)) {
+        file.trim_start_matches('/').clone_into(&mut source.path);
+    }
+    source.history.clone_from(&inspected.history);
+    if inspected.backup_name.is_some() && source.to_revision.is_none() && source.to_time.is_none() {
+        source.backup_name.clone_from(&inspected.backup_name);
+    }
+}
+
+fn backup_loss(
+    backup: &CopyContents,
+    source: &BackupLocation,
+    provenance: BackupProvenance,
+    volumes: &[ReadVolume<'_>],
+) -> Vec<String> {
+    let mut loss = Vec::new();
+    // The revisions of two clusters cannot be compared.
+    if !matches!(provenance, BackupProvenance::OtherCluster(_)) {
+        let revision = backup.revision;
+        loss.push(match source.to_time.clone().or_else(|| backup.rounded_time()) {
+            Some(time) => format!("all writes after {time} (revision {revision}) are lost"),
+            None => format!("all writes after revision {revision} are lost"),
+        });
+        let newer = volumes.iter().find(|(_, volume)| volume.revision > revision);
+        loss.extend(newer.map(|(member, c)| format!("the volume of {member} is newer (revision {})", c.revision)));
+    }
+    loss.extend(provenance.remark());
+    loss
+}
+
+/// The possible loss, and whether `best` is known to hold every write. If `are_copies`, the volumes may predate the last write.
+fn volume_loss(best: &CopyContents, volumes: &[ReadVolume<'_>], are_copies: bool) -> (Vec<String>, bool) {
+    let (same, others): (Vec<&ReadVolume<'_>>, Vec<_>) =
+        volumes.iter().partition(|(_, volume)| volume.cluster_id == best.cluster_id);
+    // The unreadable part of a damaged log may hold acknowledged writes that no other volume has.
+    let read = same.iter().filter(|(member, c)| best.voters.contains(member) && c.log_damage.is_none()).count();
+    let (voters, revision) = (best.voters.len(), best.revision);
+    let how = if same.iter().any(|(_, volume)| volume.log_damage.is_some()) { " to their end" } else { "" };
+    let mut loss = vec![if read < quorum(voters) {
+        format!(
+            "only {read} of {voters} voters' volumes were read{how}, so any acknowledged writes after revision {revision} are lost"
+        )
+    } else {
+        format!(
+            "{read} of {voters} voters' volumes were read{how}, so no key-value write that they acknowledged is lost"
+        )
+    }];
+    for (member, CopyContents { keys, .. }) in &others {
+        loss.push(format!(
+            "{member} holds another history ({keys} keys), which is not used unless the other members are declared lost"
+        ));
+    }
+    let has_registers = volumes.iter().any(|(_, volume)| volume.registers > 0);
+    loss.extend(are_copies.then(|| "if the volumes are copies, writes made after copying are lost".to_owned()));
+    loss.extend(has_registers.then(|| "quorum registers revert to the values on this one volume".to_owned()));
+    (loss, voters > 0 && read == voters && others.is_empty() && (voters == 1 || !has_registers))
 }
 
 impl CandidateCopy {
@@ -80,7 +132,9 @@ impl CandidateCopy {
             (Err(error), _) => error.clone(),
             (Ok(c), None) => format!("backup of {} keys at revision {}", c.keys, c.revision),
             (Ok(c), Some(_)) => {
-                format!("{} keys at revision {}, log index {}, term {}", c.keys, c.revision, c.last_index, c.last_term)
+                let CopyContents { keys, revision, last_index, last_term, .. } = c;
+                let damage = c.log_damage.as_ref().map(|damage| format!("; {damage}")).unwrap_or_default();
+                format!("{keys} keys at revision {revision}, log index {last_index}, term {last_term}{damage}")
             }
         };
         InspectedCopy { claim_name: self.location.name().to_owned(), usable: self.contents.is_ok(), summary }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! adoption   a new resource finds retained objects ─> SetIdentity ─> resume the members, or rebuild if the volumes are copies
-//! rebuild    stop members ─> inspect volumes ─> choice ─> approval ─> SetIdentity (next incarnation)
+//! requests   selects the ConsistentRecovery to act on, and reports on the others
+//! rebuild    stop members ─> inspect volumes ─> choice, provenance ─> approval ─> SetIdentity (next incarnation)
 //! restore    delete superseded members ─> restore the seed's volume ─> ordinary bootstrap ─> release old volumes
 //! ```
 //!
@@ -11,7 +12,9 @@
 
 pub(crate) mod adoption;
 mod choice;
+mod provenance;
 pub(crate) mod rebuild;
+pub(crate) mod requests;
 pub(crate) mod restore;
 
 use quorate_api::{BackupLocation, names};

@@ -4,14 +4,16 @@
 //! With `spec.replaceData`, only the backup is inspected, so the members stop after the approval instead.
 
 use quorate_api::{
-    BackupLocation, ConsistentRecovery, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus,
-    StoredIdentity, names,
+    BackupLocation, ConsistentRecoverySpec, DataOrigin, RecoveryPhase, RecoveryStatus, RestoredData, StoredIdentity,
+    names,
 };
 
-use super::choice::{CandidateCopy, choose, rank};
+use super::choice::{CandidateCopy, ChosenCopy, choose, rank};
 use super::delete_tasks;
+use super::provenance::{BackupProvenance, names_its_cluster};
+use super::requests::{active_request, describe, set_status};
 use super::restore::version_problem;
-use crate::model::inventory::{CopyContents, FoundClaim, NamespaceInventory, SeedAdmission, VolumeTaskState};
+use crate::model::inventory::{CopyContents, FoundClaim, NamespaceInventory, SeedAdmission, VolumeTaskState, parse_id};
 use crate::model::member::{Deletion, Pod, Running, Termination, record_ref};
 use crate::model::report::{Blocked, Decision, Operation, Waiting};
 use crate::model::step::ObjectStep;
@@ -19,6 +21,9 @@ use crate::model::step::recovery::{RecoveryStep, VolumeTask};
 use crate::parse::repository::check_location;
 use crate::pass::{Next, Pass, act};
 use crate::view::ClusterView;
+
+/// An inspection normally ends within this time. Only after it does the status suggest that the member may be lost.
+const INSPECTION_MS: u64 = 60_000;
 
 pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
     let inventory = pass.view.observed.inventory.as_ref()?;
@@ -52,66 +57,6 @@ pub(crate) fn rebuild(pass: &mut Pass<'_>) -> Next {
     Some(decision)
 }
 
-/// Reports on the request that started this incarnation, once the pass has decided.
-pub(crate) fn report_committed(pass: &mut Pass<'_>, next: &Decision) {
-    let mut requests = pass.view.observed.inventory.iter().flat_map(|inventory| &inventory.requests);
-    let Some(request) = requests.find(|request| request.metadata.uid == pass.cluster.identity.recovery) else { return };
-    let has_endpoint = pass.records().iter().any(|record| record.pod.as_ref().is_some_and(Pod::is_behind_service));
-    let (phase, message) = if has_endpoint && pass.view.leader.is_some_and(|leader| leader.report.ready) {
-        (RecoveryPhase::Completed, "the cluster serves clients; it is Ready when all members have joined".to_owned())
-    } else {
-        // A refused step that was postponed is not the decision, but may be what the recovery waits for.
-        let postponed = pass.report.refused.clone();
-        (RecoveryPhase::Restoring, postponed.unwrap_or_else(|| describe(pass, next)))
-    };
-    set_status(pass, request, RecoveryStatus { phase, message, ..request.status.clone().unwrap_or_default() });
-}
-
-fn describe(pass: &Pass<'_>, decision: &Decision) -> String {
-    match decision {
-        Decision::Act(step) => match pass.recent_failure(step) {
-            Some(why) => format!("cannot {}: {why}. The operator keeps trying", step.name().action()),
-            None => step.name().announcement(),
-        },
-        Decision::Wait(waiting) => waiting.to_string(),
-        Decision::Blocked(blocked) => blocked.to_string(),
-        Decision::Steady => "waiting for a member to become ready".to_owned(),
-    }
-}
-
-fn set_status(pass: &mut Pass<'_>, request: &ConsistentRecovery, status: RecoveryStatus) {
-    let status = RecoveryStatus { observed_generation: request.metadata.generation.unwrap_or_default(), ..status };
-    if request.status.as_ref() != Some(&status) {
-        pass.report.recoveries.insert(request.metadata.name.clone().unwrap_or_default(), status);
-    }
-}
-
-/// The oldest request that can proceed. The others fail permanently, so that none takes effect during a later outage.
-fn active_request<'a>(pass: &mut Pass<'_>, inventory: &'a NamespaceInventory) -> Option<&'a ConsistentRecovery> {
-    let identity = &pass.cluster.identity;
-    let mut active = None;
-    for request in inventory.requests.iter().filter(|request| request.metadata.uid != identity.recovery) {
-        let refusal = if active.is_some() {
-            "another ConsistentRecovery of this cluster is in progress; use or delete that one"
-        } else if request.status.as_ref().is_some_and(|status| status.phase == RecoveryPhase::Restoring) {
-            "the cluster was recovered again or re-created before this recovery completed"
-        } else if request.status.is_none() && request.spec.approve.is_some() {
-            "spec.approve was set before there was a plan, as in a copy of an earlier request; create the request without it"
-        } else if pass.view.leader.is_some() && !request.spec.replace_data && identity.origin != DataOrigin::Copies {
-            "the cluster has a quorum and needs no recovery; to replace its data, set spec.backup and spec.replaceData in a new request"
-        } else {
-            active = Some(request);
-            continue;
-        };
-        set_status(
-            pass,
-            request,
-            RecoveryStatus { phase: RecoveryPhase::Failed, message: refusal.to_owned(), ..RecoveryStatus::default() },
-        );
-    }
-    active
-}
-
 struct RebuildAttempt<'a> {
     pass: &'a Pass<'a>,
     inventory: &'a NamespaceInventory,
@@ -127,14 +72,26 @@ fn waiting(what: String) -> Decision {
     Decision::Wait(Waiting::Recovering { what })
 }
 
-fn lost_hint(member: &str) -> String {
-    format!("if the member is permanently lost, add it to spec.lostMembers (`kubectl quorate recover --lost {member}`)")
-}
-
 impl RebuildAttempt<'_> {
     fn is_replacement(&self) -> bool {
         let is_running = self.pass.view.observed.objects.bootstrapped.is_some();
         self.spec.replace_data && is_running && self.pass.cluster.identity.origin != DataOrigin::Copies
+    }
+
+    /// The backup to recover from, with the name of its field.
+    fn backup(&self) -> Option<(&'static str, &BackupLocation)> {
+        let is_needed = !self.spec.replace_data && self.survivors().next().is_none();
+        let fallback = self.spec.fallback_backup.as_ref().filter(|_| is_needed);
+        let requested = self.spec.backup.as_ref().map(|backup| ("spec.backup", backup));
+        requested.or(fallback.map(|backup| ("spec.fallbackBackup", backup)))
+    }
+
+    fn lost_hint(&self, member: &str) -> String {
+        let survivors: Vec<&str> = self.survivors().map(|claim| claim.volume.record.as_str()).collect();
+        let warning = if survivors == [member] { ", which excludes the only surviving volume" } else { "" };
+        format!(
+            "if the member is permanently lost, add it to spec.lostMembers (`kubectl quorate recover --lost {member}`){warning}"
+        )
     }
 
     fn survivors(&self) -> impl Iterator<Item = &FoundClaim> {
@@ -151,8 +108,8 @@ impl RebuildAttempt<'_> {
         if cluster.paused {
             problems.push("spec.paused of the cluster is true; set it to false".to_owned());
         }
-        if let Some(backup) = &self.spec.backup {
-            check_location("spec.backup", backup, &mut problems);
+        if let Some((field, backup)) = self.backup() {
+            check_location(field, backup, &mut problems);
         } else if self.spec.replace_data {
             problems.push("spec.replaceData is true; name the data in spec.backup".to_owned());
         }
@@ -175,13 +132,14 @@ impl RebuildAttempt<'_> {
             if may_serve && !self.is_replacement() && cluster.identity.origin != DataOrigin::Copies {
                 return Some(waiting(format!(
                     "{member} is Ready but unreachable, so the cluster may have a quorum; {}",
-                    lost_hint(member)
+                    self.lost_hint(member)
                 )));
             }
         }
-        if self.spec.backup.is_none() && self.survivors().next().is_none() {
+        if self.backup().is_none() && self.survivors().next().is_none() {
             return Some(blocked(
-                "no volume survives; name a backup with `kubectl quorate recover --backup-claim CLAIM`",
+                "no volume survives, and the request names no backup. Set spec.backup, or run `kubectl quorate recover`, which finds \
+                 scheduled backups and takes backup files with --backup-claim",
             ));
         }
         let restoring = self.inventory.pods.iter().find(|pod| pod.is_initializing && self.request_uid.is_none())?;
@@ -220,22 +178,27 @@ impl RebuildAttempt<'_> {
         } else if let Some(pod) = pods().find(|pod| pod.termination == Termination::No) {
             act(RecoveryStep::DeletePod { name: names::pod(&pod.member), uid: pod.uid.clone() })
         } else {
-            let member = &pods().find(|pod| !self.spec.lost_members.contains(&pod.member))?.member;
-            Some(waiting(format!("the pod of {member} is terminating; {}", lost_hint(member))))
+            let awaited = pods().filter(|pod| !self.spec.lost_members.contains(&pod.member));
+            let pod = awaited.min_by_key(|pod| pod.ends_ms)?;
+            let is_overdue = pod.ends_ms.is_some_and(|ends_ms| self.pass.now_ms > ends_ms);
+            let hint = if is_overdue { format!("; {}", self.lost_hint(&pod.member)) } else { String::new() };
+            Some(waiting(format!("the pod of {} is terminating{hint}", pod.member)))
         }
     }
 
     /// Each task with the member whose volume it reads.
     fn tasks(&self) -> Vec<(Option<String>, VolumeTask)> {
         let request = self.request_uid.as_deref().unwrap_or_default();
+        let task = |source: BackupLocation, key: &str| {
+            let accept_data_loss =
+                source.accept_data_loss || (self.spec.accept_data_loss && source.repository.is_none());
+            VolumeTask::new(self.pass, BackupLocation { accept_data_loss, ..source }, None, key)
+        };
         let volumes = self.survivors().filter(|_| !self.is_replacement()).map(|FoundClaim { volume, .. }| {
             let source = BackupLocation::on_claim(volume.name.clone(), names::DATA_DIRECTORY.to_owned());
-            (
-                Some(volume.record.clone()),
-                VolumeTask::new(self.pass, source, None, &format!("{request}/{}", volume.uid)),
-            )
+            (Some(volume.record.clone()), task(source, &format!("{request}/{}", volume.uid)))
         });
-        let backup = self.spec.backup.clone().map(|source| (None, VolumeTask::new(self.pass, source, None, request)));
+        let backup = self.backup().map(|(_, source)| (None, task(source.clone(), request)));
         volumes.chain(backup).collect()
     }
 
@@ -251,7 +214,10 @@ impl RebuildAttempt<'_> {
             let contents = match task.state(self.inventory) {
                 None => return Decision::act(RecoveryStep::StartTask(task)),
                 Some(VolumeTaskState::Pending(state)) => {
-                    let hint = member.map(|member| format!("; {}", lost_hint(&member))).unwrap_or_default();
+                    let found = self.inventory.tasks.iter().find(|found| found.name == task.name);
+                    let is_overdue = found.is_some_and(|found| self.pass.now_ms >= found.created_ms + INSPECTION_MS);
+                    let suspect = member.filter(|_| is_overdue);
+                    let hint = suspect.map(|member| format!("; {}", self.lost_hint(&member))).unwrap_or_default();
                     pending = Some(waiting(format!("inspecting {} ({state}){hint}", task.source.name())));
                     continue;
                 }
@@ -267,20 +233,46 @@ impl RebuildAttempt<'_> {
         pending.unwrap_or_else(|| self.propose(&copies, status))
     }
 
+    /// Checks that the first of the `ranked` copies may be used, and plans the recovery from it. An error names the remedy.
+    fn choose_source(&self, ranked: &[CandidateCopy]) -> Result<ChosenCopy, String> {
+        let (cluster, first) = (self.pass.cluster, &ranked[0]);
+        let contents = first.contents.as_ref().map_err(|error| {
+            let remedy = match first.member {
+                None => "Repair it or select another backup, then run `kubectl quorate recover` again",
+                Some(_) if self.spec.accept_data_loss => "Use a backup with `kubectl quorate recover --from-backup`",
+                Some(_) => {
+                    "Read a damaged log up to the damage with `kubectl quorate recover --accept-data-loss` (spec.acceptDataLoss), or \
+                     use a backup with --from-backup (spec.backup)"
+                }
+            };
+            format!("{} is unusable: {error}. {remedy}", first.location.name())
+        })?;
+        if let Some(problem) = version_problem(cluster, contents.cluster_version.as_deref()) {
+            return Err(problem);
+        }
+        let provenance = match first.member {
+            Some(_) => BackupProvenance::Own,
+            None => BackupProvenance::of(contents, &cluster.last_known),
+        };
+        if let BackupProvenance::OtherCluster(id) = provenance
+            && self.spec.from_cluster.as_deref().and_then(parse_id) != Some(id)
+            && !names_its_cluster(&first.location, &cluster.identity)
+        {
+            return Err(format!(
+                "the backup in {} belongs to another cluster. Select a backup of this cluster, or accept that data with \
+                 `kubectl quorate recover --from-cluster {id:016x}` (spec.fromCluster)",
+                first.location.name()
+            ));
+        }
+        Ok(choose(ranked, contents, provenance, &cluster.identity))
+    }
+
     fn propose(&self, ranked: &[CandidateCopy], status: &mut RecoveryStatus) -> Decision {
         let identity = &self.pass.cluster.identity;
-        let chosen = match choose(ranked, identity.origin == DataOrigin::Copies) {
+        let chosen = match self.choose_source(ranked) {
             Ok(chosen) => chosen,
-            Err(why) => {
-                return blocked(format!(
-                    "{why}. Repair it and repeat the recovery with a new request, or name a backup (`kubectl quorate recover --backup-claim CLAIM`)"
-                ));
-            }
+            Err(why) => return blocked(why),
         };
-        let source_version = ranked[0].contents.as_ref().ok().and_then(|copy| copy.cluster_version.as_deref());
-        if let Some(problem) = version_problem(self.pass.cluster, source_version) {
-            return blocked(problem);
-        }
         let plan =
             serde_json::json!([self.request_uid, identity.token(), chosen.source, chosen.possible_loss, status.copies]);
         let hash = format!("{:016x}", names::seed(&plan.to_string()));
@@ -290,13 +282,13 @@ impl RebuildAttempt<'_> {
         };
         status.phase = RecoveryPhase::AwaitingApproval;
         status.source = Some(chosen.source.clone());
-        status.possible_loss = Some(chosen.possible_loss.clone());
+        let outage =
+            if self.is_replacement() { "the cluster stops, and serves no client until it is rebuilt; " } else { "" };
+        let loss = format!("{outage}{}", chosen.possible_loss);
+        status.possible_loss = Some(loss.clone());
         status.plan_hash = Some(hash);
         if !is_approved {
-            return Decision::Blocked(Blocked::RecoveryUnapproved {
-                claim: chosen.source.name().to_owned(),
-                loss: chosen.possible_loss,
-            });
+            return Decision::Blocked(Blocked::RecoveryUnapproved { claim: chosen.source.name().to_owned(), loss });
         }
         if let Some(stopping) = self.stop_members() {
             return stopping;
@@ -305,6 +297,8 @@ impl RebuildAttempt<'_> {
             incarnation: identity.incarnation + 1,
             origin: DataOrigin::Restore(Box::new(chosen.source)),
             recovery: self.request_uid.clone(),
+            restored: Some(Box::new(RestoredData { possible_loss: Some(chosen.possible_loss), ..chosen.data })),
+            participant_hashes: self.pass.cluster.last_known.participant_hashes.clone(),
             ..identity.stored()
         }))
     }

@@ -1,12 +1,13 @@
 //! Starts an incarnation from a copy of the data, and retires the incarnations before it.
 
 use quorate_api::recovery::NoBackupPolicy;
-use quorate_api::{BackupLocation, DataOrigin, StoredIdentity, names};
+use quorate_api::{BackupLocation, DataOrigin, RestoredData, StoredIdentity, names};
 
 use super::delete_tasks;
 use crate::model::intent::ValidatedCluster;
-use crate::model::inventory::{FoundRecord, ObjectOwner, VolumeTaskState};
+use crate::model::inventory::{CopyContents, FoundRecord, ObjectOwner, VolumeTaskState};
 use crate::model::member::{Deletion, Termination, Volume, volume_ref};
+use crate::model::observation::Observation;
 use crate::model::report::{Blocked, Decision, Waiting};
 use crate::model::step::ObjectStep;
 use crate::model::step::recovery::{RecoveryStep, VolumeTask};
@@ -14,7 +15,7 @@ use crate::parse::parse_cluster_version;
 use crate::pass::{Next, Pass, act};
 
 impl ValidatedCluster {
-    /// What the seed must hold before it starts.
+    /// The source that must be restored into the seed's volume before the seed starts.
     pub fn seed_source(&self) -> Option<&BackupLocation> {
         match &self.identity.origin {
             DataOrigin::Spec => self.restore.as_ref(),
@@ -24,10 +25,26 @@ impl ValidatedCluster {
     }
 }
 
+/// The data that the operator restored into the seed of this incarnation. None if the seed started empty.
+pub(crate) fn restored_data(cluster: &ValidatedCluster, observed: &Observation) -> Option<RestoredData> {
+    let identity = &cluster.identity;
+    let stored = identity.restored.as_deref().cloned();
+    let Some(source) = cluster.seed_source() else { return stored };
+    let address = || source.address(&identity.namespace, &identity.name);
+    let planned = stored.unwrap_or_else(|| RestoredData { source: address(), ..RestoredData::default() });
+    let mut tasks = observed.inventory.iter().flat_map(|inventory| &inventory.tasks);
+    let restore = tasks.find(|task| task.is_restore && task.termination == Termination::No);
+    let download = restore.and_then(|task| CopyContents::of_fetch(Ok(task.download.clone()?)).ok());
+    let Some(download) = download else { return Some(planned) };
+    // The archive may have grown since the inspection. The planned loss then names the wrong revision.
+    let possible_loss = planned.possible_loss.filter(|_| planned.revision == Some(download.revision));
+    Some(RestoredData { possible_loss, ..download.as_restored(planned.source) })
+}
+
 /// The lowest cluster version at which a member restores.
 const RESTORE_VERSION_MIN: (u16, u16) = (0, 3);
 
-/// Reports a hold below the version that a restore needs. `source` is the cluster version of the data, if it is known.
+/// Reports a `spec.maxClusterVersion` below what a restore needs. `source` is the cluster version of the data, if it is known.
 pub(super) fn version_problem(cluster: &ValidatedCluster, source: Option<&str>) -> Option<String> {
     let held = parse_cluster_version(cluster.max_cluster_version.as_deref()?)?;
     let needed @ (major, minor) = source.and_then(parse_cluster_version).unwrap_or_default().max(RESTORE_VERSION_MIN);
@@ -72,7 +89,7 @@ pub(crate) fn restore_seed(pass: &Pass<'_>, volume: &Volume) -> Next {
     })
 }
 
-/// Lets the seed's claim be deleted: a pod that mounted it holds it, even after it has finished.
+/// Deletes all task pods. A pod that has mounted the seed's claim prevents the claim's deletion, even after the pod has finished.
 pub(crate) fn abort_restore(pass: &Pass<'_>) -> Next {
     delete_tasks(pass.view.observed.inventory.as_ref()?, |_| true)
 }
@@ -110,7 +127,10 @@ pub(crate) fn finish_restore(pass: &mut Pass<'_>) -> Next {
         return act(ObjectStep::ReleaseVolume { volume: volume_ref(&claim.volume) });
     }
     if pass.cluster.seed_source().is_some() || identity.origin == DataOrigin::Empty {
-        return act(RecoveryStep::SetIdentity(StoredIdentity { origin: DataOrigin::Volumes, ..identity.stored() }));
+        // The restore pod is deleted next, so its result is stored now.
+        let restored = restored_data(pass.cluster, pass.view.observed).map(Box::new);
+        let finished = StoredIdentity { origin: DataOrigin::Volumes, restored, ..identity.stored() };
+        return act(RecoveryStep::SetIdentity(finished));
     }
     delete_tasks(inventory, |task| task.is_restore)
 }

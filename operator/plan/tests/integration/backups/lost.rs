@@ -275,6 +275,39 @@ fn unreachable_storage_is_unknown_and_starts_no_backup() {
 }
 
 #[test]
+fn an_unreadable_backup_is_neither_ready_nor_lost() {
+    let mut world = RepositoryWorld::new(ArchiverMode::Running, json!({}));
+    world.set_state("", ScannedState::Unreadable);
+    world.run(MINUTE + TICK);
+    assert_eq!(ready(&world.status().conditions), (ConditionStatus::Unknown, "BackupUnreadable"));
+    assert_eq!((world.backups_started, &world.status().lost_backup), (1, &None));
+}
+
+#[test]
+fn a_backup_of_a_pruned_history_has_expired() {
+    for (retention, history, reason) in [
+        (json!({"keepHistoriesFor": "1d"}), "h2", "Expired"),
+        (json!({"keepHistoriesFor": "1d"}), "another-dataset", "BackupMissing"),
+        (json!({"keep": 9}), "h2", "BackupMissing"),
+    ] {
+        let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({"retention": retention}));
+        let mut later = world.rig.backups[0].clone();
+        world.rig.now_ms += 2 * DAY * 1_000;
+        let now = rfc3339(world.rig.now_ms);
+        later.metadata =
+            from_value(json!({"name": "later", "uid": "later", "creationTimestamp": now})).expect("metadata");
+        let status = later.status.as_mut().expect("a status");
+        (status.clusters[0].history, status.completion_time, status.last_check) = (history.to_owned(), Some(now), None);
+        world.set_state("", ScannedState::Missing);
+        world.objects.insert(format!("orders/{history}/{}", backup_name(&later)), (ScannedState::Intact, 0));
+        world.rig.backups.push(later);
+        world.has_schedule = false;
+        world.run(3 * TICK);
+        assert_eq!(world.backup_ready(0), (ConditionStatus::False, reason));
+    }
+}
+
+#[test]
 fn a_loss_stays_visible_while_no_backup_can_start_and_ends_if_the_data_returns() {
     for is_suspended in [true, false] {
         let mut world = RepositoryWorld::new(ArchiverMode::Off, json!({}));

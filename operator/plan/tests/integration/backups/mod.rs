@@ -314,3 +314,25 @@ fn a_silent_lag_is_reported() {
     report_archiver(&rig.input(), plan_archiver(&rig.input(), &[archiver("new", 45.0)]), &mut status);
     assert_eq!((status.conditions[1].reason.as_str(), status.window.is_some()), ("Lagging", true));
 }
+
+#[test]
+fn the_tolerated_lag_follows_the_spec() {
+    let rig = ScheduleRig::new(json!({"archive": {"maxLag": "20s"}}));
+    for (lag_seconds, reason) in [(45.0, "UpToDate"), (61.0, "Lagging")] {
+        let mut status = plan_schedule(&rig.input()).status;
+        report_archiver(&rig.input(), plan_archiver(&rig.input(), &[archiver("new", lag_seconds)]), &mut status);
+        assert_eq!(status.conditions[1].reason, reason);
+    }
+}
+
+#[test]
+fn invalid_archive_and_history_durations_are_refused_by_field() {
+    for (fields, field) in [
+        (json!({"archive": {"maxLag": "2m"}}), "spec.archive.maxLag"),
+        (json!({"archive": {"keepFor": "0s"}}), "spec.archive.keepFor"),
+        (json!({"retention": {"keepHistoriesFor": "0s"}}), "spec.retention.keepHistoriesFor"),
+    ] {
+        let problem = check_schedule(&ScheduleRig::new(fields).schedule, std::iter::empty()).unwrap_err();
+        assert!(problem.message.starts_with(field), "{problem}");
+    }
+}

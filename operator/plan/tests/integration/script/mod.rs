@@ -7,12 +7,13 @@
 #![allow(clippy::unwrap_used, reason = "a broken model or script is a failed test")]
 
 mod recovery;
+mod restored;
 mod writes;
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use quorate_api::{ConsistentCluster, ConsistentClusterSpec, ParticipantRef, TlsMode, names};
+use quorate_api::{ConsistentCluster, ConsistentClusterSpec, ConsistentClusterStatus, ParticipantRef, TlsMode, names};
 use quorate_plan::{
     AlarmReport, AuthenticationReport, Blocked, ClusterAccess, ClusterId, ConfigId, ConfigMember, Decision, Defaults,
     Deletion, Intent, MemberId, MemberProgress, MemberRecord, MemberReport, MemberStep, Neighbours, ObjectStep,
@@ -60,6 +61,7 @@ pub fn run(text: &str) -> String {
             }
             ["run"] => stage.run_steps(),
             ["requests"] => stage.recovery_messages(),
+            ["store-status"] => stage.store_status(),
             _ => {
                 stage.change(&words).unwrap_or_else(|| panic!("no such line: {line}"));
                 continue;
@@ -82,6 +84,8 @@ struct Stage {
     deletion: bool,
     /// The annotations of the resource.
     asked: std::collections::BTreeMap<String, String>,
+    /// The status of the resource, which `store-status` writes.
+    stored: Option<ConsistentClusterStatus>,
 }
 
 fn full(letter: &str) -> String {
@@ -113,6 +117,7 @@ impl Stage {
             config_index: 40_000,
             deletion: false,
             asked: std::collections::BTreeMap::new(),
+            stored: None,
         };
         stage.observed.objects.finalizer = Presence::Present;
         stage.observed.objects.defaults = Some(Defaults::V1);
@@ -124,6 +129,7 @@ impl Stage {
         cluster.metadata.uid = Some("c1".to_owned());
         cluster.metadata.generation = Some(7);
         cluster.metadata.annotations = Some(self.asked.clone());
+        cluster.status.clone_from(&self.stored);
         match Intent::of(&cluster) {
             Intent::Run(run) if self.deletion => Intent::Delete(quorate_plan::DeletionPolicy {
                 is_orphaning: false,
@@ -263,10 +269,14 @@ impl Stage {
             ["services-incomplete"] => self.observed.objects.applied_hash = None,
             ["no-service", name] => self.observed.objects.unserved.push(full(name)),
             // The next step was refused a moment ago.
-            ["put-off", ref words @ ..] => {
+            [kind @ ("put-off" | "not-expandable"), ref words @ ..] => {
                 let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
                 let Decision::Act(step) = plan.next else { return None };
-                self.observed.put_off.push(PutOff { step, why: words.join(" ") });
+                self.observed.put_off.push(PutOff {
+                    step,
+                    why: words.join(" "),
+                    is_not_expandable: kind == "not-expandable",
+                });
             }
             // An injected container crashes, and the member keeps running.
             ["sidecar-crashes", name] => self.get(&full(name))?.pod.as_mut()?.readiness = PodReadiness::NotReady,
@@ -306,7 +316,9 @@ impl Stage {
             ["scheduled-for", name, seconds] => {
                 self.get(&full(name))?.pod.as_mut()?.scheduled_ms = Some(NOW_MS - seconds.parse::<u64>().ok()? * 1_000);
             }
-            _ => self.change_writes(words).or_else(|| self.change_recovery(words))?,
+            _ => {
+                self.change_writes(words).or_else(|| self.change_data(words)).or_else(|| self.change_recovery(words))?
+            }
         }
         Some(())
     }
@@ -501,6 +513,8 @@ impl Stage {
             rot_open: 0,
             replication: None,
             consistency_violation: String::new(),
+            dataset_id: 0,
+            last_restore: None,
             audit_age_ms: Some(1_000),
             settings: None,
             transactions: None,
@@ -680,18 +694,22 @@ impl Stage {
         short(&out)
     }
 
-    fn status(&self) -> String {
+    fn next_status(&self) -> ConsistentClusterStatus {
         let intent = self.intent();
         let plan = plan(&intent, &self.observed, NOW_MS, names::seed("c1"));
         let input = StatusInput {
             intent: &intent,
             observed: &self.observed,
             plan: &plan,
-            previous: None,
+            previous: self.stored.as_ref(),
             now_ms: NOW_MS,
             failure: None,
         };
-        let status = status(input);
+        status(input)
+    }
+
+    fn status(&self) -> String {
+        let status = self.next_status();
         let mut out = format!("voters={} ready={}", status.replicas, status.ready_replicas);
         if let Some(quorum) = &status.quorum {
             write!(

@@ -45,6 +45,7 @@ impl Stage {
                 lineage: "c1".to_owned(),
                 incarnation: Some(1),
                 termination: pod.termination,
+                ends_ms: pod.ends_ms,
                 is_initializing: false,
             }));
         }
@@ -111,6 +112,7 @@ impl Stage {
             ["recover", name, ref rest @ ..] => {
                 let spec = ConsistentRecoverySpec {
                     backup: value(rest, "backup").map(backup),
+                    fallback_backup: value(rest, "fallback").map(backup),
                     replace_data: rest.contains(&"replace"),
                     approve: value(rest, "approve").map(str::to_owned),
                     ..ConsistentRecoverySpec::default()
@@ -120,6 +122,18 @@ impl Stage {
                 self.inventory().requests.push(request);
             }
             ["lost", member] => self.inventory().requests[0].spec.lost_members.push(full(member)),
+            ["accept-data-loss"] => self.inventory().requests[0].spec.accept_data_loss = true,
+            ["from-cluster", id] => self.inventory().requests[0].spec.from_cluster = Some(id.to_owned()),
+            ["tasks-age", seconds] => {
+                let created_ms = NOW_MS - seconds.parse::<u64>().ok()? * 1_000;
+                self.inventory().tasks.iter_mut().for_each(|task| task.created_ms = created_ms);
+            }
+            // The restore pod has downloaded this state, and has installed it.
+            ["downloaded", output] => {
+                let task = self.inventory().tasks.last_mut()?;
+                (task.download, task.state) =
+                    (serde_json::from_str(output).ok()?, VolumeTaskState::Succeeded(String::new()));
+            }
             ["seed-admitted"] => self.inventory().seed_admission = SeedAdmission::Admitted,
             ["seed-unchecked"] => self.inventory().seed_admission = SeedAdmission::Unchecked,
             ["seed-refused", ref why @ ..] => self.inventory().seed_admission = SeedAdmission::Refused(why.join(" ")),
@@ -138,6 +152,7 @@ impl Stage {
                     "last_term": number("term"), "last_index": number("index"), "revision": number("index"),
                     "voters": (["b", "c", "d"].map(full)), "path": value(rest, "path"),
                     "cluster_id": value(rest, "cluster").unwrap_or("c1"), "cluster_version": value(rest, "version"),
+                    "dataset_id": value(rest, "dataset"), "log_damage": value(rest, "damage"),
                 });
                 let task = self.inventory().tasks.iter_mut().find(|task| task.uid.starts_with(&full(source)))?;
                 task.state = value(rest, "error").map_or(VolumeTaskState::Succeeded(contents.to_string()), |error| {
@@ -160,13 +175,15 @@ impl Stage {
     }
 
     pub(super) fn run_steps(&mut self) -> String {
-        let mut taken = Vec::new();
+        let (mut taken, mut finished) = (Vec::new(), Vec::new());
         let mut out = loop {
             let plan = plan(&self.intent(), &self.observed, NOW_MS, names::seed("c1"));
             for request in &mut self.inventory().requests {
                 let status = plan.report.recoveries.get(request.metadata.name.as_ref().unwrap());
                 request.status = status.cloned().or(request.status.take());
             }
+            // The operator does not observe finished requests.
+            finished.extend(self.inventory().requests.extract_if(.., |request| request.is_finished()));
             let mut text = decision(&plan.next);
             if let Decision::Act(Step::Object(ObjectStep::Recovery(RecoveryStep::SetIdentity(to)))) = &plan.next {
                 write!(text, " {}/{} {}", to.lineage, to.incarnation, json!(to.origin)).unwrap();
@@ -177,12 +194,11 @@ impl Stage {
                 break taken.join("\n") + "\n";
             }
         };
-        for request in &self.inventory().requests {
+        for request in self.inventory().requests.iter().chain(&finished) {
             let status = request.status.clone().unwrap_or_default();
             let why = if request.is_finished() { format!(": {}", status.message) } else { String::new() };
             writeln!(out, "request {} {:?}{why}", request.metadata.name.as_ref().unwrap(), status.phase).unwrap();
         }
-        self.inventory().requests.retain(|request| !request.is_finished());
         short(&out)
     }
 
@@ -222,7 +238,9 @@ impl Stage {
                 uid: task.source.name().to_owned(),
                 is_restore: task.restore_into.is_some(),
                 termination: Termination::No,
+                created_ms: NOW_MS,
                 state: VolumeTaskState::Pending("starting".to_owned()),
+                download: None,
             }),
             ObjectStep::Recovery(RecoveryStep::DeletePod { name, .. }) => {
                 self.inventory().tasks.retain(|task| task.name != *name)

@@ -42,7 +42,7 @@ pub struct Disk {
     pub data: Option<Data>,
 }
 
-/// What a member has on its disk.
+/// The contents of a member's disk.
 #[derive(Debug, Clone, Copy)]
 pub struct Data {
     pub member: MemberId,
@@ -61,7 +61,7 @@ pub struct Raft {
     led_since_ms: u64,
     /// When a leader last heard from each member.
     heard_ms: BTreeMap<MemberId, u64>,
-    /// When each member last took an entry.
+    /// When each member last received a log entry.
     took_ms: BTreeMap<MemberId, u64>,
     next_id: u64,
     by_key: BTreeMap<String, MemberId>,
@@ -87,11 +87,11 @@ pub struct World {
     pub raft: Raft,
     /// Images that no node can pull.
     pub bad_images: BTreeSet<String>,
-    /// Images whose pods the API server refuses to make.
+    /// Images whose pods the API server refuses to create.
     pub refused_images: BTreeSet<String>,
-    /// Learners are sent nothing.
+    /// The leader sends no entries to learners.
     pub learners_starve: bool,
-    /// Learners are sent hardly more than clients write.
+    /// Learners receive entries only slightly faster than clients write them.
     pub learners_crawl: bool,
     /// Nodes whose pods never start again, by member name.
     pub dead: BTreeSet<String>,
@@ -611,6 +611,8 @@ impl World {
             rot_open: 0,
             replication: self.replication().filter(|_| leads),
             consistency_violation: String::new(),
+            dataset_id: 0,
+            last_restore: None,
             audit_age_ms: Some(1_000),
             settings: None,
             transactions: None,
@@ -841,8 +843,11 @@ impl World {
         }
         if self.claims_max.is_some_and(|max| self.disks.len() >= max) {
             let why = "exceeded quota".to_owned();
-            self.over_quota
-                .push(PutOff { step: ObjectStep::CreateVolume { record: at.clone() }.into(), why: why.clone() });
+            self.over_quota.push(PutOff {
+                step: ObjectStep::CreateVolume { record: at.clone() }.into(),
+                why: why.clone(),
+                is_not_expandable: false,
+            });
             return Err(Refused(why));
         }
         let uid = self.fresh("v");
@@ -986,7 +991,7 @@ impl World {
         }
     }
 
-    /// No zone gets a majority of three or more voters that it had not before.
+    /// Checks that, with three or more voters, no zone gains a majority that it did not have before.
     fn check_domains(&mut self, next: &[ConfigMember]) {
         let inside = |members: &[ConfigMember], zone: &String| {
             members.iter().filter(|m| !m.is_learner && self.placed.get(&m.name) == Some(zone)).count()
@@ -1104,7 +1109,7 @@ impl World {
         self.alive(leader).expect("a leader is alive").name.clone()
     }
 
-    /// Voters that follow, by name.
+    /// The names of the followers.
     pub fn followers(&self) -> Vec<String> {
         let leader = self.raft.leader;
         self.voters().iter().filter(|m| Some(m.id) != leader).map(|m| m.name.clone()).collect()
@@ -1114,7 +1119,7 @@ impl World {
         self.records.get_mut(name).unwrap().pod = None;
     }
 
-    /// The claim is deleted and the pod with it, as a lost node with a local disk does.
+    /// Deletes the claim and its pod, as the loss of a node with a local disk does.
     pub fn lose_volume(&mut self, name: &str) {
         self.disks.remove(name);
         self.lose_pod(name);

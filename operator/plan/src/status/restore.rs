@@ -1,0 +1,55 @@
+//! The status fields that describe where the cluster's data came from.
+
+use quorate_api::{ConsistentClusterStatus, RestoreStatus, RestoredData, names, units};
+
+use super::{StatusFacts, number};
+use crate::concerns::recovery::restore::restored_data;
+use crate::model::intent::Intent;
+use crate::model::inventory::{ids_of_history, parse_id};
+use crate::model::member_report::MemberReport;
+
+/// Records a restore when the leader first reports a new incarnation, and keeps the record until the next restore.
+pub(super) fn last_restore(facts: &StatusFacts<'_>) -> Option<RestoreStatus> {
+    let previous = facts.input.previous;
+    let Some(report) = in_new_incarnation(facts) else { return previous?.last_restore.clone() };
+    if report.incarnation == names::FIRST_INCARNATION {
+        return None;
+    }
+    let recorded = report.last_restore.as_ref().filter(|recorded| recorded.incarnation == report.incarnation);
+    let mut data = restored_by_operator(facts, report).or_else(|| {
+        // Without an earlier incarnation in the status, the cluster was adopted, and its restore may be long past.
+        previous?.incarnation?;
+        let name = recorded.map(|recorded| recorded.source.as_str()).filter(|name| !name.is_empty());
+        let source = format!("{}, uploaded by a client", name.unwrap_or("a backup"));
+        Some(RestoredData { source, ..RestoredData::default() })
+    })?;
+    if let Some(recorded) = recorded {
+        data.revision = Some(recorded.revision);
+        data.keys = Some(number(recorded.keys));
+        data.time = data.time.or(recorded.source_ms.map(units::rfc3339));
+    }
+    let completion_time = units::rfc3339(recorded.map_or(facts.input.now_ms, |recorded| recorded.restored_ms));
+    Some(RestoreStatus { data, completion_time, incarnation: number(report.incarnation) })
+}
+
+/// The leader's report, if the previous status describes another incarnation or none.
+fn in_new_incarnation<'a>(facts: &StatusFacts<'a>) -> Option<&'a MemberReport> {
+    let known = facts.input.previous.and_then(|previous| previous.incarnation);
+    facts.leader.map(|leader| leader.report).filter(|report| known != Some(number(report.incarnation)))
+}
+
+fn restored_by_operator(facts: &StatusFacts<'_>, report: &MemberReport) -> Option<RestoredData> {
+    let Intent::Run(cluster) = facts.input.intent else { return None };
+    // Local mode does not record that a restore has finished, so only a seed that awaits its activation counts there.
+    let is_recent = facts.input.observed.inventory.is_some() || !report.activated;
+    restored_data(cluster, facts.input.observed).filter(|_| is_recent && report.has_initial_data())
+}
+
+/// Members before 0.4 do not report the dataset ID. After a restore from a repository, the history's name supplies it.
+pub(super) fn dataset_id(facts: &StatusFacts<'_>, last_restore: Option<&RestoreStatus>) -> Option<String> {
+    let reported = facts.leader.map(|leader| leader.report.dataset_id).filter(|id| *id != 0);
+    let of_history = || parse_id(ids_of_history(last_restore?.data.history.as_deref()?)?.0);
+    let previous = |status: &ConsistentClusterStatus| status.dataset_id.clone();
+    let kept = || facts.input.previous.filter(|_| in_new_incarnation(facts).is_none()).and_then(previous);
+    reported.or_else(of_history).map(|id| format!("{id:016x}")).or_else(kept)
+}

@@ -1,0 +1,48 @@
+//! Script lines for what members report about their data, and for the status fields that record a restore.
+
+use quorate_plan::{ClusterId, ConfigMember, RestoreReport};
+use serde_json::json;
+
+use super::{NOW_MS, Stage, id_of, short, value};
+
+impl Stage {
+    pub(super) fn change_data(&mut self, words: &[&str]) -> Option<()> {
+        match *words {
+            ["dataset", id] => self.report(None)?.dataset_id = u64::from_str_radix(id, 16).ok()?,
+            // The seed of a rebuilt cluster leads, in a new log. It is the cluster's only voter.
+            ["seed-leads", incarnation] => {
+                let name = self.observed.records.first()?.name.clone();
+                let seed = ConfigMember { id: id_of(&name), name: name.clone(), is_learner: false, is_outgoing: false };
+                let mut report = self.make_report(&name, &name, vec![seed]);
+                (report.cluster_id, report.incarnation) = (ClusterId(0xc2), incarnation.parse().ok()?);
+                report.config_at.incarnation = report.incarnation;
+                (self.observed.records, self.observed.volumes) = (Vec::new(), Vec::new());
+                self.started(&name);
+                self.observed.objects.bootstrapped = Some(report.cluster_id);
+                (self.observed.reports, self.leader) = (vec![report], Some(name));
+            }
+            ["client-restores", incarnation] => self.report(None)?.incarnation = incarnation.parse().ok()?,
+            // Members of 0.4 record each restore.
+            ["members-record", ref rest @ ..] => {
+                let report = self.report(None)?;
+                report.last_restore = Some(RestoreReport {
+                    incarnation: report.incarnation,
+                    source: value(rest, "source")?.to_owned(),
+                    revision: value(rest, "revision")?.parse().ok()?,
+                    keys: 3,
+                    source_ms: Some(NOW_MS - 3_600_000),
+                    restored_ms: NOW_MS - 5_000,
+                });
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Writes the status to the resource, and shows the fields that describe the data.
+    pub(super) fn store_status(&mut self) -> String {
+        let status = self.next_status();
+        self.stored = Some(status.clone());
+        short(&format!("datasetID={}\nlastRestore={}\n", json!(status.dataset_id), json!(status.last_restore)))
+    }
+}

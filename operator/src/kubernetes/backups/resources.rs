@@ -1,0 +1,116 @@
+//! The resource requests and limits of the pods that run `quorate-backup`. Pure.
+//!
+//! A LimitRange fills in whatever a pod leaves unset. Its default limit may be below the pod's request, or too small for a backup, so a
+//! pod that stores a backup on its node always states both amounts of ephemeral storage.
+
+use quorate_api::{Resources, units};
+use quorate_plan::ValidatedCluster;
+
+/// The upper bound of a member's default quota.
+const DEFAULT_QUOTA_BYTES_MAX: u64 = 2 << 30;
+/// A default quota is at most this fraction of the memory limit.
+const MEMORY_PER_QUOTA: u64 = 3;
+/// A backup and its verification need three times the size of the data. The rest is for the file format's overhead and for logs.
+const SCRATCH_PER_QUOTA: u64 = 4;
+const SMALL_CPU_MILLIS: u64 = 50;
+const SMALL_MEMORY_BYTES: u64 = 64 << 20;
+
+fn of_member(cluster: &ValidatedCluster) -> Resources {
+    Resources { requests: cluster.requests.clone(), limits: cluster.limits.clone() }
+}
+
+fn bytes(size: Option<&str>) -> Option<u64> {
+    size.and_then(units::size_bytes)
+}
+
+/// The most data that the cluster can hold.
+fn quota_bytes(cluster: &ValidatedCluster) -> u64 {
+    let by_memory = bytes(cluster.limits.memory.as_deref()).map_or(u64::MAX, |limit| limit / MEMORY_PER_QUOTA);
+    cluster.quota_bytes.unwrap_or(by_memory.min(DEFAULT_QUOTA_BYTES_MAX))
+}
+
+/// For a pod that downloads or verifies the data of `clusters`, which is not empty. Every amount in `explicit` is kept.
+pub(in crate::kubernetes) fn for_data(clusters: &[&ValidatedCluster], explicit: Option<&Resources>) -> Resources {
+    let mut resources = explicit.cloned().unwrap_or_else(|| {
+        let mut inherited = of_member(clusters[0]);
+        // A member needs ephemeral storage only for its logs.
+        (inherited.requests.ephemeral_storage, inherited.limits.ephemeral_storage) = (None, None);
+        inherited
+    });
+    let quota = clusters.iter().copied().map(quota_bytes).fold(0, u64::saturating_add);
+    let (request, limit) = (&mut resources.requests.ephemeral_storage, &mut resources.limits.ephemeral_storage);
+    let default_request = quota.min(bytes(limit.as_deref()).unwrap_or(u64::MAX));
+    let default_limit = quota.saturating_mul(SCRATCH_PER_QUOTA).max(bytes(request.as_deref()).unwrap_or(0));
+    request.get_or_insert_with(|| default_request.to_string());
+    limit.get_or_insert_with(|| default_limit.to_string());
+    resources
+}
+
+/// For an archiver or a scan, which never holds the data and so requests little. Every amount in `explicit` is kept.
+pub(super) fn for_streaming(cluster: &ValidatedCluster, explicit: Option<&Resources>) -> Resources {
+    let Resources { mut requests, limits } = explicit.cloned().unwrap_or_else(|| {
+        let mut inherited = of_member(cluster);
+        (inherited.requests.cpu, inherited.requests.memory) = (None, None);
+        inherited
+    });
+    let cpu_limit = limits.cpu.as_deref().and_then(units::cpu_millis).unwrap_or(u64::MAX);
+    let memory_limit = bytes(limits.memory.as_deref()).unwrap_or(u64::MAX);
+    requests.cpu.get_or_insert_with(|| format!("{}m", SMALL_CPU_MILLIS.min(cpu_limit)));
+    requests.memory.get_or_insert_with(|| SMALL_MEMORY_BYTES.min(memory_limit).to_string());
+    Resources { requests, limits }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+    use crate::kubernetes::testing;
+
+    const MIB: u64 = 1 << 20;
+
+    fn resources(written: Value) -> Resources {
+        from_value(written).unwrap()
+    }
+
+    fn cluster(written: Value) -> ValidatedCluster {
+        let (mut cluster, Resources { requests, limits }) = (testing::cluster(), resources(written));
+        (cluster.requests, cluster.limits) = (requests, limits);
+        cluster
+    }
+
+    fn scratch_mib(resources: &Resources) -> [Option<u64>; 2] {
+        [&resources.requests, &resources.limits].map(|amounts| Some(bytes(amounts.ephemeral_storage.as_deref())? / MIB))
+    }
+
+    #[test]
+    fn scratch_space_follows_the_quota_and_not_the_members_log_space() {
+        let logs = json!({"ephemeral-storage": "10Mi"});
+        let mut first = cluster(json!({"requests": logs, "limits": logs}));
+        assert_eq!(scratch_mib(&for_data(&[&first], None)), [Some(2_048), Some(8_192)]);
+        first.quota_bytes = Some(16 * MIB);
+        let second = cluster(json!({"limits": {"memory": "300Mi"}}));
+        assert_eq!(scratch_mib(&for_data(&[&first, &second], None)), [Some(116), Some(464)]);
+    }
+
+    #[test]
+    fn explicit_scratch_space_is_kept_and_the_request_never_exceeds_the_limit() {
+        for (explicit, expected) in [
+            (json!({"limits": {"ephemeral-storage": "1Gi"}}), [1_024, 1_024]),
+            (json!({"requests": {"ephemeral-storage": "10Gi"}}), [10_240, 10_240]),
+            (json!({"requests": {"ephemeral-storage": "1Mi"}, "limits": {"ephemeral-storage": "5Mi"}}), [1, 5]),
+        ] {
+            assert_eq!(scratch_mib(&for_data(&[&testing::cluster()], Some(&resources(explicit)))), expected.map(Some));
+        }
+    }
+
+    #[test]
+    fn an_archiver_requests_little_unless_its_requests_are_explicit() {
+        let large = cluster(json!({"requests": {"cpu": "2", "memory": "4Gi"}, "limits": {"memory": "8Gi"}}));
+        let small = json!({"requests": {"cpu": "50m", "memory": "67108864"}, "limits": {"memory": "8Gi"}});
+        assert_eq!(for_streaming(&large, None), resources(small));
+        let explicit = resources(json!({"requests": {"memory": "1Gi"}, "limits": {"cpu": "20m"}}));
+        let expected = json!({"requests": {"cpu": "20m", "memory": "1Gi"}, "limits": {"cpu": "20m"}});
+        assert_eq!(for_streaming(&large, Some(&explicit)), resources(expected));
+    }
+}
