@@ -26,14 +26,16 @@ Examples:
   kubectl quorate fence orders orders-b7xk2       stop a member and keep it stopped until `unfence`
   kubectl quorate replace orders orders-b7xk2     replace a member by a new one that has caught up
   kubectl quorate logs orders -f                  follow the logs of all members, merged by time
-  kubectl quorate backup orders                   save all keys into a file here
+  kubectl quorate backup orders                   save all keys into a local file
   kubectl quorate restore orders-2 FILE           write them into a new cluster
   kubectl quorate ctl orders -- get --prefix a    read and write data with the commands of quoratectl
   kubectl quorate etcdctl orders -- get --prefix a    run etcdctl from here, with the clients' certificate
+  kubectl quorate history orders a/ --prefix      find out when keys were changed or deleted
+  kubectl quorate undo orders a/ --prefix --revision 42    undo that change while the cluster serves
   kubectl quorate recover orders                  rebuild a cluster that has lost its quorum
-  kubectl quorate tx list                         transactions with other clusters, and those in doubt
+  kubectl quorate tx list                         list cross-cluster transactions, including those in doubt
   kubectl quorate report orders                   pack a report for support, without Secrets
-  kubectl quorate availability --node 0.999       compute what each size of a cluster survives
+  kubectl quorate availability --node 0.999       estimate the availability of each cluster size
 
 Requests are annotations on the ConsistentCluster. The operator carries them out under the rules of its own steps: it never takes
 down two voters at once, and with three or more voters it always keeps a quorum. With one or two voters, requests of clients
@@ -118,11 +120,14 @@ current state of the cluster. To ask the members for their state, the command op
     /// Rebuild a cluster that has lost its quorum, with the same name, Services and CA
     #[command(after_help = "\
 Examples:
-  kubectl quorate recover orders                                  from the most complete surviving volume
-  kubectl quorate recover orders --lost orders-b7xk2              without waiting for a member whose node is gone
-  kubectl quorate recover orders --backup-claim orders-backups    from the newest backup
+  kubectl quorate recover orders                                   from the best surviving volume, or else the scheduled backups
+  kubectl quorate recover orders --lost orders-b7xk2               without waiting for a member whose node is gone
+  kubectl quorate recover orders --to-time 2026-03-01T14:05:00Z    from the scheduled backups, as of that time
+  kubectl quorate recover orders --backup-claim orders-backups     from the newest backup file on a volume
+  kubectl quorate recover orders --accept-data-loss                from a volume whose log is damaged
 
-The operator stops the members and inspects their volumes. The command shows what may be lost and asks for approval. Old volumes are kept.")]
+The operator stops the members and inspects their volumes. The command shows what may be lost and asks for approval. Old volumes are kept.
+To bring back some keys of a cluster that still serves, use `kubectl quorate undo`.")]
     Recover(RecoverArgs),
     /// Move leadership to another member
     #[command(after_help = "\
@@ -222,6 +227,10 @@ quoratectl is built in. The command needs the same permissions as `kubectl quora
         #[arg(last = true)]
         args: Vec<std::ffi::OsString>,
     },
+    /// Show who changed a key or prefix, and when
+    History(Box<crate::undo::HistoryCommand>),
+    /// Undo a mistaken write while the cluster serves
+    Undo(Box<crate::undo::UndoCommand>),
     /// Run a local etcdctl against a cluster, through port-forwards and with the clients' certificate
     #[command(after_help = "\
 Examples:
@@ -246,7 +255,7 @@ that only you can read while the command runs. If ETCDCTL_CERT is set, that cert
 Examples:
   kubectl quorate backup orders
   kubectl quorate backup orders -f orders.db
-  kubectl quorate backup orders --member orders-b7xk2 --consistency eventual      what it has, once it has lost the others
+  kubectl quorate backup orders --member orders-b7xk2 --consistency eventual      from a member that has lost its quorum
 
 Clients can keep writing. The file has etcd's snapshot format, which etcdutl reads too. It contains every key and value unencrypted. For
 nightly backups see examples/backup.yaml. You need the permissions get on the Secret CLUSTER-client-tls (with authentication,
@@ -256,10 +265,10 @@ CLUSTER-admin-tls), and get and create on pods/portforward.")]
         /// The file to write [default: CLUSTER-TIME.db]
         #[arg(short = 'f', long = "filename", value_name = "FILE")]
         file: Option<PathBuf>,
-        /// The member that is asked [default: any]
+        /// The member to read from [default: any]
         #[arg(long)]
         member: Option<String>,
-        /// What must be in it: everything acknowledged before (linearizable), or what the member asked has (eventual)
+        /// Include every acknowledged write (linearizable), or accept the data that the member has (eventual)
         #[arg(long, value_name = "LEVEL", default_value = "linearizable")]
         consistency: String,
     },
@@ -268,26 +277,26 @@ CLUSTER-admin-tls), and get and create on pods/portforward.")]
 Example:
   kubectl quorate restore orders-2 orders-20261224T033000Z.db
 
-Keep clients away until it has ended. Every key gets its value and its lease. The cluster goes on above the revisions of the one that was saved,
-so that clients which remember one are told that it is gone.")]
+Stop all clients until the restore has finished. Every key gets its value and its lease. The cluster continues at a higher revision than the
+source reached, so a client that resumes from an old revision gets a compaction error.")]
     Restore {
         cluster: String,
         file: PathBuf,
         #[command(flatten)]
         options: RestoreOptions,
-        /// Take a file that has no checksum, as those from a data directory of etcd (member/snap/db)
+        /// Accept a file without a checksum, such as member/snap/db from a data directory of etcd
         #[arg(long)]
         skip_hash_check: bool,
     },
-    /// Show or end transactions with other clusters
+    /// Show or resolve cross-cluster transactions
     #[command(after_help = "\
 Examples:
-  kubectl quorate tx list                         those that are not over, of every cluster in the namespace
-  kubectl quorate tx get 1f.1.812                 its state, and where it is applied
-  kubectl quorate tx resolve 1f.1.812             abort it at its coordinator, if it is not decided
-  kubectl quorate tx resolve 1f.1.812 --cluster stock    end it at a participant in doubt, as its coordinator has decided
+  kubectl quorate tx list                         unfinished transactions of every cluster in the namespace
+  kubectl quorate tx get 1f.1.812                 the state of a transaction in each participant
+  kubectl quorate tx resolve 1f.1.812             abort an undecided transaction at its coordinator
+  kubectl quorate tx resolve 1f.1.812 --cluster stock    apply the coordinator's decision at a participant in doubt
 
-The members are asked through a port-forward, with the clients' certificate. They refuse what is not safe.")]
+The command connects through a port-forward, with the client certificate. Members refuse a resolution that is not safe.")]
     Tx {
         #[command(subcommand)]
         command: TransactionsCommand,
@@ -309,14 +318,14 @@ the contents before you share the report: logs and names are not anonymized.")]
         #[arg(long, default_value_t = 5_000)]
         tail: u32,
     },
-    /// Compute how much of the time a cluster serves, by its size and that of its nodes. Needs no cluster
+    /// Estimate the availability of a cluster from its size and the availability of its nodes. Needs no cluster
     #[command(after_help = "\
 Examples:
   kubectl quorate availability --members 5 --node 0.999
   kubectl quorate availability --members 5 --node 0.999 --zones 3 --zone 0.9995
 
-A node that is up 0.999 of the time is down for 9 hours a year. Nodes and zones are taken to fail independently of each other: what takes down
-all of them at once is not in the figures, nor is the moment in which another member takes over.")]
+A node that is up 0.999 of the time is down for 9 hours a year. The estimate assumes that nodes and zones fail independently. It excludes
+failures that affect all of them at once, and the time that a failover takes.")]
     Availability(AvailabilityArgs),
     /// Print a completion script for a shell
     #[command(after_help = "\
@@ -333,11 +342,11 @@ Examples:
 
 #[derive(Subcommand, Debug)]
 pub enum TransactionsCommand {
-    /// List transactions that are not over
+    /// List unfinished transactions
     List {
         /// Name of the cluster [default: all clusters in the namespace]
         cluster: Option<String>,
-        /// Also list the latest ones that are over
+        /// Also list the most recently finished transactions
         #[arg(long)]
         over: bool,
         /// Print JSON
@@ -346,31 +355,31 @@ pub enum TransactionsCommand {
     },
     /// Show one transaction
     Get {
-        /// As `list` shows it
+        /// The transaction's ID, as `list` shows it
         id: String,
-        /// The cluster that coordinates it [default: found by the id]
+        /// The coordinating cluster [default: derived from the ID]
         #[arg(long)]
         cluster: Option<String>,
     },
-    /// End a transaction, where that is safe
+    /// Commit or abort a transaction, if that is safe
     Resolve {
-        /// As `list` shows it
+        /// The transaction's ID, as `list` shows it
         id: String,
-        /// The cluster that is asked: the coordinator, or a participant in doubt [default: the coordinator]
+        /// The cluster that receives the request: the coordinator, or a participant in doubt [default: the coordinator]
         #[arg(long)]
         cluster: Option<String>,
-        /// What you have found out by comparing the clusters. Only taken where the coordinator cannot know, as after a restore, and where the
-        /// participants do not decide by themselves
+        /// The outcome that you determined by comparing the clusters. Accepted only if neither the coordinator nor the participants can
+        /// determine it, as after a restore
         #[arg(long, value_enum)]
         decision: Option<ResolveDecision>,
-        /// The cluster that coordinates it will never answer again, so --decision counts. Refused if it answers
+        /// Declare the coordinating cluster permanently lost, so that --decision applies. Refused if that cluster responds
         #[arg(long, requires = "decision")]
         coordinator_is_gone: bool,
         /// A participant that is permanently lost, by its name in spec.transactions.participants. With three-phase commit, --decision takes
         /// effect only if a majority of them is lost
         #[arg(long, value_name = "NAME", requires = "decision")]
         gone: Vec<String>,
-        /// Say what would be done, and do nothing
+        /// Print the action without performing it
         #[arg(long)]
         dry_run: bool,
     },

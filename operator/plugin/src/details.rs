@@ -18,7 +18,7 @@ use crate::connect::Connection;
 
 /// A member whose metrics take longer is shown without them.
 const FIGURES_LIMIT: Duration = Duration::from_secs(2);
-/// A page of metrics is some twenty kilobytes.
+/// A member's metrics page is about 20 kB, so this limit is generous.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 
 /// By member.
@@ -197,8 +197,16 @@ mod tests {
         assert_eq!(told.has_pod, Some(false));
         let told = told.warning.unwrap();
         assert_eq!((told.reason.as_str(), told.message.as_str()), ("FailedCreate", "so it is"));
-        assert_eq!(newest("orders-b7xk2", true, &warnings).unwrap().reason, "BackOff", "now there is a pod");
-        assert_eq!(detail("orders-b7xk2", false, None, &[]), MemberDetails::default(), "nobody could read anything");
+        assert_eq!(
+            newest("orders-b7xk2", true, &warnings).unwrap().reason,
+            "BackOff",
+            "the warning about the pod takes precedence"
+        );
+        assert_eq!(
+            detail("orders-b7xk2", false, None, &[]),
+            MemberDetails::default(),
+            "unreadable pods leave all details unknown"
+        );
     }
 
     #[test]

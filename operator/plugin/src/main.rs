@@ -46,6 +46,8 @@ async fn command(cli: Cli) -> Result<ExitCode> {
     let ask = async |cluster: &str, what: UserRequest, how| wait::ask(&connect().await?, cluster, &what, how).await;
     let done: Result<()> = match &cli.command {
         Command::Ctl { cluster, args } => return ctl::run(&cli.connect, cluster, args).await,
+        Command::History(history) => return ctl::run_command(&cli.connect, &history.cluster, history.command()?).await,
+        Command::Undo(undo) => return ctl::run_command(&cli.connect, &undo.cluster, undo.command()?).await,
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(*shell, &mut Cli::command(), "kubectl-quorate", &mut script);
@@ -207,8 +209,8 @@ fn read_manifest(path: &Path) -> Result<Value> {
     } else {
         std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?
     };
-    let parsed = manifest::decode(&bytes).and_then(|text| manifest::parse(&text).map_err(|all| all.join("; ")));
-    Ok(parsed.map_err(|problem| anyhow!("{}: {problem}", path.display()))?.0)
+    let text = manifest::decode(&bytes).with_context(|| path.display().to_string())?;
+    Ok(manifest::parse(&text).map_err(|problems| anyhow!("{}: {}", path.display(), problems.join("; ")))?.0)
 }
 
 /// Applies the manifest as a server-side dry run, and returns the resulting cluster and the changed fields.

@@ -23,7 +23,7 @@ const EXPLAINED_MAX: usize = 3;
 /// The quota usage, in percent, that is shown as a warning.
 const NEARLY_FULL: u64 = 90;
 
-/// One cluster on one screen.
+/// Renders the status screen of one cluster.
 pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i64, colors: Colors) -> String {
     let mut out = String::new();
     let meta = &cluster.metadata;
@@ -66,6 +66,10 @@ pub fn screen(cluster: &ConsistentCluster, details: &DetailsByMember, now_ms: i6
         ("TX", trouble(status, "ParticipantsReady", colors)),
         ("TLS", tls(status, colors)),
         ("SPACE", space(details, colors)),
+        (
+            "RESTORED",
+            status.last_restore.as_ref().map(|last| format!("at {} from {}", last.completion_time, last.data)),
+        ),
     ];
     for (label, text) in optional {
         text.iter().for_each(|text| line(&mut out, label, text));
@@ -130,7 +134,7 @@ fn reason_to_doubt(status: &ConsistentClusterStatus, details: &DetailsByMember, 
     (age_ms > STALE_MS).then(|| format!("this status is {} old", ago(age_ms)))
 }
 
-/// What the first line says after the cluster's name. None while clients are unaffected.
+/// The alert in the first line, after the cluster's name. None while clients are unaffected.
 fn alert(status: &ConsistentClusterStatus, is_outdated: bool) -> Option<&str> {
     if is_outdated {
         return Some("the status is out of date");
@@ -415,7 +419,7 @@ pub fn plan_lines(plan: &[PlannedStepStatus]) -> String {
     text
 }
 
-/// Clusters of a namespace, a line each.
+/// Renders a table with one line for each cluster.
 pub fn list(clusters: &[ConsistentCluster]) -> String {
     let row = |cluster: &ConsistentCluster| {
         let status = cluster.status.clone().unwrap_or_default();
