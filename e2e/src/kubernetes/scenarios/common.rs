@@ -187,10 +187,15 @@ pub(super) async fn ready_reason(cluster: &Cluster, name: &str, reason: &str) ->
     .await
 }
 
-/// Waits for a Warning Event about an object that matches the field selector `about`, and returns its message.
+/// Like [`event`], for a Warning Event.
 pub(super) async fn warning(cluster: &Cluster, about: &str, reason: &str) -> Result<String> {
+    event(cluster, &format!("{about},type=Warning"), reason).await
+}
+
+/// Waits for an Event that matches the field selector `about`, and returns its message.
+pub(super) async fn event(cluster: &Cluster, about: &str, reason: &str) -> Result<String> {
     let namespace = &cluster.args.namespace;
-    let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector={about},type=Warning,reason={reason}");
+    let path = format!("/api/v1/namespaces/{namespace}/events?fieldSelector={about},reason={reason}");
     poll::until(&format!("the Event {reason}"), LIMIT, POLL, async || {
         Ok(text(cluster.api.items(&path).await?.first().context("there is none")?, "/message"))
     })

@@ -107,6 +107,10 @@ pub const TABLE: &[Scenario] = &[
         ..on_nodes("repository_returns_a_deleted_namespace", |c| Box::pin(repositories::namespace_deleted(c)))
     },
     by_plugin(on_nodes("repository_undoes_a_prefix_deletion", |c| Box::pin(repositories::deletion_undone(c)))),
+    by_plugin(on_nodes("undo_restores_a_prefix_while_the_cluster_serves", |c| {
+        Box::pin(repositories::prefix_undone_online(c))
+    })),
+    by_plugin(on_nodes("repository_is_found_by_recover", |c| Box::pin(repositories::volumes_lost(c)))),
     on_nodes("repository_restores_transfers_at_one_cut", |c| Box::pin(repositories::transfers_restored(c))),
     on_nodes("repository_on_a_volume_clones_a_point_in_time", |c| Box::pin(repositories::volume_cloned(c))),
     on_nodes("repository_failures_are_reported_and_harmless", |c| Box::pin(repositories::failures(c))),

@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::super::common::{beside, warning};
-use super::SCHEDULE;
 use super::site::BackupSite;
+use super::{ORDERS, SCHEDULE};
 use crate::kubernetes::cluster::{Cluster, condition, text};
 
 const LAST_BACKUP: &str = "/lastVerifiedBackup/backupName";
@@ -22,6 +22,13 @@ async fn replaced(site: &BackupSite, schedule: &str, before: &Value) -> Result<(
         ensure!(note.contains(&lost), "{note}");
     }
     Ok(())
+}
+
+/// Backdates the last check of a backup or a schedule, so that its next scan is due now rather than in a minute.
+async fn make_scan_due(site: &BackupSite, resource: &str) -> Result<()> {
+    let path = format!("/apis/quorate.dev/v1alpha1/namespaces/{}/{resource}/status", site.cluster.args.namespace);
+    let check = json!({"time": "2000-01-01T00:00:00Z", "reason": "Intact"});
+    site.cluster.api.merge(&path, &json!({"status": {"lastCheck": check}})).await.map(drop)
 }
 
 /// The archiver notices an empty bucket. It does not take one that hangs for empty.
@@ -60,7 +67,11 @@ pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
     let site = BackupSite::start(suite, "scanned").await?;
     let ([claim, mut schedule], [once]) = (site.example("backups/volume.yaml")?, site.example("backups/once.yaml")?);
     schedule["spec"]["pointInTime"] = json!(false);
-    site.apply(&[&beside("orders", 1, json!({})), &claim, &schedule, &once]).await?;
+    site.apply(&[&beside("orders", 1, json!({}))]).await?;
+    // A single backup fails permanently if its Job cannot reach the cluster or the storage twice.
+    site.reason(ORDERS, "Ready", "True").await?;
+    site.await_storage().await?;
+    site.apply(&[&claim, &schedule, &once]).await?;
     let single = format!("consistentbackups/{}", text(&once, "/metadata/name"));
     site.reason(&single, "Ready", "Verified").await?;
     let before = site.reason(ON_VOLUME, "Ready", "Verified").await?;
@@ -72,11 +83,18 @@ pub async fn losses_without_archiver(suite: &Cluster) -> Result<String> {
     let folder = format!("{}/{}", path.context("the volume is not on a node")?, site.cluster.args.namespace);
     suite.node(&["exec", &node, "rm", "-r", &folder]).await?;
     let since = Instant::now();
+    let scheduled = site
+        .cluster
+        .mine(&["get", "qcb", "-l", "quorate.dev/schedule-uid", "-o", "jsonpath={.items[0].metadata.name}"])
+        .await?;
+    make_scan_due(&site, &format!("consistentbackups/{scheduled}")).await?;
+    make_scan_due(&site, ON_VOLUME).await?;
     replaced(&site, ON_VOLUME, &before).await?;
     let seconds = since.elapsed().as_secs();
 
-    site.cluster.mine(&["delete", ON_VOLUME, "consistentclusters/orders", "--timeout=120s"]).await?;
+    site.cluster.mine(&["delete", ON_VOLUME, ORDERS, "--timeout=120s"]).await?;
     site.empty_bucket()?;
+    make_scan_due(&site, &single).await?;
     let status = site.reason(&single, "Ready", "BackupMissing").await?;
     ensure!(status["phase"] == "Completed", "{status}");
     site.delete_namespace().await?;

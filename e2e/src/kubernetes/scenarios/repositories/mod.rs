@@ -2,8 +2,10 @@
 
 mod failures;
 mod losses;
+mod recover;
 mod restore_watch;
 mod site;
+mod undo;
 
 use std::time::Instant;
 
@@ -14,7 +16,9 @@ use crate::kubernetes::cluster::{Cluster, LIMIT, POLL, condition, text};
 use crate::poll;
 pub use failures::failures;
 pub use losses::{bucket_emptied, losses_without_archiver};
+pub use recover::volumes_lost;
 use site::BackupSite;
+pub use undo::prefix_undone_online;
 
 const ORDERS: &str = "consistentclusters/orders";
 const SCHEDULE: &str = "consistentscheduledbackups/orders";
@@ -92,9 +96,12 @@ pub async fn deletion_undone(suite: &Cluster) -> Result<String> {
 pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     const UNDO: &str = "consistentrecoveries/undo";
     let site = BackupSite::start(suite, "quota").await?;
-    let ([_, schedule], [mut undo]) = (site.example("backups/gitops.yaml")?, site.example("backups/undo.yaml")?);
+    let ([_, mut schedule], [mut undo]) = (site.example("backups/gitops.yaml")?, site.example("backups/undo.yaml")?);
+    schedule["spec"]["archive"] = json!({"maxLag": "2s"});
     site.apply(&[&super::common::beside("orders", 1, json!({})), &schedule]).await?;
     site.connect("orders").await?;
+    // A write from before the archiver's first snapshot would be outside the window.
+    site.reason(SCHEDULE, "Archiving", "UpToDate").await?;
     undo["spec"]["backup"]["toRevision"] = json!(site.archived(SCHEDULE, &["put", "order/1", "kept"]).await?);
     let quota = super::common::limit_claims(&site.cluster).await?;
     let members = super::common::pods(&site.cluster).await?;
@@ -108,7 +115,6 @@ pub async fn undo_without_quota(suite: &Cluster) -> Result<String> {
     let message = block().await?;
     site.etcdctl("orders", &["put", "order/2", "while blocked"]).await?;
     site.cluster.plugin(&["recover", "orders", "--cancel"]).await?;
-    site.cluster.mine(&["delete", UNDO, "--ignore-not-found"]).await?;
     block().await?;
     site.cluster.mine(&["delete", &quota]).await?;
     site.until(UNDO, |found| found["status"]["phase"] == "AwaitingApproval").await?;

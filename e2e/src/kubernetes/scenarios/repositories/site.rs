@@ -89,6 +89,16 @@ impl BackupSite {
         self.cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).await.map(drop)
     }
 
+    /// Waits until the server answers, and the API server has the Service through which pods reach it.
+    pub async fn await_storage(&self) -> Result<()> {
+        poll::until("the S3 server", LIMIT, POLL, async || {
+            self.cluster.mine(&["get", "service/s3", "endpointslice/s3"]).await?;
+            TcpStream::connect(self.address).await?;
+            self.s3.request("GET", BUCKET, "").map(drop).map_err(|why| anyhow!("GET {BUCKET}: {why}"))
+        })
+        .await
+    }
+
     /// Deletes every object in the bucket, which must have fewer than a thousand.
     pub fn empty_bucket(&self) -> Result<()> {
         let request =
