@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_trust::{ClientVerifier, TrustStore, is_version_1, normalize_pem};
+use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::server::NoServerSessionStorage;
+use rustls::{ClientConfig, ServerConfig};
 
-use super::anchors::{Anchors, is_version_1};
 use super::automatic::UnverifiedPeers;
-use super::pem::normalize;
 use super::roles::{Called, Callers, Facts, Role, Rule};
 use super::speech::Speech;
 
@@ -89,7 +88,7 @@ fn sha256(parts: &[CertificateDer<'static>]) -> String {
 }
 
 fn certificates(pem: &[u8], file: &str) -> Result<Vec<CertificateDer<'static>>> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize(pem)).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize_pem(pem)).collect();
     let all = all.with_context(|| format!("{file} is not valid PEM"))?;
     ensure!(!all.is_empty(), "{file} holds no certificate: use a PEM file with a BEGIN CERTIFICATE block");
     Ok(all)
@@ -101,7 +100,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
     let (cert_file, key_file) = (paths.named("cert-file", &paths.cert), paths.named("key-file", &paths.key));
     let chain = certificates(&content.cert, &cert_file)?;
     // The parser's error could quote the key.
-    let Ok(key) = PrivateKeyDer::from_pem_slice(&normalize(&content.key)) else {
+    let Ok(key) = PrivateKeyDer::from_pem_slice(&normalize_pem(&content.key)) else {
         bail!("{key_file} holds no private key: use an unencrypted PKCS#8, PKCS#1 or SEC1 key in PEM format");
     };
     ensure!(
@@ -110,25 +109,16 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
     );
     let facts = Facts::of(&chain[0]).with_context(|| cert_file.clone())?;
     let pair = || format!("{cert_file} and {key_file} do not belong together");
-    let mut roots = RootCertStore::empty();
+    let mut roots = TrustStore::default();
     let mut trusted = Vec::new();
     if let (Some(pem), Some(path)) = (&content.trusted, &paths.trusted) {
         let file = paths.named("trusted-ca-file", path);
         trusted = certificates(pem, &file)?;
-        for authority in &trusted {
-            roots.add(authority.clone()).with_context(|| format!("{file}: invalid CA certificate"))?;
-        }
+        roots = TrustStore::new(trusted.clone()).with_context(|| format!("{file}: invalid CA certificate"))?;
     }
-    let roots = Arc::new(roots);
-    let anchors = Anchors(trusted.clone());
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(speech.versions)?;
-    let callers = match roots.is_empty() {
-        true => None,
-        false => {
-            let chain = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
-            Some(Arc::new(Callers { chain, anchors: anchors.clone(), rule: rule.clone() }))
-        }
-    };
+    let callers = || Arc::new(Callers { chain: ClientVerifier::new(roots.clone()), rule: rule.clone() });
+    let callers = (!roots.is_empty()).then(callers);
     let mut server = match callers.clone() {
         None => builder.with_no_client_auth(),
         Some(callers) => builder.with_client_cert_verifier(callers),
@@ -147,8 +137,7 @@ pub(super) fn load(content: &Content, paths: &Paths, rule: &Rule, speech: &Speec
         }
         true => None,
         false => {
-            let servers = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).build()?;
-            let servers = Called { chain: servers, anchors, rule: rule.clone() };
+            let servers = Called::new(roots, rule.clone());
             Some(Arc::new(dialling(servers, speech, chain.clone(), key).with_context(pair)?))
         }
     };

@@ -5,12 +5,10 @@
 //! during a partial update, are ignored. Key material must never appear in logs or errors.
 
 mod accept;
-mod anchors;
 mod args;
 mod automatic;
 mod files;
 mod participants;
-pub(crate) mod pem;
 mod roles;
 mod served;
 mod speech;

@@ -11,16 +11,15 @@ use std::sync::{Arc, Weak};
 use anyhow::{Context, Result, ensure};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use quorate_trust::{ClientVerifier, TrustStore, normalize_pem};
+use rustls::ClientConfig;
+use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::anchors::Anchors;
 use super::roles::{Called, Role, Rule};
 use super::speech::Speech;
 use super::{Plane, Stream};
@@ -54,7 +53,7 @@ impl CallRights {
 struct Participant {
     /// The role that its members' certificates must have.
     members: Rule,
-    callers: Arc<dyn ClientCertVerifier>,
+    callers: ClientVerifier,
     called: Arc<Called>,
     /// The participant's name. Connections hold weak references to it, so they survive a CA rotation but not a removal.
     stands: Arc<str>,
@@ -69,25 +68,20 @@ impl Participant {
             "the value must start with the other cluster's --tls-cluster name"
         );
         let authorities: Result<Vec<CertificateDer<'static>>, _> =
-            CertificateDer::pem_slice_iter(&super::pem::normalize(pem.as_bytes())).collect();
+            CertificateDer::pem_slice_iter(&normalize_pem(pem.as_bytes())).collect();
         let authorities = authorities.context("the text after the cluster name is not valid PEM")?;
         ensure!(
             (1..=AUTHORITIES_MAX).contains(&authorities.len()),
             "found {} CA certificates after the cluster name: give 1 to {AUTHORITIES_MAX}, in PEM format",
             authorities.len()
         );
-        let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            roots.add(authority).context("invalid CA certificate")?;
-        }
-        let (roots, provider) = (Arc::new(roots), Speech::newest(true).provider);
+        let trusted = TrustStore::new(authorities).context("invalid CA certificate")?;
         let rule =
             |role| Rule { role, cluster: Some(cluster.to_owned()), common_names: Vec::new(), participants: None };
-        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build()?;
         Ok(Participant {
             members: rule(Role::Peer),
-            callers: WebPkiClientVerifier::builder_with_provider(roots, provider).build()?,
-            called: Arc::new(Called { chain: servers, anchors: Anchors(Vec::new()), rule: rule(Role::Server) }),
+            callers: ClientVerifier::new(trusted.clone()),
+            called: Arc::new(Called::new(trusted, rule(Role::Server))),
             stands: name.into(),
         })
     }

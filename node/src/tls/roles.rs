@@ -6,16 +6,14 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use quorate_trust::{ClientVerifier, ServerCheck, ServerVerifier, TrustStore};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, SignatureScheme};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::anchors::{Anchors, Purpose, is_version_1, signed_by_version_1};
 use super::participants::{CallRights, Participants};
 
 /// What the owner of a certificate may do.
@@ -131,7 +129,7 @@ impl Rule {
     }
 }
 
-/// The signature methods that both verifiers delegate to webpki, with a fallback for X.509 v1.
+/// The signature methods, which both verifiers delegate to their `chain` field.
 macro_rules! signatures_by_the_chain {
     () => {
         fn verify_tls12_signature(
@@ -148,10 +146,7 @@ macro_rules! signatures_by_the_chain {
             cert: &CertificateDer<'_>,
             dss: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            match self.chain.verify_tls13_signature(message, cert, dss) {
-                Err(_) if is_version_1(cert) => signed_by_version_1(message, cert, dss),
-                verified => verified,
-            }
+            self.chain.verify_tls13_signature(message, cert, dss)
         }
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
             self.chain.supported_verify_schemes()
@@ -162,8 +157,7 @@ macro_rules! signatures_by_the_chain {
 /// Verifies client certificates: first the chain, then the role.
 #[derive(Debug)]
 pub(super) struct Callers {
-    pub chain: Arc<dyn ClientCertVerifier>,
-    pub anchors: Anchors,
+    pub chain: ClientVerifier,
     pub rule: Rule,
 }
 
@@ -175,10 +169,7 @@ impl Callers {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<CallRights, rustls::Error> {
-        let chain = match self.chain.verify_client_cert(end_entity, intermediates, now) {
-            Err(_) if self.anchors.vouch_for(end_entity, Purpose::Client, now) => Ok(()),
-            verified => verified.map(drop),
-        };
+        let chain = self.chain.verify_client_cert(end_entity, intermediates, now).map(drop);
         let participants = || self.rule.participants.as_ref()?.caller(end_entity, intermediates, now);
         match chain.and_then(|()| self.rule.check_certificate(end_entity)) {
             Ok(()) => {
@@ -214,9 +205,14 @@ impl ClientCertVerifier for Callers {
 /// Verifies server certificates: first the chain and host name, then the role.
 #[derive(Debug)]
 pub(super) struct Called {
-    pub chain: Arc<dyn ServerCertVerifier>,
-    pub anchors: Anchors,
-    pub rule: Rule,
+    chain: ServerVerifier,
+    rule: Rule,
+}
+
+impl Called {
+    pub fn new(trusted: TrustStore, rule: Rule) -> Called {
+        Called { chain: ServerVerifier::new(trusted, ServerCheck::Full), rule }
+    }
 }
 
 impl ServerCertVerifier for Called {
@@ -228,13 +224,7 @@ impl ServerCertVerifier for Called {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let verified = match self.chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Err(_) if self.anchors.vouch_for(end_entity, Purpose::Server, now) => {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
-                ServerCertVerified::assertion()
-            }
-            verified => verified?,
-        };
+        let verified = self.chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)?;
         self.rule.check_certificate(end_entity)?;
         Ok(verified)
     }

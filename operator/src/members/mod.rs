@@ -7,17 +7,19 @@ mod stalls;
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quorate_plan::{
     AlarmReport, AuthenticationReport, ClusterId, ConfigId, ConfigMember, MemberId, MemberProgress, MemberRecord,
-    MemberReport, MemberStep, Probe, ReplicationHealth, Role, TransactionsReport, supports_authentication,
+    MemberReport, MemberStep, Probe, ReplicationHealth, RestoreReport, Role, TransactionsReport,
+    supports_authentication,
 };
 use quorate_proto::admin::v1 as wire;
 use quorate_proto::admin::v1::admin_client::AdminClient;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use quorate_trust::{ServerCheck, ServerVerifier, TrustStore, parse_certificates};
+use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 
 use crate::auth::AuthAdministrator;
@@ -68,7 +70,7 @@ impl Channels {
 /// The operator's client certificate and the CAs that it trusts.
 #[derive(Clone)]
 pub struct AdminCredentials {
-    authorities: Certificate,
+    trusted: TrustStore,
     own: Identity,
     /// Identifies these credentials.
     pub sha256: String,
@@ -87,7 +89,8 @@ impl AdminCredentials {
         let mut context = ring::digest::Context::new(&ring::digest::SHA256);
         [&authorities, &cert].into_iter().for_each(|part| context.update(part));
         let sha256 = context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
-        AdminCredentials { authorities: Certificate::from_pem(authorities), own: Identity::from_pem(cert, key), sha256 }
+        let trusted = TrustStore::default().with_bundle(parse_certificates(&authorities).unwrap_or_default());
+        AdminCredentials { trusted, own: Identity::from_pem(cert, key), sha256 }
     }
 }
 
@@ -322,9 +325,10 @@ impl MemberClients {
         let mut endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| ActError::Failed(format!("admin URL {url:?}: {error}")))?;
         if let Some(AdminTls { host, access }) = tls {
-            let config = ClientTlsConfig::new().domain_name(host).ca_certificate(access.authorities.clone());
+            let config = ClientTlsConfig::new().domain_name(host).identity(access.own.clone());
+            let verifier = Arc::new(ServerVerifier::new(access.trusted.clone(), ServerCheck::Full));
             endpoint = endpoint
-                .tls_config(config.identity(access.own.clone()))
+                .tls_config_with_verifier(config, verifier)
                 .map_err(|error| ActError::Failed(format!("admin URL {url:?}: TLS: {error}")))?;
         }
         let channel = endpoint.connect_timeout(STATUS_LIMIT).tcp_nodelay(true).connect_lazy();
@@ -390,6 +394,8 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         cluster_id: ClusterId(answer.cluster_id),
         member_id: MemberId(answer.member_id),
         incarnation: answer.incarnation,
+        dataset_id: answer.dataset_id,
+        last_restore: answer.last_restore.map(last_restore),
         version: answer.version,
         cluster_version: answer.cluster_version.clone(),
         role: Role::parse(&answer.role)?,
@@ -429,6 +435,17 @@ fn member_report(answer: wire::StatusResponse, record: &MemberRecord, pod_uid: S
         transactions: answer.transactions.map(transactions),
         alarms: None,
     })
+}
+
+fn last_restore(restore: wire::LastRestore) -> RestoreReport {
+    RestoreReport {
+        incarnation: restore.incarnation,
+        source: restore.source,
+        revision: restore.source_revision,
+        keys: restore.keys,
+        source_ms: (restore.source_time_us != 0).then_some(restore.source_time_us / 1_000),
+        restored_ms: restore.time_us / 1_000,
+    }
 }
 
 /// Settings need cluster version 0.1. Members that report an earlier version, or none, would refuse them.

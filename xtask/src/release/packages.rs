@@ -11,7 +11,7 @@ use crate::kind::copy;
 use crate::tools::run::Run;
 use crate::{cmd, tools};
 
-pub const CRATES: [&str; 2] = ["quorate-proto", "quorate-client"];
+pub const CRATES: [&str; 3] = ["quorate-proto", "quorate-trust", "quorate-client"];
 /// 2000-01-01, the timestamp of every archived file.
 const SOURCE_DATE_EPOCH: &str = "946684800";
 

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use quorate_trust::{ServerCheck, ServerVerifier, TrustStore};
+use rustls::InconsistentKeys;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{DigitallySignedStruct, InconsistentKeys, RootCertStore, SignatureScheme};
 use tokio_rustls::TlsConnector;
 
 use crate::config::{LoadedConfig, LoadedPem};
@@ -18,17 +16,15 @@ use crate::{Error, Result};
 pub(super) fn connector(config: &LoadedConfig, skip_verify: bool) -> Result<TlsConnector> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let trusted = match &config.ca {
-        Some(ca) => certificates(ca)?,
-        None => rustls_native_certs::load_native_certs().certs,
+        Some(ca) => TrustStore::default().with_bundle(certificates(ca)?),
+        None => TrustStore::system(),
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.iter().cloned());
-    let algorithms = provider.signature_verification_algorithms;
+    let check = if skip_verify { ServerCheck::None } else { ServerCheck::Full };
     let builder = rustls::ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::configuration(error.to_string()))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(MemberVerifier { roots, trusted, algorithms, skip_verify }));
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier::new(trusted, check)));
     let mut tls = match &config.identity {
         Some((cert, key)) => builder.with_client_cert_resolver(Arc::new(identity(cert, key, &provider)?)),
         None => builder.with_no_client_auth(),
@@ -38,8 +34,7 @@ pub(super) fn connector(config: &LoadedConfig, skip_verify: bool) -> Result<TlsC
 }
 
 fn certificates(pem: &LoadedPem) -> Result<Vec<CertificateDer<'static>>> {
-    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.text.as_bytes()).collect();
-    let parsed = parsed.ok().filter(|all| !all.is_empty());
+    let parsed = quorate_trust::parse_certificates(pem.text.as_bytes());
     parsed.ok_or_else(|| Error::configuration(format!("{}: expected complete PEM CERTIFICATE blocks", pem.label)))
 }
 
@@ -54,57 +49,4 @@ fn identity(cert: &LoadedPem, key: &LoadedPem, provider: &CryptoProvider) -> Res
         return Err(invalid(&format!("does not match {}", cert.label)));
     }
     Ok(identity.into())
-}
-
-/// Standard verification, except that a trusted CA certificate may itself be the server's, as in etcd's clients.
-#[derive(Debug)]
-struct MemberVerifier {
-    roots: RootCertStore,
-    trusted: Vec<CertificateDer<'static>>,
-    algorithms: WebPkiSupportedAlgorithms,
-    skip_verify: bool,
-}
-
-impl ServerCertVerifier for MemberVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        if !self.skip_verify {
-            let parsed = ParsedCertificate::try_from(leaf)?;
-            match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, self.algorithms.all) {
-                // The validity period is checked before this error is raised.
-                Err(error) if error.to_string().contains("CaUsedAsEndEntity") && self.trusted.contains(leaf) => {}
-                verified => verified?,
-            }
-            verify_server_name(&parsed, name)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, leaf, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, leaf, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

@@ -1,0 +1,46 @@
+//! The TLS trust policy of all Quorate programs and of the Rust client.
+//!
+//! A certificate is trusted if it chains to a certificate in the [`TrustStore`]. Two more kinds are trusted, because
+//! OpenSSL's commands produce them by default and both OpenSSL and Go accept them, although webpki does not:
+//!
+//! - a certificate that is itself in the store, such as a self-signed certificate that is marked as a CA;
+//! - an X.509 v1 certificate that is signed directly by a CA in the store.
+//!
+//! The validity period, the extended key usage and the peer's handshake signature are checked for both kinds.
+
+mod store;
+#[cfg(test)]
+mod tests;
+mod verifiers;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
+
+pub use store::TrustStore;
+pub use verifiers::{ClientVerifier, ServerCheck, ServerVerifier};
+
+/// Repairs PEM text that an editor, a template or `cat` has changed: it removes byte order marks and indentation, converts
+/// UTF-16 and line endings, and separates files that were joined without a newline.
+pub fn normalize_pem(bytes: &[u8]) -> Vec<u8> {
+    // PEM blocks are ASCII, so dropping all other bytes also converts UTF-16.
+    let text: String = bytes.iter().copied().filter(|byte| (1..0x80).contains(byte)).map(char::from).collect();
+    let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
+    let lines = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty());
+    lines.flat_map(|line| line.bytes().chain(*b"\n")).collect()
+}
+
+/// The certificates in PEM text. Returns `None` if the text has no certificate or a malformed block.
+pub fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize_pem(pem)).collect();
+    parsed.ok().filter(|all| !all.is_empty())
+}
+
+/// Whether the certificate is X.509 v1, which has no extensions and therefore no alternative names or key usage.
+pub fn is_version_1(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_some_and(|certificate| certificate.version() == X509Version::V1)
+}
+
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    Some(X509Certificate::from_der(certificate).ok()?.1)
+}
