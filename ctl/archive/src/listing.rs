@@ -1,5 +1,7 @@
 //! Decisions from the object names of one history: windows, what a restore reads, and what retention removes.
 
+mod summary;
+
 use std::collections::BTreeSet;
 
 use crate::error::ArchiveError;
@@ -33,7 +35,7 @@ impl ReplayPlan {
 
     /// The name under which a failure of this replay is recorded.
     pub fn failure(&self) -> ArchiveName {
-        ArchiveName { kind: ArchiveObjectKind::Failure { base: self.base.index }, ..self.end }
+        ArchiveName::failure(self.base.index, self.end)
     }
 }
 
@@ -94,6 +96,17 @@ impl ArchiveListing {
         let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
         let is_intact = |name: &ArchiveName| !failures.iter().any(|failure| is_suspect(name, failure));
         ArchiveListing { names: self.names.iter().copied().filter(is_intact).collect() }
+    }
+
+    /// All bases, ordered by timeline and index.
+    pub fn bases(&self) -> Vec<ArchiveName> {
+        self.names.iter().copied().filter(is_base).collect()
+    }
+
+    /// The segments that end after `base` and before the next base of its timeline.
+    pub fn followers(&self, base: ArchiveName) -> Vec<ArchiveName> {
+        let later = self.names.range(base..).filter(|name| **name != base && first_index(name).is_some());
+        later.take_while(|name| name.timeline == base.timeline && !is_base(name)).copied().collect()
     }
 
     /// Whether a replay that ended at or after `time_us` has failed.
@@ -212,11 +225,7 @@ impl ArchiveListing {
         let has_base = |name: &ArchiveName| chains.iter().any(|chain| chain.end.timeline == name.timeline);
         let is_expired = |name: &ArchiveName| match name.kind {
             ArchiveObjectKind::Registers => registers.is_some_and(|oldest| name.time_us < oldest.time_us),
-            ArchiveObjectKind::Part(_)
-                if !self.names.contains(&ArchiveName { kind: ArchiveObjectKind::Base, ..*name }) =>
-            {
-                is_abandoned(name)
-            }
+            ArchiveObjectKind::Part(_) if !self.names.contains(&name.owner()) => is_abandoned(name),
             ArchiveObjectKind::Segment { .. } if !has_base(name) => is_abandoned(name),
             ArchiveObjectKind::Base
             | ArchiveObjectKind::Part(_)

@@ -43,6 +43,24 @@ impl ArchiveName {
         ArchiveName { timeline, index: 0, time_us, revision: 0, kind: ArchiveObjectKind::Registers }
     }
 
+    /// The record that the objects after index `base`, up to the position of `end`, cannot be replayed.
+    pub fn failure(base: u64, end: ArchiveName) -> ArchiveName {
+        ArchiveName { kind: ArchiveObjectKind::Failure { base }, ..end }
+    }
+
+    /// For a part, the base that it belongs to. For any other name, the name itself.
+    pub fn owner(self) -> ArchiveName {
+        match self.kind {
+            ArchiveObjectKind::Part(_) => ArchiveName { kind: ArchiveObjectKind::Base, ..self },
+            _ => self,
+        }
+    }
+
+    /// The text that sorts directly before all names with this timeline and index.
+    pub fn sort_prefix(&self) -> String {
+        format!("{:016}-{:016}", self.timeline, self.index)
+    }
+
     pub fn part(self, number: u64) -> ArchiveName {
         ArchiveName { kind: ArchiveObjectKind::Part(number), ..self }
     }

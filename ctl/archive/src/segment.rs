@@ -1,7 +1,9 @@
 //! Consecutive committed entries and their marks.
 
 use prost::Message;
+use quorate_member::decode_proposal;
 use quorate_proto::quorate::v1::{CommittedEntry, LogMark};
+use quorate_state::Command;
 
 use crate::error::{ArchiveError, damaged};
 use crate::name::{ArchiveName, ArchiveObjectKind};
@@ -31,6 +33,14 @@ impl LogSegment {
         let LogMark { index, revision, complete_us, .. } = self.end();
         let kind = ArchiveObjectKind::Segment { after: self.start.index };
         ArchiveName { timeline, index, time_us: complete_us, revision, kind }
+    }
+
+    /// Whether any entry may change restorable data. The auditor's probe writes and entries without a command do not.
+    pub fn has_writes(&self) -> bool {
+        let is_probe = |entry: &CommittedEntry| {
+            decode_proposal(entry.proposal.clone()).is_some_and(|found| matches!(found.command, Command::Audit { .. }))
+        };
+        self.entries.iter().any(|entry| !entry.proposal.is_empty() && !is_probe(entry))
     }
 
     /// Appends entries and marks. Those already present are accepted if they agree.

@@ -97,3 +97,49 @@ fn retention_keeps_every_point_in_the_period_even_if_interrupted() {
     }
     assert_eq!(whole.expired(0).len(), 13);
 }
+
+/// Two overlapping writers with gaps, bases, parts, copies of the registers and failures. Entry `n` is written in hour `n`.
+fn random_archive(random: &mut fastrand::Rng) -> ArchiveListing {
+    let mut names = Vec::new();
+    for timeline in 1..=random.u64(1..=2) {
+        for index in 5 * timeline..100 {
+            let mut add = |one_in: u8, name: ArchiveName| {
+                names.extend((random.u8(..one_in) == 0).then_some(ArchiveName { timeline, ..name }));
+            };
+            add(8, segment(index - 3, index));
+            add(12, base(index));
+            add(6, base(index).part(index % 2));
+            add(6, base(index).part(2));
+            add(10, segment(index, index));
+            add(2, ArchiveName::registers(1, index * HOUR));
+            add(90, ArchiveName::failure(index - 1 - index % 4, base(index)));
+            names.extend((random.u8(..40) != 0).then_some(ArchiveName { timeline, ..segment(index - 1, index) }));
+        }
+    }
+    listing(&names)
+}
+
+#[test]
+fn a_summary_has_the_same_windows_and_expires_nothing_that_is_needed() {
+    for seed in 0..40 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let full = random_archive(&mut random);
+        let is_failure = |name: &&ArchiveName| matches!(name.kind, ArchiveObjectKind::Failure { .. });
+        let mut summary = ArchiveListing { names: full.names.iter().filter(is_failure).copied().collect() };
+        for page in Vec::from_iter(full.names.iter().copied()).chunks(random.usize(10..60)) {
+            summary.names.extend(page);
+            summary.summarize(5);
+        }
+        assert!(summary.names.len() < full.names.len(), "seed {seed}");
+        assert_eq!(summary.windows(), full.windows(), "seed {seed}");
+        assert_eq!(summary.intact().windows(), full.intact().windows(), "seed {seed}");
+
+        let keep_us = random.u64(..100) * HOUR;
+        let (expired, exact) = (listing(&summary.expired(keep_us)), full.expired(keep_us));
+        for name in &full.names {
+            assert!(exact.contains(name) || !expired.covers(*name), "seed {seed}: {name} is still needed");
+            let may_stay = name.kind == ArchiveObjectKind::Registers || !exact.contains(name);
+            assert!(may_stay || expired.covers(*name), "seed {seed}: {name} has expired");
+        }
+    }
+}

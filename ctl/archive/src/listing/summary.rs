@@ -1,0 +1,71 @@
+//! Keeps the listing of a long archive small, by letting one name stand for a run of older objects.
+//!
+//! A summarized listing has the same windows as the full listing. Its expired names cover only objects that have expired in
+//! the full listing. It cannot be replayed, because the name of a run of segments is not the name of an object.
+
+use std::collections::BTreeSet;
+use std::mem::discriminant;
+
+use super::{ArchiveListing, is_failure, is_suspect};
+use crate::name::{ArchiveName, ArchiveObjectKind};
+
+/// Of the older copies of the registers, the last of each such period is kept.
+const REGISTERS_PERIOD_US: u64 = 6 * 3600 * 1_000_000;
+
+/// The name that stands for `run` and the next name in the listing, if one name can stand for both.
+fn merge(run: ArchiveName, next: ArchiveName) -> Option<ArchiveName> {
+    use ArchiveObjectKind::{Part, Registers, Segment};
+    match (run.kind, next.kind) {
+        _ if run.timeline != next.timeline => None,
+        (Segment { after: first }, Segment { after }) if after <= run.index => {
+            Some(ArchiveName { kind: Segment { after: first.min(after) }, ..next })
+        }
+        (Part(_), Part(_)) if run.part(0) == next.part(0) => Some(next),
+        (Registers, Registers) if run.time_us / REGISTERS_PERIOD_US == next.time_us / REGISTERS_PERIOD_US => Some(next),
+        _ => None,
+    }
+}
+
+impl ArchiveListing {
+    /// Merges all but the `detailed` most recent names into runs. A few names remain for each base, gap and failure.
+    ///
+    /// Runs end at failure records, so the listing must already have all failure records that concern the merged names.
+    pub fn summarize(&mut self, detailed: usize) {
+        let mut times: Vec<u64> = self.names.iter().map(|name| name.time_us).collect();
+        times.sort_unstable();
+        let Some(&last_merged_us) = times.iter().rev().nth(detailed) else { return };
+        let failures: Vec<_> = self.names.iter().copied().filter(is_failure).collect();
+        let is_damaged = |name: &ArchiveName| failures.iter().any(|failure| is_suspect(name, failure));
+        let (mut names, mut run, mut follows_base) = (BTreeSet::new(), None::<ArchiveName>, false);
+        for name in std::mem::take(&mut self.names) {
+            let is_old = name.time_us <= last_merged_us;
+            let merged =
+                run.filter(|run| is_old && is_damaged(run) == is_damaged(&name)).and_then(|run| merge(run, name));
+            if merged.is_some() {
+                run = merged;
+                continue;
+            }
+            names.extend(run.replace(name));
+            match name.kind {
+                ArchiveObjectKind::Base => follows_base = true,
+                // The first segment after a base keeps its name, so that it can be read to test its key and storage class.
+                ArchiveObjectKind::Segment { .. } if follows_base => {
+                    follows_base = false;
+                    names.extend(run.take());
+                }
+                _ => {}
+            }
+        }
+        names.extend(run);
+        self.names = names;
+    }
+
+    /// Whether the listing has this name, or the name of a run that includes it.
+    pub fn covers(&self, name: ArchiveName) -> bool {
+        // A run can sort before its own last segment, because it has the same position and an earlier start.
+        let later = self.names.range(ArchiveName { kind: ArchiveObjectKind::Base, ..name }..);
+        let includes = |run: ArchiveName| run == name || merge(name, run) == Some(run);
+        let mut runs = later.copied().filter(|run| discriminant(&run.kind) == discriminant(&name.kind));
+        runs.find(|run| includes(*run) || *run > name).is_some_and(includes)
+    }
+}
